@@ -33,8 +33,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
             // An ordered map encodes equal messages to equal bytes.
             .btree_map(".")
-            // A letter is read where it arrived, and nothing of it is kept.
-            .bytes(".metastore.peer.v1.Letters")
+            // A message is read where it arrived, and nothing of it is kept.
+            .bytes(".metastore.peer.v1.MessageBatch")
             .compile_fds(descriptors)?;
     }
 

@@ -1,35 +1,35 @@
-//! The multi-version store without anything around it: time per verb, and memory per key.
+//! Benches of the multi-version store alone: time per operation, and memory per key.
 //!
-//! `cargo x bench core` times; `cargo x bench core -- memory <sequential|random>` fills a million keys of 16 + 256 bytes
-//! in a process of its own and tells what they cost.
+//! `cargo x bench core` measures times. `cargo x bench core -- memory <sequential|random>` stores a million keys of 16
+//! + 256 bytes in its own process and prints their memory.
 //!
-//! Sketch of a key that was put once, in blocks of mimalloc: record 320 (16 reference counts, 32 header, 16 key, 256
-//! value), leaf entry 16 of a leaf filled to 12..16 of 16, i.e. 16..22, its share of the leaf's own block and of the
-//! map of leaves 9, event 16 and its share of the log's map 2. Together 363..369 asked of the allocator, which is what
-//! it measures; resident were 423..438.
+//! Expected memory of a key that was put once, in block sizes of mimalloc: 320 bytes for the record (16 reference
+//! counts, 32 header, 16 key, 256 value); 16 to 22 for its entry in a leaf that is filled to 12 to 16 of 16; 9 for its
+//! share of the leaf's own block and of the map of leaves; 18 for its event and its share of the log's map. Together
+//! 363 to 369 bytes are requested from the allocator, which this measures. 423 to 438 were resident.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
-use metastore_core::mvcc::{Changes, Store, Sweep};
-use metastore_core::snapshot::{Decoder, Encoder};
+use metastore_core::mvcc::{Changes, CompactionProgress, Store};
+use metastore_core::storage::snapshot::{Decoder, Encoder};
 use metastore_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, Compare, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-/// mimalloc, counting.
-struct Counting;
+/// mimalloc with counters.
+struct CountingAllocator;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
-/// Bytes asked for and not given back.
+/// Bytes allocated and not freed.
 static LIVE: AtomicU64 = AtomicU64::new(0);
 
-// SAFETY: every call is handed on to mimalloc unchanged.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is passed to mimalloc unchanged.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
         LIVE.fetch_add(layout.size() as u64, Ordering::Relaxed);
@@ -53,43 +53,43 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// Keys of 16 bytes in one of two orders.
+/// The order in which keys of 16 bytes are put.
 #[derive(Clone, Copy, PartialEq)]
-enum Arrival {
+enum KeyOrder {
     Sequential,
     Random,
 }
 
-fn key(number: u64, arrival: Arrival) -> Vec<u8> {
-    // An odd multiplier visits every number once, far from order.
-    let place = if arrival == Arrival::Random {
+fn key(number: u64, order: KeyOrder) -> Vec<u8> {
+    // An odd multiplier produces every number once, in an order far from sorted.
+    let number = if order == KeyOrder::Random {
         number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     } else {
         number
     };
-    format!("{place:016x}").into_bytes()
+    format!("{number:016x}").into_bytes()
 }
 
-fn put(number: u64, arrival: Arrival) -> PutRequest {
+fn put(number: u64, order: KeyOrder) -> PutRequest {
     let mut value = vec![0; VALUE_BYTES];
     value[..8].copy_from_slice(&number.to_le_bytes());
     PutRequest {
-        key: key(number, arrival),
+        key: key(number, order),
         value,
         ..PutRequest::default()
     }
 }
 
-/// A store of `keys` keys, filled as a member would: a view is published after every few puts.
-fn filled(keys: u64, arrival: Arrival) -> Store {
+/// Creates a store with `keys` keys. Like a member, it publishes a view after every few puts.
+fn filled(keys: u64, order: KeyOrder) -> Store {
     let mut store = Store::new();
     let mut changes = Changes::new();
     let mut published = store.view();
     for number in 0..keys {
         store
-            .put(&put(number, arrival), &mut changes)
+            .put(&put(number, order), &mut changes)
             .expect("a plain put");
         if number % PUTS_PER_VIEW == 0 {
             changes.clear();
@@ -100,7 +100,8 @@ fn filled(keys: u64, arrival: Arrival) -> Store {
     store
 }
 
-/// One record of 320 bytes; without a view in between, nothing else but now and then a leaf or a block of the log.
+/// Expected: one allocation of 320 bytes for the record. Without a view in between, only a leaf or a block of the log
+/// now and then comes on top.
 fn puts(c: &mut Criterion) {
     let mut group = c.benchmark_group("put");
     group.throughput(Throughput::Elements(1));
@@ -109,12 +110,12 @@ fn puts(c: &mut Criterion) {
         ("1M", MILLION, false),
         ("1M, a view every 16", MILLION, true),
     ] {
-        let mut store = filled(keys, Arrival::Random);
+        let mut store = filled(keys, KeyOrder::Random);
         let mut changes = Changes::new();
         let mut number = 0;
         let mut published = store.view();
         let requests: Vec<PutRequest> = (0..4096)
-            .map(|n| put(n * 241 % keys.max(4096), Arrival::Random))
+            .map(|n| put(n * 241 % keys.max(4096), KeyOrder::Random))
             .collect();
         group.bench_function(BenchmarkId::new("existing or new", name), |b| {
             b.iter(|| {
@@ -131,9 +132,9 @@ fn puts(c: &mut Criterion) {
     group.finish();
 }
 
-/// Per key of an answer two allocations, key and value; one more for the list.
+/// Expected: two allocations per returned key, for key and value, and one for the list.
 fn reads(c: &mut Criterion) {
-    let view = filled(MILLION, Arrival::Random).view();
+    let view = filled(MILLION, KeyOrder::Random).view();
     let mut group = c.benchmark_group("read 1M");
     let mut number = 0;
     for limit in [1i64, 10, 100] {
@@ -141,8 +142,8 @@ fn reads(c: &mut Criterion) {
         group.bench_function(BenchmarkId::new("range", limit), |b| {
             b.iter(|| {
                 number = (number + 7919) % MILLION;
-                let key = key(number, Arrival::Random);
-                // A prefix that about 15 or 244 keys share, so that the full count costs what the answer does.
+                let key = key(number, KeyOrder::Random);
+                // About 15 or 244 keys share this prefix, so that counting all of them costs as much as returning them.
                 let digits = [16, 4, 3][usize::from(limit > 1) + usize::from(limit > 10)];
                 let key = key[..digits].to_vec();
                 let range_end = if limit == 1 {
@@ -171,9 +172,9 @@ fn reads(c: &mut Criterion) {
     group.finish();
 }
 
-/// Five puts under one compare: five records and one list of them for the log.
+/// Expected: five records, and one list of them for the log.
 fn txns(c: &mut Criterion) {
-    let mut store = filled(100_000, Arrival::Random);
+    let mut store = filled(100_000, KeyOrder::Random);
     let mut changes = Changes::new();
     let mut number = 0;
     c.bench_function("txn of 5 puts, 100k", |b| {
@@ -181,10 +182,10 @@ fn txns(c: &mut Criterion) {
             || {
                 number = (number + 7919) % 99_000;
                 let operation = |n: u64| RequestOp {
-                    request: Some(Request::RequestPut(put(n, Arrival::Random))),
+                    request: Some(Request::RequestPut(put(n, KeyOrder::Random))),
                 };
                 let compare = Compare {
-                    key: key(number, Arrival::Random),
+                    key: key(number, KeyOrder::Random),
                     target: CompareTarget::Version as i32,
                     result: 1,
                     target_union: Some(TargetUnion::Version(0)),
@@ -206,7 +207,8 @@ fn txns(c: &mut Criterion) {
     });
 }
 
-/// Ten versions of each of 10,000 keys, of which nine go: per version freed one lookup, per key one path.
+/// 10,000 keys with ten versions each, nine of which are removed. Expected: one lookup per version, and one path per
+/// key.
 fn sweeps(c: &mut Criterion) {
     let mut group = c.benchmark_group("sweep");
     group
@@ -220,7 +222,7 @@ fn sweeps(c: &mut Criterion) {
                 for number in 0..100_000 {
                     changes.clear();
                     store
-                        .put(&put(number % 10_000, Arrival::Random), &mut changes)
+                        .put(&put(number % 10_000, KeyOrder::Random), &mut changes)
                         .expect("a plain put");
                 }
                 let request = CompactionRequest {
@@ -231,7 +233,7 @@ fn sweeps(c: &mut Criterion) {
                 store
             },
             |mut store| {
-                while store.sweep(32) == Sweep::More {}
+                while store.remove_compacted(32) == CompactionProgress::More {}
                 store
             },
             BatchSize::PerIteration,
@@ -240,9 +242,9 @@ fn sweeps(c: &mut Criterion) {
     group.finish();
 }
 
-/// 320 bytes of each of 100,000 records, copied once and checksummed twice; decoding allocates each once.
+/// Expected: 320 bytes per record, copied once and checksummed twice. Decoding allocates each record once.
 fn snapshots(c: &mut Criterion) {
-    let view = filled(100_000, Arrival::Random).view();
+    let view = filled(100_000, KeyOrder::Random).view();
     let frames: Vec<Vec<u8>> = Encoder::new(view.clone(), b"").collect();
     let mut group = c.benchmark_group("snapshot 100k");
     group
@@ -270,7 +272,7 @@ fn snapshots(c: &mut Criterion) {
     group.finish();
 }
 
-/// Resident bytes of this process.
+/// Resident memory of this process, bytes.
 fn resident() -> u64 {
     let statm =
         std::fs::read_to_string("/proc/self/statm").expect("Linux tells a process its memory");
@@ -282,12 +284,12 @@ fn resident() -> u64 {
     pages * 4096
 }
 
-fn memory(arrival: Arrival) {
-    drop(filled(1000, arrival));
+fn memory(order: KeyOrder) {
+    drop(filled(1000, order));
     let (before, live) = (resident(), LIVE.load(Ordering::Relaxed));
     let allocations = ALLOCATIONS.load(Ordering::Relaxed);
     let start = std::time::Instant::now();
-    let store = filled(MILLION, arrival);
+    let store = filled(MILLION, order);
     let puts = start.elapsed();
     let allocations = ALLOCATIONS.load(Ordering::Relaxed) - allocations;
     let live = LIVE.load(Ordering::Relaxed) - live;
@@ -322,8 +324,8 @@ fn main() {
     let words: Vec<String> = std::env::args().collect();
     match words.iter().position(|word| word == "memory") {
         Some(at) => match words.get(at + 1).map(String::as_str) {
-            Some("random") => memory(Arrival::Random),
-            _ => memory(Arrival::Sequential),
+            Some("random") => memory(KeyOrder::Random),
+            _ => memory(KeyOrder::Sequential),
         },
         None => {
             let mut criterion = Criterion::default().configure_from_args();

@@ -1,4 +1,4 @@
-//! The command line: every verb with its options, and what they mean as a plan and a workload.
+//! The command line: all subcommands, their options, and the plans and workloads they describe.
 
 use std::io;
 use std::net::ToSocketAddrs as _;
@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::conversation::Site;
-use crate::drive::Plan;
-use crate::message::{Message, RangeOptions};
-use crate::schedule::Until;
-use crate::workload::{Shape, Space, Workload};
+use crate::client::request::{PreparedRequest, RangeOptions};
+use crate::client::session::Target;
+use crate::workloads::driver::Plan;
+use crate::workloads::kv::{KeySpace, RequestKind, Workload};
+use crate::workloads::schedule::Until;
 
 pub(crate) mod streams;
 
@@ -20,11 +20,11 @@ pub(crate) mod streams;
 #[command(version)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) command: Command,
 }
 
 #[derive(Subcommand)]
-pub(crate) enum Verb {
+pub(crate) enum Command {
     /// Put one key per request
     Put(Put),
     /// Range over one key, over consecutive keys, or over given keys
@@ -37,17 +37,17 @@ pub(crate) enum Verb {
     Fill(Fill),
     /// Put keys that many watchers watch, and check every event
     Watch(streams::Watch),
-    /// Put at a steady rate beside a few watchers
+    /// Put at a fixed rate with a few watchers
     WatchLatency(streams::WatchLatency),
     /// Create watchers, and learn what idle ones cost
     WatchCreate(streams::WatchCreate),
-    /// Put beside watchers that do not read for a while
+    /// Put while some watchers do not read
     SlowWatchers(streams::SlowWatchers),
     /// Grant leases
     LeaseGrant(streams::LeaseGrant),
     /// Renew leases over streams
     LeaseKeepalive(streams::LeaseKeepalive),
-    /// Put beside very many leases that expire
+    /// Put while many leases expire
     LeaseExpiry(streams::LeaseExpiry),
     /// Contend for few keys with optimistic transactions
     Stm(streams::Stm),
@@ -55,11 +55,11 @@ pub(crate) enum Verb {
     Compare(Compare),
 }
 
-/// Options of every verb that puts load on a running server.
+/// Options of every command that sends single requests to a running server.
 #[derive(Args)]
-pub(crate) struct Load {
+pub(crate) struct LoadArgs {
     #[command(flatten)]
-    target: Target,
+    keys: KeyArgs,
     /// Requests in flight at the same time, spread over the connections
     #[arg(long, default_value_t = 100)]
     clients: usize,
@@ -89,11 +89,11 @@ pub(crate) struct Load {
     pub(crate) allow_errors: bool,
 }
 
-/// The server and the keys on it.
+/// The server and its keys.
 #[derive(Args)]
-struct Target {
+struct KeyArgs {
     #[command(flatten)]
-    reach: Reach,
+    server: ServerArgs,
     /// Length of the keys, bytes
     #[arg(long, default_value_t = 16)]
     key_size: usize,
@@ -110,14 +110,14 @@ struct Target {
 
 /// How to reach the server.
 #[derive(Args)]
-struct Reach {
+struct ServerArgs {
     /// Where the server listens
     #[arg(long, default_value = "127.0.0.1:2379")]
     endpoint: String,
-    /// Process of the server, to read its processor time and memory
+    /// Process id of the server, to read its processor time and memory
     #[arg(long)]
     server_pid: Option<u32>,
-    /// Give up after so long without any answer
+    /// Fail if the server sends nothing for this long
     #[arg(long, value_parser = duration, default_value = "30s")]
     timeout: Duration,
 }
@@ -125,41 +125,41 @@ struct Reach {
 #[derive(Args)]
 pub(crate) struct Put {
     #[command(flatten)]
-    pub(crate) load: Load,
+    pub(crate) load: LoadArgs,
 }
 
 #[derive(Args)]
 pub(crate) struct Range {
     #[command(flatten)]
-    pub(crate) load: Load,
-    /// The key to ask for, or the first of a range; without it, keys of the key space
+    pub(crate) load: LoadArgs,
+    /// The key, or the first key of the range; without it, keys of the key space
     key: Option<String>,
-    /// The key before which the range ends
+    /// First key after the range
     range_end: Option<String>,
     /// Without a given key: how many consecutive keys one range covers
     #[arg(long, default_value_t = 1, conflicts_with = "key")]
     range_keys: u64,
     #[command(flatten)]
-    read: Read,
+    read: ReadArgs,
 }
 
 #[derive(Args)]
-struct Read {
-    /// Answer from the state of the asked member
+struct ReadArgs {
+    /// Serializable read: read the state of the member without asking the leader
     #[arg(long)]
     serializable: bool,
-    /// Answer only the number of keys
+    /// Return only the number of keys
     #[arg(long)]
     count_only: bool,
-    /// Most keys to answer, 0 for all
+    /// Most keys to return, 0 for all
     #[arg(long, default_value_t = 0)]
-    limit: u64,
+    limit: u32,
 }
 
 #[derive(Args)]
 pub(crate) struct TxnPut {
     #[command(flatten)]
-    pub(crate) load: Load,
+    pub(crate) load: LoadArgs,
     /// Puts per transaction
     #[arg(long, default_value_t = 10)]
     txn_ops: u64,
@@ -168,18 +168,18 @@ pub(crate) struct TxnPut {
 #[derive(Args)]
 pub(crate) struct Mixed {
     #[command(flatten)]
-    pub(crate) load: Load,
+    pub(crate) load: LoadArgs,
     /// Share of reads among the requests, 0 to 1
     #[arg(long, default_value_t = 0.5)]
     reads: f64,
     #[command(flatten)]
-    read: Read,
+    read: ReadArgs,
 }
 
 #[derive(Args)]
 pub(crate) struct Fill {
     #[command(flatten)]
-    target: Target,
+    keys: KeyArgs,
     /// Puts per transaction
     #[arg(long, default_value_t = 100)]
     txn_ops: u64,
@@ -200,31 +200,31 @@ pub(crate) struct Compare {
     /// Measure this server alone
     #[arg(long, value_enum)]
     pub(crate) only: Option<Side>,
-    /// How often each server takes its turn with each workload
+    /// Rounds: how often each server is measured with each workload
     #[arg(long, default_value_t = 5)]
     pub(crate) rounds: usize,
     /// Which rows to measure
     #[arg(long, value_enum, default_value_t = SuiteName::Kv)]
     pub(crate) suite: SuiteName,
-    /// Short turns, few rounds, 100,000 keys instead of a million
+    /// Short and few rounds, 100,000 keys instead of a million
     #[arg(long)]
     pub(crate) quick: bool,
     /// Only rows whose name contains this
     #[arg(long)]
     pub(crate) row: Option<String>,
-    /// How many keys the large store holds, and a member of a cluster misses before it catches up
+    /// Keys in the large store, and keys that a member of a cluster misses before it catches up
     #[arg(long)]
     pub(crate) keys: Option<u64>,
-    /// How often a cluster loses its leader, and transfers its leadership: 100 times, with --quick 10
+    /// How often the leader of a cluster is killed, and how often it is moved: 100 times, with --quick 10
     #[arg(long)]
     pub(crate) trials: Option<usize>,
-    /// A further argument for etcd, may be repeated
+    /// Additional argument for etcd, may be repeated
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) etcd_arg: Vec<String>,
-    /// A further argument for MetaStore, may be repeated
+    /// Additional argument for MetaStore, may be repeated
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) metastore_arg: Vec<String>,
-    /// Where the data directories are made; the disk of this place is measured too
+    /// Parent of the data directories; its disk is measured too
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
 }
@@ -252,8 +252,7 @@ pub(crate) enum SuiteName {
     Cluster,
 }
 
-impl Load {
-    /// The plan these options describe.
+impl LoadArgs {
     pub(crate) fn plan(&self) -> io::Result<Plan> {
         if self
             .rate
@@ -262,7 +261,7 @@ impl Load {
             return Err(invalid("the rate must be above zero"));
         }
         if self.clients == 0 {
-            return Err(invalid("without clients nothing is asked"));
+            return Err(invalid("there must be at least one client"));
         }
         Ok(Plan {
             connections: self.conns,
@@ -272,46 +271,46 @@ impl Load {
                 .map_or(Until::Total(self.total), Until::Elapsed),
             rate: self.rate,
             warmup: self.warmup,
-            ..Plan::at(self.target.reach.site()?)
+            ..Plan::at(self.keys.server.target()?)
         })
     }
 
-    fn workload(&self, shape: Shape) -> io::Result<Workload> {
-        self.target.workload(shape, self.sequential_keys)
+    fn workload(&self, kind: RequestKind) -> io::Result<Workload> {
+        self.keys.workload(kind, self.sequential_keys)
     }
 }
 
-impl Reach {
-    fn site(&self) -> io::Result<Site> {
+impl ServerArgs {
+    fn target(&self) -> io::Result<Target> {
         let mut addresses = self.endpoint.to_socket_addrs()?;
-        Ok(Site {
+        Ok(Target {
             endpoint: addresses
                 .next()
                 .ok_or_else(|| invalid("the endpoint has no address"))?,
             server_pid: self.server_pid,
-            patience: self.timeout,
+            timeout: self.timeout,
         })
     }
 }
 
-impl Target {
-    fn workload(&self, shape: Shape, sequential: bool) -> io::Result<Workload> {
-        let space = Space {
+impl KeyArgs {
+    fn workload(&self, kind: RequestKind, sequential: bool) -> io::Result<Workload> {
+        let space = KeySpace {
             key_bytes: self.key_size,
             value_bytes: self.val_size,
             keys: self.key_space_size,
             sequential,
             seed: self.seed,
         };
-        Workload::new(&self.reach.endpoint, shape, space)
+        Workload::new(&self.server.endpoint, kind, space)
             .map_err(|error| invalid(&error.to_string()))
     }
 }
 
-impl Read {
+impl ReadArgs {
     fn options(&self) -> RangeOptions {
         RangeOptions {
-            limit: self.limit,
+            limit: self.limit.into(),
             serializable: self.serializable,
             count_only: self.count_only,
         }
@@ -319,22 +318,22 @@ impl Read {
 }
 
 impl Put {
-    pub(crate) fn workload(&self, load: &Load) -> io::Result<Workload> {
-        load.workload(Shape::Put)
+    pub(crate) fn workload(&self, load: &LoadArgs) -> io::Result<Workload> {
+        load.workload(RequestKind::Put)
     }
 }
 
 impl Range {
-    pub(crate) fn workload(&self, load: &Load) -> io::Result<Workload> {
+    pub(crate) fn workload(&self, load: &LoadArgs) -> io::Result<Workload> {
         let Some(key) = &self.key else {
-            return load.workload(Shape::Range {
+            return load.workload(RequestKind::Range {
                 keys: self.range_keys,
                 options: self.read.options(),
             });
         };
         let end = self.range_end.as_deref().unwrap_or_default();
-        let authority = &load.target.reach.endpoint;
-        let message = Message::fixed_range(
+        let authority = &load.keys.server.endpoint;
+        let message = PreparedRequest::fixed_range(
             authority,
             key.as_bytes(),
             end.as_bytes(),
@@ -345,16 +344,16 @@ impl Range {
 }
 
 impl TxnPut {
-    pub(crate) fn workload(&self, load: &Load) -> io::Result<Workload> {
-        load.workload(Shape::TxnPut {
+    pub(crate) fn workload(&self, load: &LoadArgs) -> io::Result<Workload> {
+        load.workload(RequestKind::TxnPut {
             operations: self.txn_ops,
         })
     }
 }
 
 impl Mixed {
-    pub(crate) fn workload(&self, load: &Load) -> io::Result<Workload> {
-        load.workload(Shape::Mixed {
+    pub(crate) fn workload(&self, load: &LoadArgs) -> io::Result<Workload> {
+        load.workload(RequestKind::Mixed {
             reads: self.reads,
             options: self.read.options(),
         })
@@ -362,19 +361,19 @@ impl Mixed {
 }
 
 impl Fill {
-    /// As many transactions as the keys need; the last may put a few keys more.
+    /// Sends as many transactions as the keys need. The last one may put a few keys more.
     pub(crate) fn plan(&self) -> io::Result<Plan> {
         Ok(Plan {
             connections: FILL_CONNECTIONS,
             clients: self.clients.max(1),
-            until: Until::Total(self.target.key_space_size.div_ceil(self.txn_ops.max(1))),
-            ..Plan::at(self.target.reach.site()?)
+            until: Until::Total(self.keys.key_space_size.div_ceil(self.txn_ops.max(1))),
+            ..Plan::at(self.keys.server.target()?)
         })
     }
 
     pub(crate) fn workload(&self) -> io::Result<Workload> {
-        self.target.workload(
-            Shape::TxnPut {
+        self.keys.workload(
+            RequestKind::TxnPut {
                 operations: self.txn_ops,
             },
             true,
@@ -386,7 +385,7 @@ fn invalid(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, what)
 }
 
-/// A number with one of the units ms, s and m.
+/// Parses a number with the unit ms, s or m.
 fn duration(text: &str) -> Result<Duration, String> {
     let number_end = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')

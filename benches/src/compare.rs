@@ -1,4 +1,4 @@
-//! Runs the workloads against etcd and MetaStore in turns and collects what both did.
+//! Compares etcd with MetaStore: runs the same workloads against both, in rounds.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -6,28 +6,32 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::arguments::{Compare, Side, SuiteName};
-use crate::conversation::Site;
-use crate::drive::{self, Plan};
-use crate::measurement::{Figure, Measurement};
-use crate::report::shown;
-use crate::schedule::Until;
-use crate::server::{Installation, Server};
-use crate::suite::{self, KEY_BYTES, Row, SMALL_KEYS, Store, VALUE_BYTES};
-use crate::table::{Gauge, Results, Turn};
-use crate::workload::{Shape, Space, Workload};
+use crate::client::session::Target;
+use crate::compare::kv_suite::{KEY_BYTES, Row, SMALL_KEYS, Store, VALUE_BYTES};
+use crate::compare::server::{Server, ServerConfig};
+use crate::compare::table::{Gauge, Results, Sample};
+use crate::measurement::report::format_duration;
+use crate::measurement::{Measurement, Metric};
+use crate::workloads::driver::{self, Plan};
+use crate::workloads::kv::{KeySpace, RequestKind, Workload};
+use crate::workloads::schedule::Until;
 
-use scenarios::Scenario;
+use stream_suite::Scenario;
 
-mod clusters;
-mod scenarios;
+pub(crate) mod cluster;
+mod cluster_suite;
+pub(crate) mod kv_suite;
+pub(crate) mod server;
+mod stream_suite;
+pub(crate) mod table;
 
-/// Performs the comparison and prints its tables; answers whether no request failed.
+/// Runs the comparison and prints its tables. Returns whether nothing failed.
 pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
-    let asked = |name: &str| options.row.as_ref().is_none_or(|part| name.contains(part));
-    let rows = suite::rows(options.suite).iter().copied();
-    let rows: Vec<Row> = rows.filter(|row| asked(row.name)).collect();
-    let streams = scenarios::of(options.suite).into_iter();
-    let streams: Vec<Scenario> = streams.filter(|row| asked(row.name)).collect();
+    let selected = |name: &str| options.row.as_ref().is_none_or(|part| name.contains(part));
+    let rows = kv_suite::rows(options.suite).iter().copied();
+    let rows: Vec<Row> = rows.filter(|row| selected(row.name)).collect();
+    let streams = stream_suite::of(options.suite).into_iter();
+    let streams: Vec<Scenario> = streams.filter(|row| selected(row.name)).collect();
     let directory = match &options.dir {
         Some(parent) => tempfile::tempdir_in(parent)?,
         None => tempfile::tempdir()?,
@@ -43,32 +47,32 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     }
     comparison.scenarios(&streams)?;
     if options.suite == SuiteName::Cluster {
-        comparison.clusters(options, directory.path(), asked)?;
+        comparison.cluster_suite(options, directory.path(), selected)?;
     }
     print!("{}", comparison.results);
     Ok(comparison.results.failures.is_empty())
 }
 
-/// What is compared, how long each turn takes, and what came of it so far.
+/// Servers, settings and results of a comparison.
 struct Comparison {
-    contestants: Vec<Installation>,
+    server_configs: Vec<ServerConfig>,
     rounds: usize,
-    /// How often servers are started to learn how long that takes.
+    /// Number of starts to measure.
     starts: usize,
-    turn: Duration,
+    round_duration: Duration,
     warmup: Duration,
     large_keys: u64,
-    /// How often a cluster loses its leader, or has another one.
+    /// How often the leader of a cluster is killed, and how often it is moved.
     trials: usize,
     results: Results,
 }
 
 impl Comparison {
     fn new(options: &Compare, directory: &Path) -> io::Result<Self> {
-        let mut contestants = Vec::new();
+        let mut server_configs = Vec::new();
         let mut sides = Vec::new();
         for (name, binary, arguments) in programs(options)? {
-            contestants.push(Installation::new(binary, arguments, directory.join(name))?);
+            server_configs.push(ServerConfig::new(binary, arguments, directory.join(name))?);
             sides.push(name);
         }
         let quick = options.quick;
@@ -79,10 +83,10 @@ impl Comparison {
         }
         .max(1);
         Ok(Self {
-            contestants,
+            server_configs,
             rounds,
             starts: rounds.min(3),
-            turn: Duration::from_millis(if quick { 1000 } else { 5000 }),
+            round_duration: Duration::from_millis(if quick { 1000 } else { 5000 }),
             warmup: Duration::from_millis(if quick { 300 } else { 1000 }),
             large_keys: options
                 .keys
@@ -94,16 +98,16 @@ impl Comparison {
 
     fn small(&mut self, rows: &[Row]) -> io::Result<()> {
         let mut starts = Gauge::new(
-            "start with no data to first answer",
+            "start with no data to first response",
             "ms",
-            self.contestants.len(),
+            self.server_configs.len(),
         );
         let mut servers = Vec::new();
         for round in 0..self.starts {
-            for (side, contestant) in self.contestants.iter().enumerate() {
-                contestant.clear()?;
-                let server = contestant.start()?;
-                starts.values[side].push(milliseconds(server.first_answer));
+            for (side, config) in self.server_configs.iter().enumerate() {
+                config.clear()?;
+                let server = config.start()?;
+                starts.values[side].push(milliseconds(server.first_response));
                 if round + 1 == self.starts {
                     servers.push(server)
                 } else {
@@ -115,25 +119,25 @@ impl Comparison {
         for (side, server) in servers.iter().enumerate() {
             self.fill(side, server, SMALL_KEYS)?;
         }
-        self.take_turns(rows, Store::Small, SMALL_KEYS, &servers)?;
+        self.run_rounds(rows, Store::Small, SMALL_KEYS, &servers)?;
         servers.into_iter().try_for_each(Server::stop)
     }
 
     fn large(&mut self, rows: &[Row]) -> io::Result<()> {
         let keys = self.large_keys;
-        let sides = self.contestants.len();
+        let sides = self.server_configs.len();
         let mut servers = Vec::new();
         let mut filling = Gauge::new("fill, 100 puts per txn: keys per second", "keys/s", sides);
         let mut resident = Gauge::new("memory per key, resident", "bytes", sides);
         let mut anonymous = Gauge::new("memory per key, anonymous", "bytes", sides);
         let mut files = Gauge::new("data directory after the fill, per key", "bytes", sides);
         for side in 0..sides {
-            self.contestants[side].clear()?;
-            let server = self.contestants[side].start()?;
+            self.server_configs[side].clear()?;
+            let server = self.server_configs[side].start()?;
             let before = server.usage()?;
             let filled = self.fill(side, &server, keys)?;
-            // What was garbage of the fill alone may be given back now.
-            std::thread::sleep(SETTLE);
+            // Let the server free memory that only the fill needed.
+            std::thread::sleep(SETTLE_TIME);
             let after = server.usage()?;
             let puts = filled.throughput() * keys_of(FILL_OPERATIONS);
             filling.values[side].push(puts);
@@ -143,27 +147,31 @@ impl Comparison {
                 before.anonymous_bytes,
                 keys,
             ));
-            files.values[side].push(per_key(self.contestants[side].data_bytes()?, 0, keys));
+            files.values[side].push(per_key(self.server_configs[side].data_bytes()?, 0, keys));
             servers.push(server);
         }
-        let mut restarts = Gauge::new("restart with the large store to first answer", "ms", sides);
+        let mut restarts = Gauge::new(
+            "restart with the large store to first response",
+            "ms",
+            sides,
+        );
         for _ in 0..self.starts {
             for side in 0..sides {
                 servers.remove(0).stop()?;
-                let server = self.contestants[side].start()?;
-                restarts.values[side].push(milliseconds(server.first_answer));
+                let server = self.server_configs[side].start()?;
+                restarts.values[side].push(milliseconds(server.first_response));
                 servers.push(server);
             }
         }
         self.results
             .gauges
             .extend([filling, resident, anonymous, files, restarts]);
-        self.take_turns(rows, Store::Large, keys, &servers)?;
+        self.run_rounds(rows, Store::Large, keys, &servers)?;
         servers.into_iter().try_for_each(Server::stop)
     }
 
-    /// Every row of `store`, round by round, each server in its turn.
-    fn take_turns(
+    /// Runs every row of `store` in rounds. In each round the servers are measured one after the other.
+    fn run_rounds(
         &mut self,
         rows: &[Row],
         store: Store,
@@ -171,32 +179,32 @@ impl Comparison {
         servers: &[Server],
     ) -> io::Result<()> {
         for row in rows.iter().filter(|row| row.store == store) {
-            let mut turns: Vec<Vec<Turn>> = servers.iter().map(|_| Vec::new()).collect();
+            let mut samples: Vec<Vec<Sample>> = servers.iter().map(|_| Vec::new()).collect();
             for round in 0..self.rounds {
                 for (side, server) in servers.iter().enumerate() {
                     let plan = Plan {
                         connections: row.connections,
                         clients: row.clients,
-                        until: Until::Elapsed(self.turn),
+                        until: Until::Elapsed(self.round_duration),
                         warmup: self.warmup,
-                        ..Plan::at(site(server))
+                        ..Plan::at(target(server))
                     };
-                    // Both servers see the same keys, each round others.
-                    let mut workload = workload(server, row.shape, keys, false, 1 + round as u64)?;
-                    let measurement = drive::run(&plan, &mut workload)?;
-                    self.note_failures(side, row.name, &measurement);
+                    // Both servers get the same keys. Each round uses different ones.
+                    let mut workload = workload(server, row.kind, keys, false, 1 + round as u64)?;
+                    let measurement = driver::run(&plan, &mut workload)?;
+                    self.add_failures(side, row.name, &measurement);
                     eprintln!(
                         "{}, {}, round {}: {:.0}/s, p99 {}",
                         row.name,
                         self.results.sides[side],
                         round + 1,
                         measurement.throughput(),
-                        shown(measurement.latency.quantile(0.99)),
+                        format_duration(measurement.latency.quantile(0.99)),
                     );
-                    turns[side].push(Turn::from(&measurement));
+                    samples[side].push(Sample::from(&measurement));
                 }
             }
-            self.results.rows.push((row.name, turns));
+            self.results.rows.push((row.name, samples));
         }
         Ok(())
     }
@@ -207,37 +215,37 @@ impl Comparison {
             connections: 4,
             clients: 16,
             until: Until::Total(keys.div_ceil(FILL_OPERATIONS)),
-            ..Plan::at(site(server))
+            ..Plan::at(target(server))
         };
-        let shape = Shape::TxnPut {
+        let kind = RequestKind::TxnPut {
             operations: FILL_OPERATIONS,
         };
-        let measurement = drive::run(&plan, &mut workload(server, shape, keys, true, 1)?)?;
-        self.note_failures(side, "fill", &measurement);
+        let measurement = driver::run(&plan, &mut workload(server, kind, keys, true, 1)?)?;
+        self.add_failures(side, "fill", &measurement);
         eprintln!(
             "fill, {}: {keys} keys in {}",
             self.results.sides[side],
-            shown(measurement.elapsed)
+            format_duration(measurement.elapsed)
         );
         Ok(measurement)
     }
 
-    /// Takes over the figures of a row.
-    fn note_figures(&mut self, side: usize, row: &str, figures: &[Figure]) {
-        let sides = self.contestants.len();
-        for figure in figures {
-            let name = format!("{row}: {}", figure.name);
+    /// Adds the metrics of a row to the results.
+    fn add_metrics(&mut self, side: usize, row: &str, metrics: &[Metric]) {
+        let sides = self.server_configs.len();
+        for metric in metrics {
+            let name = format!("{row}: {}", metric.name);
             let gauges = &mut self.results.gauges;
-            let place = gauges.iter().position(|gauge| gauge.name == name);
-            let place = place.unwrap_or_else(|| {
-                gauges.push(Gauge::new(name, figure.unit, sides));
+            let index = gauges.iter().position(|gauge| gauge.name == name);
+            let index = index.unwrap_or_else(|| {
+                gauges.push(Gauge::new(name, metric.unit, sides));
                 gauges.len() - 1
             });
-            gauges[place].values[side].push(figure.value);
+            gauges[index].values[side].push(metric.value);
         }
     }
 
-    fn note_failures(&mut self, side: usize, row: &str, measurement: &Measurement) {
+    fn add_failures(&mut self, side: usize, row: &str, measurement: &Measurement) {
         for (failure, count) in &measurement.failures {
             self.results.failures.push(format!(
                 "{}, {row}: {count} × {failure}",
@@ -247,33 +255,33 @@ impl Comparison {
     }
 }
 
-fn site(server: &Server) -> Site {
-    Site {
+fn target(server: &Server) -> Target {
+    Target {
         endpoint: server.endpoint(),
         server_pid: Some(server.pid()),
-        patience: PATIENCE,
+        timeout: TIMEOUT,
     }
 }
 
 fn workload(
     server: &Server,
-    shape: Shape,
+    kind: RequestKind,
     keys: u64,
     sequential: bool,
     seed: u64,
 ) -> io::Result<Workload> {
-    let space = Space {
+    let space = KeySpace {
         key_bytes: KEY_BYTES,
         value_bytes: VALUE_BYTES,
         keys,
         sequential,
         seed,
     };
-    Workload::new(&server.endpoint().to_string(), shape, space)
+    Workload::new(&server.endpoint().to_string(), kind, space)
         .map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// The circumstances without which the numbers say little.
+/// Machine, disk and programs: the results depend on them.
 fn notes(options: &Compare, directory: &Path) -> io::Result<Vec<String>> {
     let cores = std::thread::available_parallelism()?;
     let load = std::fs::read_to_string("/proc/loadavg")?;
@@ -293,7 +301,7 @@ fn notes(options: &Compare, directory: &Path) -> io::Result<Vec<String>> {
             sync_times(directory, SYNC_WRITES * SYNC_BYTES)?,
         ),
         format!(
-            "medians over the rounds; servers take turns, {members}, default settings but for the quota"
+            "medians over the rounds; one server at a time, {members}, default settings but for the quota"
         ),
     ];
     if load.parse::<f64>().is_ok_and(|load| load > LOAD_MAX) {
@@ -309,10 +317,10 @@ fn notes(options: &Compare, directory: &Path) -> io::Result<Vec<String>> {
     Ok(notes)
 }
 
-/// Times of a synced write to a file that begins with `length` bytes on the disk: the fastest tenth, and the median.
+/// Measures a write with fdatasync to a file of `length` bytes: the fastest tenth and the median.
 ///
-/// They are the floor of every put that is not batched with others; growing a file costs a further write.
-/// The two lie far apart where something else keeps the processors busy.
+/// A put that is not batched with others takes at least this long. Extending a file costs another write. The two values
+/// are far apart if other programs use the processors.
 fn sync_times(directory: &Path, length: usize) -> io::Result<String> {
     let path = directory.join("sync");
     std::fs::write(&path, vec![0; length])?;
@@ -329,12 +337,12 @@ fn sync_times(directory: &Path, length: usize) -> io::Result<String> {
     std::fs::remove_file(&path)?;
     Ok(format!(
         "{} (median {})",
-        shown(times[times.len() / 10]),
-        shown(times[times.len() / 2])
+        format_duration(times[times.len() / 10]),
+        format_duration(times[times.len() / 2])
     ))
 }
 
-/// The programs to be measured: the name of the side, the program, and its further arguments.
+/// The programs to measure: name, path and additional arguments.
 fn programs(options: &Compare) -> io::Result<Vec<(&'static str, &Path, &[String])>> {
     let sides = [Side::Etcd, Side::Metastore].into_iter();
     let programs = sides.filter(|side| options.only.is_none_or(|only| only == *side));
@@ -369,13 +377,13 @@ fn per_key(after: u64, before: u64, keys: u64) -> f64 {
     after.saturating_sub(before) as f64 / keys as f64
 }
 
-/// Load average above which a machine is not at rest.
+/// Above this load average, other programs disturb the measurement.
 const LOAD_MAX: f64 = 0.7;
 const SYNC_WRITES: usize = 101;
 const SYNC_BYTES: usize = 4096;
 const FILL_OPERATIONS: u64 = 100;
-const PATIENCE: Duration = Duration::from_secs(30);
-const SETTLE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 const ETCD_MISSING: &str = "no etcd was given. `cargo x etcd` builds one and prints where it is; give it with --etcd. \
     With --only metastore, MetaStore is measured alone";
@@ -386,10 +394,10 @@ mod tests {
     use clap::Parser as _;
 
     use super::compare;
-    use crate::arguments::{Arguments, Verb};
+    use crate::arguments::{Arguments, Command};
 
     fn refusal(line: &str) -> String {
-        let Verb::Compare(options) = Arguments::parse_from(line.split(' ')).verb else {
+        let Command::Compare(options) = Arguments::parse_from(line.split(' ')).command else {
             panic!("{line:?} is a comparison")
         };
         compare(&options)
@@ -398,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_server_is_asked_for_with_the_way_to_get_it() {
+    fn the_error_for_a_missing_server_says_how_to_get_it() {
         assert!(refusal("bench compare").contains("cargo x etcd"));
         assert!(refusal("bench compare --only metastore").contains("--metastore"));
     }

@@ -1,36 +1,40 @@
-//! What a run measured, and how it is gathered.
+//! What a run measures.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::histogram::Histogram;
-use crate::process::{self, Usage};
-use crate::status::Failure;
+use crate::client::status::Failure;
+use crate::measurement::histogram::Histogram;
+use crate::measurement::process::Usage;
 
-/// What a run measured.
+pub(crate) mod histogram;
+pub(crate) mod process;
+pub(crate) mod report;
+
+/// The results of one run.
 pub(crate) struct Measurement {
     pub(crate) counts: Counts,
-    /// How many of them succeeded.
+    /// Successful operations.
     pub(crate) succeeded: u64,
     pub(crate) failures: BTreeMap<Failure, u64>,
-    /// Of the requests that succeeded, and the waits of those that were due and never sent.
+    /// Latencies of successful requests, and the waits of requests that were due but never sent.
     pub(crate) latency: Histogram,
-    /// Requests that were due by the rate but found no free client before the end.
+    /// Requests that were due at the given rate but were never sent, since no client was free.
     pub(crate) missed: u64,
-    /// From the first request to the last answer.
+    /// From the first request to the last response.
     pub(crate) elapsed: Duration,
-    /// Processor time of this load generator.
+    /// Processor time of the load generator.
     pub(crate) own_cpu: Duration,
-    /// Consumption of each server process before and after.
+    /// Processor time and memory of each server process, before and after.
     pub(crate) servers: Vec<(Usage, Usage)>,
-    /// Length of all successful response messages.
+    /// Total length of all successful response messages.
     pub(crate) response_bytes: u64,
-    /// What else this kind of run found out.
-    pub(crate) figures: Vec<Figure>,
+    /// Further results of this kind of run.
+    pub(crate) metrics: Vec<Metric>,
 }
 
-/// What a run counts: what was done with it, and what one of it is called.
+/// The operations that a run counts: text for their total, and the name of a single one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) done: &'static str,
@@ -38,7 +42,7 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    pub(crate) const REQUESTS: Self = Self::new("answered", "request");
+    pub(crate) const REQUESTS: Self = Self::new("requests succeeded", "request");
     pub(crate) const EVENTS: Self = Self::new("events delivered", "event");
     pub(crate) const WATCHERS: Self = Self::new("watchers created", "watcher");
     pub(crate) const RENEWALS: Self = Self::new("leases renewed", "renewal");
@@ -49,15 +53,15 @@ impl Counts {
     }
 }
 
-/// A single value with a name.
+/// A named value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Figure {
+pub(crate) struct Metric {
     pub(crate) name: &'static str,
     pub(crate) unit: &'static str,
     pub(crate) value: f64,
 }
 
-impl Figure {
+impl Metric {
     pub(crate) fn new(name: &'static str, unit: &'static str, value: f64) -> Self {
         Self { name, unit, value }
     }
@@ -74,19 +78,19 @@ impl Figure {
     }
 }
 
-/// What a run counts while it goes on.
+/// Running totals of a run.
 pub(crate) struct Tally {
     pub(crate) succeeded: u64,
     pub(crate) failures: BTreeMap<Failure, u64>,
     pub(crate) latency: Histogram,
     pub(crate) missed: u64,
     pub(crate) response_bytes: u64,
-    pub(crate) last_answer: Instant,
-    /// When each success came and how long it took, for who wants to know.
+    pub(crate) last_response: Instant,
+    /// Set if the time of each success is needed.
     pub(crate) timeline: Option<Timeline>,
 }
 
-/// Successes in the order in which they came: the time of each, and how long it took.
+/// The end and the latency of each successful request, in the order of their ends.
 pub(crate) type Timeline = Vec<(Instant, Duration)>;
 
 impl Tally {
@@ -97,16 +101,16 @@ impl Tally {
             latency: Histogram::new(),
             missed: 0,
             response_bytes: 0,
-            last_answer: start,
+            last_response: start,
             timeline: None,
         }
     }
 
-    /// Counts a success at `now` that took `latency`.
+    /// Counts a success that ended at `now`.
     pub(crate) fn succeed(&mut self, now: Instant, latency: Duration) {
         self.succeeded += 1;
         self.latency.record(latency);
-        self.last_answer = now;
+        self.last_response = now;
         if let Some(timeline) = &mut self.timeline {
             timeline.push((now, latency));
         }
@@ -116,15 +120,15 @@ impl Tally {
         *self.failures.entry(failure).or_default() += 1;
     }
 
-    /// Begins to count anew at `start`; only failures are kept, as none must pass unseen.
-    pub(crate) fn restart(&mut self, start: Instant) {
+    /// Resets all totals but the failures: a failure of the warm-up must be reported too.
+    pub(crate) fn reset(&mut self, start: Instant) {
         let failures = std::mem::take(&mut self.failures);
         *self = Self::new(start);
         self.failures = failures;
     }
 }
 
-/// Takes time and consumption from its beginning.
+/// Measures time, processor time and memory from its start on.
 pub(crate) struct Meter {
     server_pids: Vec<u32>,
     servers_before: Vec<Usage>,
@@ -133,7 +137,7 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Begins to measure; `server_pids` are the processes whose consumption is to be read.
+    /// Starts. `server_pids` are the processes to read.
     pub(crate) fn begin(server_pids: impl IntoIterator<Item = u32>) -> io::Result<Self> {
         let server_pids: Vec<u32> = server_pids.into_iter().collect();
         Ok(Self {
@@ -144,7 +148,7 @@ impl Meter {
         })
     }
 
-    /// What was counted and used since the beginning.
+    /// Ends the measurement.
     pub(crate) fn end(self, tally: Tally, counts: Counts) -> io::Result<Measurement> {
         let servers_after = usages(&self.server_pids)?;
         Ok(Measurement {
@@ -153,11 +157,11 @@ impl Meter {
             failures: tally.failures,
             latency: tally.latency,
             missed: tally.missed,
-            elapsed: tally.last_answer.saturating_duration_since(self.start),
+            elapsed: tally.last_response.saturating_duration_since(self.start),
             own_cpu: process::own_cpu() - self.own_before,
             servers: self.servers_before.into_iter().zip(servers_after).collect(),
             response_bytes: tally.response_bytes,
-            figures: Vec::new(),
+            metrics: Vec::new(),
         })
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn reserve(count: usize) -> io::Result<Vec<TcpListener>> {
     Ok(listeners)
 }
 
-/// Counts up from a number of this process's own, so that two processes seldom want the same port.
+/// Counts up from a number of this process's own, so that two processes rarely want the same port.
 fn offset() -> u16 {
     let [.., low, lower] = std::process::id().to_be_bytes();
     u16::from_be_bytes([low, lower])

@@ -1,400 +1,444 @@
-//! One member of a cluster as a value: the one door of the core.
+//! One member of a cluster as a value: the entry point of the core.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::command::{Command, Request};
-use crate::compactor::Compactor;
-use crate::input::Input;
-use crate::lease::lessor::Lessor;
-use crate::output::{Outcome, Output, Published};
-use crate::pending::{Asker, Pending, PendingProposals, Place};
-use crate::plant::Plant;
-use crate::raft::config::config;
-use crate::raft::executor::Executor;
-use crate::raft::following;
-use crate::raft::installing::Installer;
-use crate::raft::log_store::LogStore;
-use crate::raft::machine::{BadDescription, Machine, Replica};
+use crate::api::command::Request;
+use crate::api::response::CommandResponse;
+use crate::config::MemberConfig;
+use crate::raft::log_compaction::{CompactionStatus, LogCompaction};
+use crate::raft::log_storage::LogStorage;
+use crate::raft::metrics::{self, RaftStatus};
 use crate::raft::network::Network;
+use crate::raft::openraft_config::openraft_config;
 use crate::raft::outbox::{Outbox, SharedOutbox};
 use crate::raft::proposer;
-use crate::raft::receiving::Assembly;
-use crate::raft::retention::SharedRetention;
-use crate::raft::spoiling::spoilt;
-use crate::raft::trimmer::Trimmer;
+use crate::raft::recovery_faults::with_recovery_faults;
+use crate::raft::retention::SharedLogRetention;
+use crate::raft::runtime::Executor;
+use crate::raft::state_machine::{StateMachine, StateMachineData};
 use crate::raft::types::{Peer, Raft};
+use crate::state::checkpoint::BadMetadata;
+use crate::state::published::Published;
 
-mod answering;
-mod checkpointing;
-mod compacting;
-mod comparing;
-mod confirming;
+mod admission;
+mod auto_compaction;
+mod background_compaction;
+mod check_quorum;
+mod checkpoints;
+mod context;
+mod corruption_check;
 mod divergence;
-mod forwarding;
-mod forwarding_changes;
-mod leadership;
-mod leasing;
-mod letters;
-mod memberships;
-mod publishing;
-mod reading;
-mod receiving;
-mod reconfiguring;
-mod senders;
-mod settings;
-mod silence;
-mod sizes;
-mod standing;
-mod sweeping;
-mod transferring;
+mod input;
+mod input_batch;
+mod inspect;
+mod leader_transfer;
+mod lease_requests;
+mod lessor;
+mod member_discovery;
+mod membership_change;
+pub mod membership_rules;
+mod messages;
+mod output;
+mod pending_proposals;
+mod proposals;
+mod publish;
+mod read_index;
+mod request_numbers;
+mod snapshot_install;
+mod stopping;
+mod timers;
 
-pub use settings::{Recovered, Settings};
-pub use sizes::Sizes;
+pub use admission::Admission;
+pub use input::{Input, Proposal, Recovered};
+pub use input_batch::InputBatch;
+pub use output::Output;
+pub use timers::Timer;
 
-use checkpointing::Checkpoints;
-use comparing::Comparison;
-use forwarding::Forwards;
-use forwarding_changes::ForwardedChanges;
-use leadership::Leadership;
-use leasing::Asks;
-use reading::Barriers;
-use reconfiguring::Changes;
-use senders::Senders;
-use silence::Silence;
-use standing::Standing;
-use transferring::Transfers;
+use auto_compaction::AutoCompactor;
+use background_compaction::BackgroundCompaction;
+use check_quorum::CheckQuorum;
+use checkpoints::Checkpoints;
+use context::Context;
+use corruption_check::CorruptionCheck;
+use leader_transfer::LeaderTransfer;
+use lease_requests::LeaseRequests;
+use member_discovery::MemberDiscovery;
+use membership_change::MembershipChanges;
+use pending_proposals::Proposer;
+use proposals::{FinishedProposal, Proposals};
+use read_index::ReadIndex;
+use request_numbers::RequestNumbers;
+use snapshot_install::SnapshotInstall;
 
-/// A cluster member: consensus, the replicated state, and the clients that wait, without any IO.
+/// A cluster member: raft, the replicated state and the waiting clients, without any IO.
 ///
-/// The contract, in the order of its use:
-/// 1. [`Member::handle`] takes one [`Input`] and the time; time never goes backwards.
-/// 2. [`Member::poll_output`] is called until it returns `None`; each [`Output`] is performed in order.
-///    Only then comes the next input.
-/// 3. [`Member::poll_timeout`] tells when to come back with [`Input::Tick`] if nothing else happens.
+/// How to use it:
+/// 1. Call [`Member::handle`] with one [`Input`] and the time. Time never goes backwards.
+/// 2. Call [`Member::poll_output`] until it returns `None`, and perform each [`Output`] in this order. Only then comes the
+///    next input.
+/// 3. If there is no other input, call `handle` with [`Input::Tick`] at the time that [`Member::poll_timeout`] returns.
 ///
 /// Equal inputs at equal times give equal outputs, in any process.
 ///
-/// A member is not `Send`: it lives on one thread (or in one simulated node) from its creation on.
+/// A member is not `Send`: it stays on the thread that created it.
 pub struct Member {
-    id: u64,
-    settings: Settings,
-    executor: Executor,
-    raft: Raft,
-    outbox: SharedOutbox,
-    log: LogStore,
-    replica: Rc<RefCell<Replica>>,
-    proposer: proposer::Queue,
-    pending: PendingProposals,
-    forwards: Forwards,
-    barriers: Barriers,
-    leadership: Leadership,
-    silence: Silence,
-    lessor: Lessor,
-    asks: Asks,
-    compactor: Compactor,
-    changes: Changes,
-    forwarded_changes: ForwardedChanges,
-    transfers: Transfers,
-    assembly: Assembly,
-    installer: Installer,
-    standing: Standing,
-    senders: Senders,
-    comparison: Comparison,
-    outputs: VecDeque<Output>,
-    /// Answers to physical compactions, until the sweep is done.
-    until_swept: Vec<(u64, Outcome)>,
-    /// When the next slice of a sweep is due, while there is one.
-    sweep_at: Option<Duration>,
+    cx: Context,
+    /// This member was removed, or its history diverged. It takes no part any more.
+    is_stopped: bool,
+    // Requests of clients.
+    proposals: Proposals,
+    read_index: ReadIndex,
+    lease_requests: LeaseRequests,
+    membership_changes: MembershipChanges,
+    leader_transfer: LeaderTransfer,
+    // The cluster.
+    check_quorum: CheckQuorum,
+    member_discovery: MemberDiscovery,
+    corruption_check: CorruptionCheck,
+    // The state and the log.
+    auto_compactor: AutoCompactor,
+    background_compaction: BackgroundCompaction,
     checkpoints: Checkpoints,
-    trimmer: Trimmer,
-    published: Published,
-    now: Duration,
+    log_compaction: LogCompaction,
+    snapshot_install: SnapshotInstall,
 }
 
-/// How often one step lets happen what came up in it; what is left rings at once.
+/// Rounds per step. Work left after the last round sets a timeout of zero.
 const ROUNDS_MAX: usize = 3;
 
 impl Member {
     /// Starts a member from what its disk held.
     ///
     /// # Errors
-    /// When the checkpoint cannot be read.
+    /// If the checkpoint cannot be read.
     pub fn new(
-        settings: Settings,
+        settings: MemberConfig,
         recovered: Recovered,
         now: Duration,
-    ) -> Result<Self, BadDescription> {
+    ) -> Result<Self, BadMetadata> {
         let mut executor = Executor::new(settings.seed, now);
         let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(settings.incarnation)));
-        let replica = match recovered.checkpoint {
-            Some((store, description)) => Replica::restore(store, &description)?,
-            None => Replica::new(),
+        let machine_data = match recovered.checkpoint {
+            Some((store, description)) => StateMachineData::restore(store, &description)?,
+            None => StateMachineData::new(),
         };
-        let (replica, log) = spoilt(settings.planted(), replica, recovered.log);
-        let fresh = replica.last_applied.is_none() && log.entries.is_empty();
-        let replica = Rc::new(RefCell::new(replica));
-        let log_bytes = log.bytes();
-        let covered = replica.borrow().last_applied.map_or(0, |id| id.index());
-        let log = LogStore::new(log, Rc::clone(&outbox), settings.sizes.read_bytes);
-        let retention = SharedRetention::default();
-        let trimmer = Trimmer::new(log.clone(), Rc::clone(&retention), &settings);
-        let machine = Machine::new(&settings, Rc::clone(&replica), Rc::clone(&outbox));
+        let (machine_data, log) =
+            with_recovery_faults(settings.failpoints(), machine_data, recovered.log);
+        let is_new = machine_data.last_applied.is_none() && log.entries.is_empty();
+        let checkpoint_index = machine_data.last_applied.map_or(0, |id| id.index());
+        let checkpoints = Checkpoints::new(log.bytes(), checkpoint_index);
+        let state_machine = Rc::new(RefCell::new(machine_data));
+        let log = LogStorage::new(log, Rc::clone(&outbox), settings.limits.read_bytes);
+        let retention = SharedLogRetention::default();
+        let log_compaction = LogCompaction::new(log.clone(), Rc::clone(&retention), &settings);
+        let machine = StateMachine::new(&settings, Rc::clone(&state_machine), Rc::clone(&outbox));
         let network = Network::new(Rc::clone(&outbox), &settings, retention);
-        let config = Arc::new(config(&settings));
-        let started = Raft::new(settings.id, config, network, log.clone(), machine);
+        let raft_config = Arc::new(openraft_config(&settings));
+        let raft = Raft::new(settings.id, raft_config, network, log.clone(), machine);
         let raft = executor
-            .block_on(started)
-            .expect("consensus starts: its settings are checked and its log is contiguous");
-        replica.borrow_mut().is_started = true;
-        let proposer = proposer::Queue::default();
+            .block_on(raft)
+            .expect("raft starts: its configuration is checked and its log has no gaps");
+        state_machine.borrow_mut().is_started = true;
+        let proposer = proposer::ProposalQueue::default();
         executor.enter(|| proposer.run(&executor, raft.clone(), Rc::clone(&outbox)));
-        let state = replica.borrow().state.view();
-        let standing = Standing::new(&state.removed);
-        let installer = Installer::new(&raft, &outbox, &log, &replica, settings.planted());
-        let mut member = Self {
+        let view = state_machine.borrow().state.view();
+        let cx = Context {
             id: settings.id,
-            executor,
-            raft,
-            proposer,
-            pending: PendingProposals::new(settings.incarnation),
-            forwards: Forwards::new(settings.incarnation),
-            barriers: Barriers::new(settings.incarnation),
-            leadership: Leadership::default(),
-            silence: Silence::default(),
-            lessor: Lessor::of(&settings),
-            asks: Asks::new(settings.incarnation),
-            compactor: Compactor::new(settings.auto_compaction, now),
-            changes: Changes::default(),
-            forwarded_changes: ForwardedChanges::default(),
-            transfers: Transfers::default(),
-            assembly: Assembly::new(settings.election_timeout),
-            installer,
-            standing,
-            senders: Senders::new(now, settings.id, &settings.known_members),
-            comparison: Comparison::default(),
-            outputs: VecDeque::new(),
-            until_swept: Vec::new(),
-            sweep_at: sweeping::at_start(&replica, now),
-            checkpoints: Checkpoints::new(log_bytes, covered),
-            trimmer,
-            published: Published::at_start(state.kv, state.bytes_in_use),
-            outbox,
-            log,
-            replica,
-            settings,
             now,
+            published: Published::at_start(view.kv, view.bytes_in_use),
+            state_machine,
+            log,
+            raft,
+            executor,
+            proposer,
+            led_terms: BTreeSet::new(),
+            request_numbers: RequestNumbers::new(settings.incarnation),
+            lease_responses: BTreeMap::new(),
+            outbox,
+            outputs: VecDeque::new(),
+            config: settings,
         };
-        member.executor.run_until_idle(now);
-        member.bootstrap(fresh);
-        member.turn(now);
+        let config = &cx.config;
+        let mut member = Self {
+            is_stopped: false,
+            proposals: Proposals::new(config.incarnation),
+            read_index: ReadIndex::new(config.incarnation),
+            lease_requests: LeaseRequests::new(config),
+            membership_changes: MembershipChanges::default(),
+            leader_transfer: LeaderTransfer::default(),
+            check_quorum: CheckQuorum::default(),
+            member_discovery: MemberDiscovery::new(&cx, &view.removed),
+            corruption_check: CorruptionCheck::default(),
+            auto_compactor: AutoCompactor::new(config.auto_compaction, now),
+            background_compaction: BackgroundCompaction::new(&cx),
+            checkpoints,
+            log_compaction,
+            snapshot_install: SnapshotInstall::new(&cx),
+            cx,
+        };
+        member.cx.executor.run_until_idle(now);
+        member.bootstrap(is_new);
+        member.step();
         Ok(member)
     }
 
-    /// Takes one input at a time `now`, which counts from an origin of the caller's choice.
+    /// Handles one input at the time `now`, which counts from an origin of the caller's choice.
     ///
     /// # Panics
     /// If `now` lies before the time of an earlier call.
     pub fn handle(&mut self, now: Duration, input: Input) {
-        assert!(now >= self.now, "time never goes backwards");
-        self.now = now;
-        let Some(input) = self.sift(input) else {
+        assert!(now >= self.cx.now, "time never goes backwards");
+        self.cx.now = now;
+        let Some(input) = self.reject_unavailable(input) else {
             return;
         };
+        let cx = &mut self.cx;
         match input {
             Input::Tick => {}
-            Input::Propose(proposals) => self.propose(proposals, false),
-            Input::ProposeToTheEnd(proposals) => self.propose(proposals, true),
-            Input::Barrier { tokens } => self.await_barrier(tokens),
-            Input::AskLeases(queries) => self.ask_leases(queries),
-            Input::ChangeMembership { token, change } => self.change_membership(token, change),
-            Input::TransferLeader { token, to } => self.transfer_leader(token, to),
-            Input::StepDown { token } => self.step_down(token),
-            Input::Peer { from, message } => self.receive(from, message),
-            Input::PeerUnreachable { message, reason } => self.undelivered(message, reason),
-            Input::Written { up_to, result } => {
-                self.executor
-                    .enter(|| self.outbox.borrow_mut().confirm_writes(up_to, &result));
+            Input::Propose(proposals) => self.proposals.handle_requests(cx, proposals, false),
+            Input::ProposeToTheEnd(proposals) => {
+                self.proposals.handle_requests(cx, proposals, true)
             }
-            Input::Checkpointed { index, result } => self.checkpointed(index, result),
+            Input::ReadIndex { tokens } => self.read_index.handle_reads(cx, tokens),
+            Input::LeaseRequests(queries) => {
+                self.lease_requests.handle_requests(cx, queries);
+                self.confirm_lease_requests();
+            }
+            Input::ChangeMembership { token, change } => {
+                self.membership_changes.handle_request(cx, token, change);
+            }
+            Input::TransferLeader { token, to } => {
+                self.leader_transfer.handle_transfer(cx, token, to);
+            }
+            Input::StepDown { token } => self.leader_transfer.handle_step_down(cx, token),
+            Input::Peer { from, message } => self.handle_message(from, message),
+            Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
+            Input::Written { up_to, result } => cx.executor.enter(|| {
+                cx.outbox.borrow_mut().confirm_writes(up_to, &result);
+            }),
+            Input::Checkpointed { index, result } => {
+                self.checkpoints.handle_result(cx, index, result);
+            }
         }
-        self.turn(now);
+        self.step();
     }
 
-    /// The next thing to do, until there is none.
+    /// The next output, until there is none.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        self.cx.outputs.pop_front()
     }
 
-    /// When to call [`Member::handle`] again if no input comes before.
+    /// When to call [`Member::handle`] again if there is no other input before.
     pub fn poll_timeout(&self) -> Option<Duration> {
-        if self.standing.is_over() {
-            return None;
-        }
-        let raft = self.executor.next_deadline().map(|at| at.to_epoch());
-        let at_once = (!self.executor.is_idle()).then_some(self.now);
-        raft.into_iter()
-            .chain(at_once)
-            .chain(self.pending.deadline())
-            .chain(self.leadership.alarm())
-            .chain(self.forwards_alarm())
-            .chain(self.barriers_alarm())
-            .chain(self.sweep_at)
-            .chain(self.leases_alarm())
-            .chain(self.compactor.next_alarm())
-            .chain(self.changes.alarm(self.now))
-            .chain(self.forwarded_changes.alarm(self.now))
-            .chain(self.transfers.alarm())
-            .chain(self.assembly.alarm())
-            .chain(self.senders_alarm())
-            .chain(
-                self.comparison
-                    .alarm(self.now, self.settings.election_timeout),
-            )
-            .min()
+        self.next_timer().map(|(at, _)| at)
     }
 
     /// The member's id.
     pub fn id(&self) -> u64 {
-        self.id
+        self.cx.id
     }
 
-    /// What readers see now.
+    /// What clients see now.
     pub fn published(&self) -> &Published {
-        &self.published
+        &self.cx.published
     }
 
-    /// Whether, by all that it has applied, this is a member, and votes if it is to: one that joins catches up first.
+    /// Whether this is a member that votes, or a learner, as far as it has applied the log. False for a joining voter that has
+    /// yet to catch up.
     pub fn votes_if_it_should(&self) -> bool {
-        let replica = self.replica.borrow();
-        let membership = replica.membership.membership();
+        let state_machine = self.cx.state_machine.borrow();
+        let membership = state_machine.membership.membership();
         let mut configs = membership.get_joint_config().iter();
-        membership
-            .get_node(&self.id)
-            .is_some_and(|peer| !peer.joins || configs.all(|voters| voters.contains(&self.id)))
+        membership.get_node(&self.cx.id).is_some_and(|peer| {
+            !peer.auto_promote || configs.all(|voters| voters.contains(&self.cx.id))
+        })
     }
 
-    /// The fingerprint of the replicated state, see [`crate::state::State::hash`].
-    pub fn state_hash(&self) -> u64 {
-        self.replica.borrow().state.hash()
-    }
-
-    /// Whether it is in the middle of an entry that deletes many keys.
-    pub fn is_deleting(&self) -> bool {
-        self.replica.borrow().is_deleting
-    }
-
-    /// Bytes of the log entries kept in memory, roughly.
-    pub fn log_bytes(&self) -> usize {
-        self.trimmer.log_bytes()
-    }
-
-    /// Checks the invariants of the replicated state.
-    ///
-    /// # Panics
-    /// In words, when one is broken.
-    pub fn validate(&self) {
-        self.replica.borrow().state.validate();
-    }
-
-    fn bootstrap(&mut self, fresh: bool) {
-        let raft = self.raft.clone();
-        if fresh && !self.settings.initial_members.is_empty() {
+    /// Creates the cluster if this is one of its first members. A single voter is elected at once.
+    fn bootstrap(&mut self, is_new: bool) {
+        let (cx, raft) = (&self.cx, self.cx.raft.clone());
+        if is_new && !cx.config.initial_members.is_empty() {
             let peer = |urls: &Vec<String>| Peer {
                 urls: urls.clone(),
-                joins: true,
+                auto_promote: true,
             };
-            let first = self.settings.initial_members.iter();
-            let members: BTreeMap<u64, Peer> = first.map(|(id, urls)| (*id, peer(urls))).collect();
+            let initial = cx.config.initial_members.iter();
+            let members: BTreeMap<u64, Peer> =
+                initial.map(|(id, urls)| (*id, peer(urls))).collect();
             assert!(
-                members.contains_key(&self.id),
+                members.contains_key(&cx.id),
                 "a member starts only a cluster that it belongs to"
             );
-            drop(
-                self.executor
-                    .spawn(async move { raft.initialize(members).await }),
-            );
-        } else if following::is_only_voter(&following::newest_membership(&self.raft), self.id) {
-            // Nobody else can lead, so waiting for an election timeout would only be a delay.
-            drop(
-                self.executor
-                    .spawn(async move { raft.trigger().elect(false).await }),
-            );
+            cx.spawn(async move { raft.initialize(members).await });
+        } else if metrics::is_only_voter(&metrics::newest_membership(&raft), cx.id) {
+            // No other member can lead, so there is no need to wait for an election timeout.
+            cx.spawn(async move { raft.trigger().elect(false).await });
         }
     }
 
-    /// Proposes something that no client asked for. Whoever does bounds how much of it is under way.
-    fn propose_internally(&mut self, asker: Asker, request: Request) {
-        let command = Command::from(request);
-        let number = self.pending.add(Pending {
-            asker,
-            deadline: self.now + self.settings.request_timeout,
-            command: command.clone(),
-            place: Place::Here,
-            to_the_end: false,
-        });
-        if self.settings.planted().is(Plant::FollowersEndLeases) {
-            // By the way that clients' proposals take.
-            return self.forwards.wait(number);
-        }
-        let term = self.published.term;
-        self.executor
-            .enter(|| self.proposer.push(term, number, command));
-    }
-
-    /// Lets everything that can happen at this time happen, and collects what came of it.
-    fn turn(&mut self, now: Duration) {
+    /// Does everything that is due at this time.
+    fn step(&mut self) {
         for _ in 0..ROUNDS_MAX {
-            self.go_round(now);
-            let proposed = self.tend_leases();
-            let proposed = self.tend_compactor() || proposed;
-            let started = self.tend_membership();
-            let started = self.tend_transfers() || started;
-            let leads = following::leads(&self.raft);
-            let compared = self.tend_comparison(leads);
-            let asked = self.tend_senders() || compared;
-            let more = self.tend_standing(leads) || asked || started || proposed || self.has_more();
-            if !more {
+            self.run_raft();
+            if !self.poll_protocols() {
                 break;
             }
         }
-        self.assembly.drop_silent(now);
-        self.consider_checkpoint();
+        self.snapshot_install.poll(&self.cx);
+        self.checkpoints.poll(&mut self.cx);
     }
 
-    /// Whether something that came up in a round can go on at once.
-    fn has_more(&self) -> bool {
-        let alarms = self
-            .forwards_alarm()
-            .into_iter()
-            .chain(self.barriers_alarm());
-        // Readers have to be told of a verdict.
-        let is_convicted = self.standing.is_corrupt() && self.comparison.is_settled();
-        let untold = is_convicted && self.published.refusal.is_none();
-        untold || alarms.min().is_some_and(|at| at <= self.now)
+    /// The first half of a round: hands raft what waits for it, lets it run, publishes the new state and answers proposals and
+    /// reads.
+    fn run_raft(&mut self) {
+        self.proposals.send_queued(&mut self.cx);
+        self.check_quorum.poll(&self.cx);
+        let forward = |cx: &mut Context, request| self.lease_requests.forward(cx, request);
+        self.read_index.start(&mut self.cx, forward);
+        // This comes before raft applies anything. Compacted revisions stay until a view with the new compact revision is
+        // published, so that a watcher that has everything up to the view before finds what follows.
+        self.background_compaction.poll(&mut self.cx);
+        self.cx.executor.run_until_idle(self.cx.now);
+        let finished = self.proposals.take_raft_results(&mut self.cx);
+        self.flush_outbox();
+        self.handle_raft_status();
+        self.respond_to_proposals(finished);
+        self.proposals.poll(&mut self.cx);
+        let confirmed = self.read_index.poll(&mut self.cx);
+        self.lease_requests.handle_confirmed(confirmed);
+        let timeout_error = self.check_quorum.timeout_error(&self.cx);
+        let contact_since = self.check_quorum.contact_since();
+        self.proposals
+            .expire(&mut self.cx, contact_since, &timeout_error);
+        self.proposals.send_results(&mut self.cx);
+        self.handle_internal_results();
     }
 
-    fn go_round(&mut self, now: Duration) {
-        self.route();
-        self.beat();
-        self.start_barrier();
-        // Before anything is applied: what a compaction gives up stays until a view with its boundary is published, so
-        // that watchers who have everything up to the view before still find what follows.
-        if self.sweep_at.is_some_and(|at| at <= now) {
-            self.sweep();
+    /// Answers the proposals that raft has finished. Physical compactions wait until the background compaction is done. It may
+    /// already be, if the proposal was forwarded to the leader.
+    fn respond_to_proposals(&mut self, finished: Vec<FinishedProposal>) {
+        for finished in finished {
+            match finished {
+                FinishedProposal {
+                    proposer: Proposer::Client(token),
+                    result: Ok(response @ CommandResponse::Compact { physical: true, .. }),
+                    ..
+                } if self.background_compaction.is_running() => {
+                    self.background_compaction
+                        .respond_when_done(token, response);
+                }
+                finished => self.proposals.respond(&mut self.cx, finished),
+            }
         }
-        self.executor.run_until_idle(now);
-        let ended = self.collect_ended();
-        self.collect_messages();
-        self.publish();
-        self.answer(ended);
-        self.finish_forwards();
-        self.finish_barriers();
-        self.expire();
-        self.send_ends();
+    }
+
+    /// Hands the results of the member's own proposals to the protocols that have made them.
+    fn handle_internal_results(&mut self) {
+        for FinishedProposal {
+            proposer, result, ..
+        } in self.proposals.take_internal_results()
+        {
+            match proposer {
+                Proposer::Lessor(proposal) => self
+                    .lease_requests
+                    .handle_proposal_result(proposal, result.err()),
+                Proposer::AutoCompaction => self.auto_compactor.handle_result(&self.cx, &result),
+                Proposer::Client(_) | Proposer::Remote { .. } => {
+                    unreachable!("clients are answered at once")
+                }
+            }
+        }
+    }
+
+    /// Publishes what has changed since raft has run, and starts what follows from it.
+    fn handle_raft_status(&mut self) {
+        let active = 2 * self.cx.config.election_timeout;
+        let status = RaftStatus::at(&self.cx.raft, self.cx.now, active);
+        let leader = self.check_quorum.update(&self.cx, &status);
+        self.compact_log(&status);
+        self.background_compaction.handle_applied(&self.cx);
+        self.publish(&status, leader);
+        self.cx.update_led_terms();
+    }
+
+    /// The second half of a round: the protocols react to the new state. Returns whether there is work for another round.
+    fn poll_protocols(&mut self) -> bool {
+        let mut has_work = self.poll_lease_requests();
+        has_work |= self.poll_auto_compaction();
+        let timeout_error = self.check_quorum.timeout_error(&self.cx);
+        has_work |= self.membership_changes.poll(&mut self.cx, &timeout_error);
+        has_work |= self.poll_leader_transfer();
+        let is_raft_leader = metrics::leads(&self.cx.raft);
+        has_work |= self.corruption_check.poll(&self.cx, is_raft_leader);
+        self.report_corruption();
+        has_work |= self.member_discovery.poll(&self.cx);
+        has_work |= self.member_discovery.poll_removed(&self.cx, is_raft_leader);
+        if !self.is_stopped && self.member_discovery.is_removed(&self.cx, is_raft_leader) {
+            self.stop(Output::Removed);
+        }
+        has_work || self.has_ready_requests()
+    }
+
+    /// Whether requests can go on at once, or clients have yet to see that this member is corrupt.
+    fn has_ready_requests(&self) -> bool {
+        let proposals = self.proposals.send_at(&self.cx).into_iter();
+        let next = proposals.chain(self.read_index.deadline(&self.cx)).min();
+        let is_corrupt = self.corruption_check.is_confirmed();
+        let is_unpublished = is_corrupt && self.cx.published.refusal.is_none();
+        is_unpublished || next.is_some_and(|at| at <= self.cx.now)
+    }
+
+    fn poll_lease_requests(&mut self) -> bool {
+        let leader_term = self.check_quorum.raft_leader_term();
+        let proposals = self.lease_requests.poll(&mut self.cx, leader_term);
+        self.confirm_lease_requests();
+        let has_proposals = !proposals.is_empty();
+        for (proposal, request) in proposals {
+            let proposer = Proposer::Lessor(proposal);
+            self.proposals.propose(&self.cx, proposer, request);
+        }
+        has_proposals
+    }
+
+    /// Lease requests for this leader wait for a quorum check together with the linearizable reads.
+    fn confirm_lease_requests(&mut self) {
+        let requests = self.lease_requests.take_unconfirmed();
+        self.read_index.handle_lease_requests(requests);
+    }
+
+    fn poll_auto_compaction(&mut self) -> bool {
+        let Some(request) = self.auto_compactor.poll(&self.cx) else {
+            return false;
+        };
+        let request = Request::Compact(request);
+        self.proposals
+            .propose(&self.cx, Proposer::AutoCompaction, request);
+        true
+    }
+
+    /// A corrupt leader gives up leadership without a request.
+    fn poll_leader_transfer(&mut self) -> bool {
+        let is_corrupt = self.corruption_check.is_corrupt();
+        is_corrupt && self.leader_transfer.resign(&self.cx)
+            || self.leader_transfer.poll(&mut self.cx)
+    }
+
+    fn compact_log(&mut self, status: &RaftStatus) {
+        let status = {
+            let state_machine = self.cx.state_machine.borrow();
+            CompactionStatus {
+                applied: state_machine.last_applied.map_or(0, |id| id.index()),
+                snapshot: status.snapshot,
+                replicated: status.replicated,
+                state_bytes: state_machine.state.kv().bytes_in_use(),
+            }
+        };
+        self.log_compaction
+            .poll(&self.cx.executor, &self.cx.raft, status);
     }
 }
 

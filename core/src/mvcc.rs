@@ -1,31 +1,38 @@
-//! The multi-version store: every change of every key since the last compaction, readable at any revision.
+//! The multi-version store. It holds every change of every key since the last compaction, readable at any revision.
 //!
-//! - [`Store`] is the writer. It applies requests one at a time; all its effects come back as [`Changes`].
-//! - [`View`] is the whole state at one revision, taken in O(1); it reads on any thread and never sees a later write.
+//! - [`Store`] is the only writer. It applies one request at a time and returns all effects as [`Changes`].
+//! - [`View`] is the whole state at one revision. Taking one is O(1). Any thread can read it, and it never sees later
+//!   writes.
 //!
-//! Revisions start at 1 on an empty store; every command that changes a key takes the next one, and all its changes
-//! share it. A compaction moves the boundary at once and removes nothing itself: [`Store::sweep`] does so bit by
-//! bit. What a member answers never depends on how far its sweep came; only [`Store::bytes_in_use`] does.
+//! An empty store is at revision 1. Every command that changes a key takes the next revision, and all its changes share
+//! it.
+//!
+//! A compaction only moves the compact revision. [`Store::remove_compacted`] removes the compacted records later, in small steps.
+//! Responses never depend on how far that removal is; only [`Store::bytes_in_use`] does.
 
 mod bulk_delete;
 pub mod changes;
+pub(crate) mod encoding;
 pub mod entries;
 pub mod event_log;
 pub mod events;
 mod hash;
 pub mod history;
 pub mod keyspace;
+pub mod leases;
 pub(crate) mod range;
 pub mod range_stream;
 pub mod record;
 mod retained;
 pub mod store;
 mod sweep;
+pub mod txn;
 mod validate;
 pub mod view;
+pub mod work;
 pub(crate) mod write;
 
-pub(crate) use bulk_delete::{BulkDelete, BulkDeleted};
+pub(crate) use bulk_delete::{BulkDelete, BulkDeleteResponse};
 pub use changes::{Change, Changes};
 pub use entries::Entries;
 pub use events::{Events, RevisionEvents};
@@ -33,14 +40,14 @@ pub use hash::Compaction;
 pub use range::is_in_key_order;
 pub use range_stream::RangeStream;
 pub use record::Record;
-pub use store::{COMPACTIONS_MAX, Store, Sweep};
+pub use store::{COMPACTIONS_MAX, CompactionProgress, Store};
 pub use view::View;
 
 pub(crate) use view::NEVER_COMPACTED;
 
 use metastore_proto::etcdserverpb::ResponseHeader;
 
-/// A header of which the store knows only the revision; the other fields are the member's to fill.
+/// A response header with only the revision set. The member fills in the other fields.
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         revision,

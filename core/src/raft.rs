@@ -1,41 +1,45 @@
-//! Consensus: openraft on a stepped executor. openraft ends at this folder's door.
+//! Raft, by openraft. No other folder of the core uses openraft.
 //!
-//! openraft is written against an asynchronous runtime, a log store, a state machine and a network. All
-//! four are values on the member's thread: [`executor`] polls its tasks only when told to, with the time it
-//! is told; [`log_store`] and [`machine`] hold the log and the state; [`network`] writes letters. So the
-//! whole of consensus is a machine like the others: put something in, run until idle, take things out.
+//! openraft needs an asynchronous runtime, a log storage, a state machine and a network. Here all four are values on
+//! the member's thread. [`runtime`] polls tasks only when it is told to, and is told the time. [`log_storage`] and
+//! [`state_machine`] hold the log and the state. [`network`] queues messages. So raft is a state machine like the
+//! others: give it an input, run it until it is idle, take its outputs.
 
-mod alone;
 mod append_stream;
-pub(crate) mod call;
-pub(crate) mod config;
-pub mod executor;
-pub(crate) mod following;
-pub(crate) mod installing;
-pub mod log_store;
-pub mod machine;
+pub mod disk_op;
+mod force_new_cluster;
+pub(crate) mod log_compaction;
+pub mod log_storage;
+pub(crate) mod membership;
 pub mod message;
+pub(crate) mod metrics;
 pub mod network;
+pub(crate) mod openraft_config;
 pub(crate) mod outbox;
 pub(crate) mod proposer;
-pub(crate) mod receiving;
-pub(crate) mod reception;
-pub(crate) mod reconfiguration;
+pub(crate) mod read_index;
+pub(crate) mod recovery_faults;
+pub(crate) mod request_id;
 pub(crate) mod retention;
-pub(crate) mod sending;
-pub(crate) mod spoiling;
-pub(crate) mod trimmer;
+pub(crate) mod rpc;
+pub mod runtime;
+pub(crate) mod snapshot_install;
+pub(crate) mod snapshot_receive;
+pub(crate) mod snapshot_send;
+pub mod state_machine;
 pub mod types;
 mod wire;
 
-pub use alone::end_alone;
-pub use log_store::RecoveredLog;
+pub use force_new_cluster::force_new_cluster;
+pub use log_storage::RecoveredLog;
 pub use message::{MessageKind, PeerMessage};
 pub use wire::PEER_PROTOCOL;
 
-/// The log position that a checkpoint's description names: where the log after it begins.
-pub fn position_of(description: &[u8]) -> Result<Option<types::LogId>, machine::BadDescription> {
-    machine::position_of(description)
+use crate::state::checkpoint::BadMetadata;
+
+/// The log position in the metadata of a checkpoint. The log continues after it.
+pub fn position_of(description: &[u8]) -> Result<Option<types::LogId>, BadMetadata> {
+    state_machine::position_of(description)
 }
 
 #[cfg(test)]

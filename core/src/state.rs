@@ -1,23 +1,27 @@
-//! All replicated truth: a function of the log, and of nothing else.
+//! The replicated state. It depends only on the log.
 //!
-//! Two members that applied the same entries hold equal states, and [`State::hash`] proves it. What a
-//! member knows for itself alone (timers, clients that wait, files) lives elsewhere.
+//! Members that applied the same entries have equal states; compare them with [`State::hash`]. Local data (timers,
+//! waiting clients, files) is kept elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use sha1::{Digest as _, Sha1};
 
-use crate::apply_error::ApplyError;
-use crate::command::{Command, MemberAttributes, Request};
-use crate::lease::{LeaseTerms, Leases};
-use crate::membership::MembershipError;
-use crate::mvcc::{Changes, NEVER_COMPACTED, Store, Sweep, View};
-use crate::output::Outcome;
-use crate::work::Work;
+use crate::api::command::{Command, MemberAttributes, Request};
+use crate::api::error::{ApplyError, MembershipError};
+use crate::api::lease::LeaseTerms;
+use crate::api::response::CommandResponse;
+use crate::mvcc::leases::Leases;
+use crate::mvcc::work::Work;
+use crate::mvcc::{Changes, CompactionProgress, NEVER_COMPACTED, Store, View};
 
+pub mod checkpoint;
+pub mod concurrency;
 mod digest;
 mod large_delete;
+pub mod published;
+pub mod quota;
 
 pub use digest::Digest;
 pub(crate) use large_delete::LargeDelete;
@@ -26,41 +30,41 @@ pub(crate) use large_delete::LargeDelete;
 pub struct State {
     kv: Store,
     members: BTreeMap<u64, MemberAttributes>,
-    /// The ids of all members that ever left; shared with the views.
+    /// The ids of all removed members. Shared with the views.
     removed: Arc<BTreeSet<u64>>,
     digest: Digest,
-    /// The index of the last entry applied; none on an empty log.
+    /// The index of the last applied entry. `None` if the log is empty.
     applied: Option<u64>,
-    /// What was done since somebody asked; of this member alone.
+    /// The work since the last [`State::take_work`]. Local, not replicated.
     work: u64,
 }
 
-/// A state frozen at one index; taking it is O(1) in the number of keys.
+/// An immutable copy of the state at one index. Taking it is O(1) in the number of keys.
 #[derive(Clone)]
 pub struct StateView {
     /// The keys and their history.
     pub kv: View,
-    /// As [`Store::bytes_in_use`]: what the keys take, roughly, without leases.
+    /// See [`Store::bytes_in_use`]: approximately the size of the keys, without leases.
     pub bytes_in_use: u64,
-    /// The leases and their keys.
+    /// The leases with their keys.
     pub leases: Leases,
-    /// What the members published of themselves, by member id.
+    /// The published attributes of the members, by member id.
     pub members: BTreeMap<u64, MemberAttributes>,
-    /// The ids of all members that ever left.
+    /// The ids of all removed members.
     pub removed: Arc<BTreeSet<u64>>,
-    /// What every entry so far did, in short.
+    /// The checksum of the effects of all entries so far.
     pub digest: Digest,
 }
 
-/// What a checkpoint holds of a state beside its keys.
-pub struct Remainder<'a> {
-    /// What the members published of themselves.
+/// Everything in a checkpoint except the keys.
+pub struct StateMetadata<'a> {
+    /// The published attributes of the members.
     pub members: Vec<MemberAttributes>,
     /// The leases without their keys.
     pub leases: &'a [LeaseTerms],
-    /// The ids of all members that ever left.
+    /// The ids of all removed members.
     pub removed: Vec<u64>,
-    /// What every entry so far did, in short.
+    /// The checksum of the effects of all entries so far.
     pub digest: Digest,
 }
 
@@ -83,14 +87,14 @@ impl State {
         }
     }
 
-    /// The state that a checkpoint describes.
+    /// Restores the state from a checkpoint.
     ///
     /// # Errors
-    /// In words, when the leases do not fit the keys.
+    /// A description, if the leases do not match the keys.
     pub fn restore(
         mut kv: Store,
         applied: Option<u64>,
-        rest: Remainder<'_>,
+        rest: StateMetadata<'_>,
     ) -> Result<Self, &'static str> {
         kv.restore_leases(rest.leases)?;
         let members = rest.members.into_iter().map(|m| (m.member_id, m));
@@ -104,7 +108,7 @@ impl State {
         })
     }
 
-    /// The state that a snapshot in memory holds.
+    /// Restores the state from a snapshot in memory.
     pub fn from_view(view: &StateView, applied: u64) -> Self {
         let mut kv = Store::from_view(view.kv.clone(), view.bytes_in_use);
         kv.leases = view.leases.clone();
@@ -118,41 +122,45 @@ impl State {
         }
     }
 
-    /// Applies the entry at `index`. An error is an outcome like any other: every member gets the same one,
-    /// and nothing has changed.
+    /// Applies the entry at `index`. An error is a replicated result too: every member gets the same one, and the entry
+    /// changes nothing.
     ///
     /// # Panics
-    /// If `index` does not follow the last one: each apply moves the applied index by one.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Result<Outcome, ApplyError> {
-        self.apply_for(index, command, true)
+    /// If `index` does not follow the last applied index.
+    pub fn apply(&mut self, index: u64, command: &Command) -> Result<CommandResponse, ApplyError> {
+        self.apply_entry(index, command, true)
     }
 
-    /// The same where nobody waits for the outcome: what a transaction would have been answered is left out.
-    pub fn apply_unheard(&mut self, index: u64, command: &Command) -> Result<Outcome, ApplyError> {
-        self.apply_for(index, command, false)
-    }
-
-    fn apply_for(
+    /// Like [`State::apply`], but for entries without a waiting client. Responses to transactions are not built.
+    pub fn apply_without_response(
         &mut self,
         index: u64,
         command: &Command,
-        is_awaited: bool,
-    ) -> Result<Outcome, ApplyError> {
+    ) -> Result<CommandResponse, ApplyError> {
+        self.apply_entry(index, command, false)
+    }
+
+    fn apply_entry(
+        &mut self,
+        index: u64,
+        command: &Command,
+        with_response: bool,
+    ) -> Result<CommandResponse, ApplyError> {
         self.skip(index);
         let mut changes = Changes::default();
-        let outcome = self.perform(index, command, &mut changes, is_awaited);
+        let outcome = self.perform(index, command, &mut changes, with_response);
         self.work += Work::WRITE * changes.len().max(1) as u64;
-        self.digest.absorb_effects(&self.kv, &changes, &outcome);
+        self.digest.add_entry(&self.kv, &changes, &outcome);
         outcome
     }
 
-    /// Applies the entry that was applied last once more, for a fault on purpose.
+    /// Applies the last entry a second time. An injected fault.
     pub(crate) fn apply_again(&mut self, index: u64, command: &Command) {
         self.applied = index.checked_sub(1);
         let _ = self.apply(index, command);
     }
 
-    /// Forgets what was compacted, for a fault on purpose.
+    /// Resets the compact revision. An injected fault.
     pub(crate) fn forget_compaction(&mut self) {
         self.kv.view.compact_revision = NEVER_COMPACTED;
     }
@@ -162,30 +170,32 @@ impl State {
         index: u64,
         command: &Command,
         changes: &mut Changes,
-        is_awaited: bool,
-    ) -> Result<Outcome, ApplyError> {
+        with_response: bool,
+    ) -> Result<CommandResponse, ApplyError> {
         match command.request() {
-            Request::Put(put) => Ok(Outcome::Put(self.kv.put(put, changes)?)),
-            Request::DeleteRange(delete) => {
-                Ok(Outcome::DeleteRange(self.kv.delete_range(delete, changes)?))
-            }
+            Request::Put(put) => Ok(CommandResponse::Put(self.kv.put(put, changes)?)),
+            Request::DeleteRange(delete) => Ok(CommandResponse::DeleteRange(
+                self.kv.delete_range(delete, changes)?,
+            )),
             Request::Txn(txn) => {
-                let mut work = Work::of_an_entry();
-                let response = self.kv.txn_within(txn, changes, &mut work, is_awaited);
-                // The changes are counted for every command.
+                let mut work = Work::for_entry();
+                let response = self
+                    .kv
+                    .txn_with_limit(txn, changes, &mut work, with_response);
+                // The changes are added for every command, so do not count them twice.
                 self.work += work
                     .done()
                     .saturating_sub(Work::WRITE * changes.len() as u64);
                 let response = response?;
                 let succeeded = response.succeeded;
-                Ok(match is_awaited {
-                    true => Outcome::Txn(response),
-                    false => Outcome::TxnUntold { succeeded },
+                Ok(match with_response {
+                    true => CommandResponse::Txn(response),
+                    false => CommandResponse::TxnWithoutResponse { succeeded },
                 })
             }
             Request::Compact(compact) => {
                 let response = self.kv.compact(compact)?;
-                Ok(Outcome::Compact {
+                Ok(CommandResponse::Compact {
                     response,
                     physical: compact.physical,
                 })
@@ -196,65 +206,65 @@ impl State {
                 }
                 self.members
                     .insert(attributes.member_id, attributes.clone());
-                Ok(Outcome::MemberAnnounced)
+                Ok(CommandResponse::MemberAnnounced)
             }
-            Request::LeaseGrant(grant) => {
-                Ok(Outcome::LeaseGranted(self.kv.grant_lease(index, grant)?))
-            }
-            Request::LeaseRevoke(revoke) => Ok(Outcome::LeaseRevoked(
+            Request::LeaseGrant(grant) => Ok(CommandResponse::LeaseGranted(
+                self.kv.grant_lease(index, grant)?,
+            )),
+            Request::LeaseRevoke(revoke) => Ok(CommandResponse::LeaseRevoked(
                 self.kv.revoke_lease(revoke.id, changes)?,
             )),
-            Request::LeaseExpire(expiry) => Ok(Outcome::LeaseRevoked(
+            Request::LeaseExpire(expiry) => Ok(CommandResponse::LeaseRevoked(
                 self.kv.expire_lease(expiry, changes)?,
             )),
             Request::LeaseRemaining(times) => {
                 self.kv.record_remaining(times);
-                Ok(Outcome::LeaseRemainingRecorded)
+                Ok(CommandResponse::LeaseRemainingRecorded)
             }
         }
     }
 
-    /// Passes an entry that asks nothing of the state (a leader's blank entry, a membership).
+    /// Skips an entry without a command, such as a blank or membership entry.
     ///
     /// # Panics
-    /// As [`State::apply`].
+    /// See [`State::apply`].
     pub fn skip(&mut self, index: u64) {
         let expected = self.applied.map_or(0, |applied| applied + 1);
-        assert_eq!(index, expected, "each apply moves the applied index by one");
+        assert_eq!(index, expected, "entries are applied in order without gaps");
         self.applied = Some(index);
     }
 
-    /// Passes an entry that changes the membership: these members leave, and never come back.
+    /// Applies an entry that removes members. Their ids are never used again.
     ///
     /// # Panics
-    /// As [`State::apply`].
+    /// See [`State::apply`].
     pub fn remove_members(&mut self, index: u64, ids: &[u64]) {
         self.skip(index);
         for id in ids {
             self.members.remove(id);
-            self.digest.absorb_removal(*id);
+            self.digest.add_removed_member(*id);
         }
         if !ids.is_empty() {
             Arc::make_mut(&mut self.removed).extend(ids);
         }
     }
 
-    /// The ids of all members that ever left.
+    /// The ids of all removed members.
     pub fn removed(&self) -> &Arc<BTreeSet<u64>> {
         &self.removed
     }
 
-    /// What every entry so far did, in short.
+    /// The checksum of the effects of all entries so far.
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// The index of the last entry applied.
+    /// The index of the last applied entry.
     pub fn applied(&self) -> Option<u64> {
         self.applied
     }
 
-    /// How much was done since the last time that this was asked, in the units of [`Work`].
+    /// Returns the work since the last call, in the units of [`Work`].
     pub(crate) fn take_work(&mut self) -> u64 {
         std::mem::take(&mut self.work)
     }
@@ -264,12 +274,12 @@ impl State {
         &self.kv
     }
 
-    /// Frees what compaction has given up, looking at `changes_max` changes; local work that no answer shows.
-    pub fn sweep(&mut self, changes_max: usize) -> Sweep {
-        self.kv.sweep(changes_max)
+    /// Removes compacted records. Looks at no more than `changes_max` changes. Local: no response depends on it.
+    pub fn remove_compacted(&mut self, changes_max: usize) -> CompactionProgress {
+        self.kv.remove_compacted(changes_max)
     }
 
-    /// A frozen copy.
+    /// An immutable copy of the state.
     pub fn view(&self) -> StateView {
         StateView {
             kv: self.kv.view(),
@@ -281,7 +291,7 @@ impl State {
         }
     }
 
-    /// A fingerprint of all replicated content: equal on every member at one index.
+    /// A hash of the whole replicated state. At the same index it is equal on every member.
     pub fn hash(&self) -> u64 {
         let mut bytes = self.kv.state_hash().to_le_bytes().to_vec();
         for attributes in self.members.values() {
@@ -296,32 +306,29 @@ impl State {
         u64::from_be_bytes(std::array::from_fn(|i| digest[i]))
     }
 
-    /// Checks what must always hold across the rooms.
+    /// Checks the invariants of the state.
     ///
     /// # Panics
-    /// In words, when something does not.
+    /// If an invariant is broken.
     pub fn validate(&self) {
         self.kv.validate();
         for (id, lease) in self.kv.leases().iter() {
-            assert!(id != 0, "lease 0 stands for none");
-            let seconds = 1..=crate::lease::TTL_SECONDS_MAX;
+            assert!(id != 0, "no lease has the id 0");
+            let seconds = 1..=crate::api::lease::TTL_SECONDS_MAX;
             assert!(
                 seconds.contains(&lease.ttl_seconds),
-                "a lease is granted for a time: {id:x}"
+                "a lease has a valid TTL: {id:x}"
             );
             assert!(
                 (0..=lease.ttl_seconds).contains(&lease.remaining_seconds),
-                "a lease has not more left than it was granted: {id:x}"
+                "the remaining time is not above the TTL: {id:x}"
             );
         }
         for (id, attributes) in &self.members {
-            assert_eq!(
-                *id, attributes.member_id,
-                "a member is filed under its own id"
-            );
+            assert_eq!(*id, attributes.member_id, "members are stored by their id");
             assert!(
                 !self.removed.contains(id),
-                "nothing is kept of a member that left: {id:x}"
+                "a removed member has no attributes: {id:x}"
             );
         }
     }

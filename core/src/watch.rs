@@ -1,12 +1,9 @@
-//! Watch: who hears of which change, from which revision on, and in which order.
+//! Watch: sends changes of keys to clients, in order of revision.
 //!
-//! The hub is local to a member, and to each of its threads of connections: it reads published views and nothing
-//! else, so watchers cost the writer nothing. A view holds the log of events, and that log is the live tail: what a
-//! new view has beyond the one before goes to the watchers that are synced; all others read the same log, or the
-//! histories of their keys, from where they are.
+//! There is one hub for each thread that serves client connections. A hub only reads published views, so watchers cost
+//! the writer nothing. A view includes the event log. The revisions that a new view adds are sent to synced watchers.
+//! Unsynced watchers read older revisions from the same log, or from the histories of their keys.
 
-mod audience;
-mod backlog;
 mod catch_up;
 pub(crate) mod event;
 mod hub;
@@ -17,12 +14,14 @@ mod model;
 pub mod promises;
 mod response;
 mod stream;
+mod streams;
+mod view_queue;
 mod watcher;
 
-pub use audience::{Audience, Ended, Source};
-pub use backlog::Backlog;
-pub use hub::{Hub, Next, Settings, StreamKey};
+pub use hub::{Hub, HubConfig, Next, StreamKey};
 pub use response::{Content, Events, Response};
+pub use streams::{StreamsEnded, ViewSource, WatchStreams};
+pub use view_queue::ViewQueue;
 
 #[cfg(test)]
 mod tests;

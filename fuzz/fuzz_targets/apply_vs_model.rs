@@ -1,4 +1,4 @@
-//! The store against a plain map of every revision: puts, deletes, compactions, sweeps, reads, snapshots.
+//! The store against a plain map of every revision: puts, deletes, compactions, background compactions, reads, snapshots.
 
 #![no_main]
 

@@ -4,9 +4,9 @@
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::check::{self, Limits};
-use metastore_core::command::{Command, MemberAttributes, Request};
-use metastore_core::lease::{LeaseExpiry, RemainingTime, RemainingTimes};
+use metastore_core::api::validate::{TxnLimits, self};
+use metastore_core::api::command::{Command, MemberAttributes, Request};
+use metastore_core::api::lease::{LeaseExpiry, RemainingTime, RemainingTimes};
 use metastore_core::state::State;
 use metastore_fuzz::{Delete, Put, Txn};
 use metastore_proto::etcdserverpb::{
@@ -86,12 +86,12 @@ fn off_the_wire(request: &TxnRequest) -> Option<TxnRequest> {
 
 /// Whether the request could have come through the door: only those are ever applied.
 fn admitted(command: &Command) -> bool {
-    let limits = Limits::default();
+    let limits = TxnLimits::default();
     match command.request() {
-        Request::Put(put) => check::put(put, &limits).is_ok(),
-        Request::DeleteRange(delete) => check::delete_range(delete, &limits).is_ok(),
-        Request::Txn(txn) => check::txn(txn, &limits).is_ok(),
-        Request::Compact(compact) => check::compaction(compact, &limits).is_ok(),
+        Request::Put(put) => validate::put(put, &limits).is_ok(),
+        Request::DeleteRange(delete) => validate::delete_range(delete, &limits).is_ok(),
+        Request::Txn(txn) => validate::txn(txn, &limits).is_ok(),
+        Request::Compact(compact) => validate::compaction(compact, &limits).is_ok(),
         Request::Publish(_)
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)
@@ -101,17 +101,17 @@ fn admitted(command: &Command) -> bool {
 }
 
 fuzz_target!(|ops: Vec<Op>| {
-    let (mut state, mut twin) = (State::new(), State::new());
+    let (mut state, mut other) = (State::new(), State::new());
     let mut index = 0;
     for command in ops.into_iter().filter_map(Op::command) {
         let bytes = command.encode();
-        assert_eq!(bytes.len(), command.encoded_len(), "the length foretold");
+        assert_eq!(bytes.len(), command.encoded_len(), "the announced length");
         let again = Command::decode(&bytes).expect("what was just encoded");
         assert_eq!(again, command);
         if admitted(&command) {
             let outcome = state.apply(index, &command);
             assert_eq!(
-                twin.apply(index, &again),
+                other.apply(index, &again),
                 outcome,
                 "equal commands, equal outcomes"
             );
@@ -119,5 +119,5 @@ fuzz_target!(|ops: Vec<Op>| {
         }
     }
     state.validate();
-    assert_eq!(state.hash(), twin.hash());
+    assert_eq!(state.hash(), other.hash());
 });

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
-use metastore_core::check::{self, Limits};
-use metastore_core::command::{Command, Request};
+use metastore_core::api::validate::{TxnLimits, self};
+use metastore_core::api::command::{Command, Request};
 use metastore_core::mvcc::Store;
 use metastore_core::state::State;
-use metastore_core::txn::{is_read_only, is_serializable};
-use metastore_core::watch::{Hub, Next, Settings};
+use metastore_core::mvcc::txn::{is_read_only, is_serializable};
+use metastore_core::watch::{Hub, Next, HubConfig};
 use metastore_fuzz::{KEYS, LEASE, value};
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::*;
@@ -22,7 +22,7 @@ use prost::Message;
 fn read<M: Message + Default + PartialEq>(bytes: &[u8]) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     let written = message.encode_to_vec();
-    assert_eq!(written.len(), message.encoded_len(), "the length foretold");
+    assert_eq!(written.len(), message.encoded_len(), "the announced length");
     let again = M::decode(written.as_slice()).expect("what was just written");
     assert!(again == message, "what is read is stable");
     Some(message)
@@ -56,7 +56,7 @@ fn state() -> (State, u64) {
 fn replicate(request: Request) {
     let command = Command::from(request);
     let bytes = command.encode();
-    assert_eq!(bytes.len(), command.encoded_len(), "the length foretold");
+    assert_eq!(bytes.len(), command.encoded_len(), "the announced length");
     let logged = Command::decode(&bytes).expect("what was just encoded");
     assert_eq!(logged, command);
     let ((mut one, index), (mut other, _)) = (state(), state());
@@ -66,17 +66,17 @@ fn replicate(request: Request) {
 }
 
 fn kv(method: u8, bytes: &[u8]) {
-    let limits = Limits::default();
+    let limits = TxnLimits::default();
     match method {
         0 => {
             let Some(range) = read::<RangeRequest>(bytes) else {
                 return;
             };
             let view = state().0.view().kv;
-            if check::range(&range, &limits).is_ok() {
+            if validate::range(&range, &limits).is_ok() {
                 let _ = view.range(&range);
             }
-            if check::range_stream(&range, &limits).is_ok()
+            if validate::range_stream(&range, &limits).is_ok()
                 && let Ok(pieces) = view.range_stream(&range, 64)
             {
                 assert!(pieces.count() > 0, "there is always a last piece");
@@ -84,12 +84,12 @@ fn kv(method: u8, bytes: &[u8]) {
         }
         1 => {
             let put = read::<PutRequest>(bytes);
-            let put = put.filter(|it| check::put(it, &limits).is_ok());
+            let put = put.filter(|it| validate::put(it, &limits).is_ok());
             put.map(Request::Put).into_iter().for_each(replicate);
         }
         2 => {
             let delete = read::<DeleteRangeRequest>(bytes);
-            let delete = delete.filter(|it| check::delete_range(it, &limits).is_ok());
+            let delete = delete.filter(|it| validate::delete_range(it, &limits).is_ok());
             delete
                 .map(Request::DeleteRange)
                 .into_iter()
@@ -97,7 +97,7 @@ fn kv(method: u8, bytes: &[u8]) {
         }
         3 => {
             let txn = read::<TxnRequest>(bytes);
-            let Some(txn) = txn.filter(|it| check::txn(it, &limits).is_ok()) else {
+            let Some(txn) = txn.filter(|it| validate::txn(it, &limits).is_ok()) else {
                 return;
             };
             if is_read_only(&txn) {
@@ -108,7 +108,7 @@ fn kv(method: u8, bytes: &[u8]) {
         }
         _ => {
             let compaction = read::<CompactionRequest>(bytes);
-            let compaction = compaction.filter(|it| check::compaction(it, &limits).is_ok());
+            let compaction = compaction.filter(|it| validate::compaction(it, &limits).is_ok());
             // The server asks for none of these: what lies below any boundary is refused by the state.
             let compaction = compaction.filter(|it| it.revision >= 0);
             compaction
@@ -124,7 +124,7 @@ fn watch(bytes: &[u8]) {
         return;
     };
     let mut store = Store::new();
-    let settings = Settings::new(Duration::from_secs(10), 1 << 10);
+    let settings = HubConfig::new(Duration::from_secs(10), 1 << 10);
     let mut hub = Hub::new(settings, &store.view());
     let stream = hub.open();
     match request.request_union {

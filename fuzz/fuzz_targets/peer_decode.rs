@@ -1,4 +1,4 @@
-//! Letters of other members: any bytes are refused or read, never a panic or a huge allocation, and what is read is
+//! MessageBatch of other members: any bytes are refused or read, never a panic or a huge allocation, and what is read is
 //! stable.
 
 #![no_main]
@@ -14,7 +14,7 @@ fn encoded(message: &PeerMessage) -> Vec<u8> {
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(message) = PeerMessage::decode(bytes) {
-        assert!(message.weight() > 0);
+        assert!(message.encoded_size() > 0);
         let first = encoded(&message);
         let again = PeerMessage::decode(&first).expect("what was just encoded");
         assert_eq!(encoded(&again), first);

@@ -5,7 +5,7 @@
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::check::{self, Limits};
+use metastore_core::api::validate::{TxnLimits, self};
 use metastore_core::mvcc::{Changes, Store};
 use metastore_fuzz::model::Model;
 use metastore_fuzz::{Range, compact, everything};
@@ -36,12 +36,12 @@ enum Op {
     Put(Bytes, u8),
     Delete(Bytes, Bytes),
     Compact(i8),
-    Sweep(u8),
+    RemoveCompacted(u8),
     Read(Bytes, Bytes, Box<Range>, u8),
 }
 
 fn step(store: &mut Store, model: &mut Model, op: &Op) {
-    let limits = Limits::default();
+    let limits = TxnLimits::default();
     let mut changes = Changes::new();
     match op {
         Op::Put(key, value) => {
@@ -50,7 +50,7 @@ fn step(store: &mut Store, model: &mut Model, op: &Op) {
                 value: vec![*value; usize::from(*value % 5)],
                 ..PutRequest::default()
             };
-            if check::put(&request, &limits).is_ok() {
+            if validate::put(&request, &limits).is_ok() {
                 assert_eq!(store.put(&request, &mut changes), model.put(&request));
             }
         }
@@ -60,23 +60,23 @@ fn step(store: &mut Store, model: &mut Model, op: &Op) {
                 range_end: end.bytes(),
                 prev_kv: true,
             };
-            if check::delete_range(&request, &limits).is_ok() {
+            if validate::delete_range(&request, &limits).is_ok() {
                 let deleted = store.delete_range(&request, &mut changes);
                 assert_eq!(deleted, Ok(model.delete_range(&request)));
             }
         }
         Op::Compact(revision) => compact(store, model, *revision),
-        Op::Sweep(changes) => drop(store.sweep(usize::from(*changes) + 1)),
+        Op::RemoveCompacted(changes) => drop(store.remove_compacted(usize::from(*changes) + 1)),
         Op::Read(key, end, range, chunk) => {
             let request = RangeRequest {
                 key: key.bytes(),
                 range_end: end.bytes(),
                 ..range.request()
             };
-            if check::range(&request, &limits).is_ok() {
+            if validate::range(&request, &limits).is_ok() {
                 assert_eq!(store.view().range(&request), model.range(&request));
             }
-            if check::range_stream(&request, &limits).is_ok() {
+            if validate::range_stream(&request, &limits).is_ok() {
                 in_pieces(store, model, &request, usize::from(*chunk));
             }
         }

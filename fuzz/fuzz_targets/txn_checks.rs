@@ -4,9 +4,9 @@
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::check::{self, Limits};
+use metastore_core::api::validate::{TxnLimits, self};
 use metastore_core::mvcc::{Changes, Store};
-use metastore_core::txn::{is_read_only, is_serializable};
+use metastore_core::mvcc::txn::{is_read_only, is_serializable};
 use metastore_fuzz::{LEASE, Txn};
 use metastore_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest};
 
@@ -18,7 +18,7 @@ struct Input {
 }
 
 fuzz_target!(|input: Input| {
-    let limits = Limits {
+    let limits = TxnLimits {
         txn_operations_max: usize::from(input.operations_max),
     };
     let mut store = Store::new();
@@ -28,7 +28,7 @@ fuzz_target!(|input: Input| {
         let request = txn.request();
         let serializable = is_serializable(&request);
         let before = store.view();
-        if check::txn(&request, &limits).is_err() {
+        if validate::txn(&request, &limits).is_err() {
             continue;
         }
         let mut changes = Changes::new();

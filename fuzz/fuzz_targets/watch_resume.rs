@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::key::KeyRange;
+use metastore_checkers::watches::resume_at;
+use metastore_core::api::key::KeyRange;
 use metastore_core::mvcc::{Changes, Store, View};
-use metastore_core::watch::promises::{self, History, Silence, Watched};
-use metastore_core::watch::{Hub, Next, Response, Settings, StreamKey};
+use metastore_core::watch::promises::{History, Silence, Watched, self};
+use metastore_core::watch::{Hub, Next, Response, HubConfig, StreamKey};
 use metastore_fuzz::{End, Key, value};
-use metastore_judges::watches::resume_at;
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, ResponseHeader, TxnRequest,
@@ -43,7 +43,7 @@ struct Spec {
 enum Op {
     Write(Vec<(Key, u8, bool)>),
     Compact(u8),
-    Sweep(u8),
+    RemoveCompacted(u8),
     /// A hub takes the newest view.
     See(bool),
     Wait(bool),
@@ -99,7 +99,7 @@ struct World {
     now: Duration,
 }
 
-const SETTINGS: Settings = Settings {
+const SETTINGS: HubConfig = HubConfig {
     progress_interval: Duration::from_secs(10),
     fragment_bytes: 120,
     stream_bytes_max: 400,
@@ -174,7 +174,7 @@ impl World {
         match op {
             Op::Write(operations) => self.write(operations),
             Op::Compact(part) => self.compact(*part),
-            Op::Sweep(changes) => drop(self.store.sweep(usize::from(*changes) + 1)),
+            Op::RemoveCompacted(changes) => drop(self.store.remove_compacted(usize::from(*changes) + 1)),
             Op::See(late) => self.see(usize::from(*late)),
             Op::Wait(late) => {
                 self.now += Duration::from_secs(12);
@@ -343,7 +343,7 @@ impl World {
         self.travellers[place] = opened;
     }
 
-    /// Closes a stretch, judges it, and has each watcher ask for what comes next.
+    /// Closes a session, checks it, and has each watcher ask for what comes next.
     fn end(&mut self, place: usize, complete_to: Option<i64>) {
         let traveller = &mut self.travellers[place];
         self.members[traveller.at].hub.close(traveller.stream);
@@ -363,7 +363,7 @@ impl World {
                 complete_to,
                 ..Watched::of(&watcher.create, &responses)
             };
-            if let Err(broken) = promises::judge(&self.history, &watched) {
+            if let Err(broken) = promises::check_watcher(&self.history, &watched) {
                 panic!("{broken}\n{:?}\n{responses:?}", watcher.create);
             }
             watcher.take(&responses);
@@ -387,7 +387,7 @@ impl World {
             watchers.for_each(|watcher| self.complete(watcher));
         }
         let watchers = self.members.iter().map(|member| member.hub.watchers());
-        assert_eq!(watchers.sum::<usize>(), 0);
+        assert_eq!(watchers.bank::<usize>(), 0);
     }
 
     fn complete(&self, watcher: &Watcher) {

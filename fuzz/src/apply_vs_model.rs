@@ -1,4 +1,4 @@
-//! Puts, deletes, reads, compactions, sweeps and reloads, each small in the input, so that much happens in one.
+//! Puts, deletes, reads, compactions, background compactions and reloads, each small in the input, so that much happens in one.
 
 use arbitrary::Arbitrary;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
@@ -27,8 +27,8 @@ pub enum Op {
     },
     /// A compaction at a revision told from the newest.
     Compact { revision: u8 },
-    /// The sweep goes on.
-    Sweep { changes: u8 },
+    /// The background compaction goes on.
+    RemoveCompacted { changes: u8 },
     /// Into a snapshot and back.
     Reload,
 }
@@ -66,7 +66,7 @@ fn step(world: &mut World, op: &Op) {
             world.range(&request, usize::from(chunk_bytes));
         }
         Op::Compact { revision } => world.compact(revision),
-        Op::Sweep { changes } => world.sweep(changes),
+        Op::RemoveCompacted { changes } => world.remove_compacted(changes),
         Op::Reload => world.reload(),
     }
 }

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use metastore_core::key::KeyRange;
-use metastore_core::kv_error::KvError;
+use metastore_core::api::key::KeyRange;
+use metastore_core::api::error::KvError;
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use metastore_core::key::KeyRange;
-use metastore_core::kv_error::KvError;
-use metastore_core::lease::LeaseError;
+use metastore_core::api::key::KeyRange;
+use metastore_core::api::error::KvError;
+use metastore_core::api::error::LeaseError;
 use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use metastore_proto::etcdserverpb::request_op::Request;
@@ -329,10 +329,10 @@ impl Draft {
         }
     }
 
-    fn delete_where(&mut self, doomed: impl Fn(&KeyValue) -> bool) -> Vec<Rc<KeyValue>> {
-        let all = self.keys.values().filter(|kv| doomed(kv));
+    fn delete_where(&mut self, deleted: impl Fn(&KeyValue) -> bool) -> Vec<Rc<KeyValue>> {
+        let all = self.keys.values().filter(|kv| deleted(kv));
         let deleted: Vec<Rc<KeyValue>> = all.cloned().collect();
-        self.keys.retain(|_, kv| !doomed(kv));
+        self.keys.retain(|_, kv| !deleted(kv));
         for before in &deleted {
             let tombstone = KeyValue {
                 key: before.key.clone(),

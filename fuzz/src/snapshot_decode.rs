@@ -3,8 +3,8 @@
 mod forgery;
 
 use arbitrary::Arbitrary;
-use metastore_core::mvcc::{Store, Sweep};
-use metastore_core::snapshot::{self, Decoder, Encoder};
+use metastore_core::mvcc::{Store, CompactionProgress};
+use metastore_core::storage::snapshot::{Decoder, Encoder, self};
 use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
 
 pub use forgery::{Edit, Forgery};
@@ -69,8 +69,8 @@ pub enum Op {
     Delete(Delete),
     /// A compaction at a revision told from the newest.
     Compact(u8),
-    /// The sweep goes on.
-    Sweep(u8),
+    /// The background compaction goes on.
+    CompactionProgress(u8),
     /// A lease comes.
     Grant(bool),
     /// It goes, and its keys with it.
@@ -125,7 +125,7 @@ fn step(world: &mut World, op: &Op) {
         Op::Twice { key, turn } => world.twice(*key, *turn),
         Op::Delete(delete) => world.delete_range(&delete.request_in(setting)),
         Op::Compact(revision) => world.compact(*revision),
-        Op::Sweep(changes) => world.sweep(*changes),
+        Op::CompactionProgress(changes) => world.remove_compacted(*changes),
         Op::Grant(other) => world.grant(LEASE + i64::from(*other)),
         Op::Revoke(other) => world.revoke(LEASE + i64::from(*other)),
     }
@@ -178,7 +178,7 @@ fn written(story: &Story, piece_bytes: u16) {
     world.revoke(LEASE);
     world.revoke(LEASE + 1);
     world.compact(5);
-    world.sweep(u8::MAX);
+    world.remove_compacted(u8::MAX);
     world.validate();
 }
 
@@ -218,7 +218,7 @@ fn forged(bytes: &[u8], piece_bytes: u16) -> bool {
         physical: false,
     });
     assert_eq!(compacted.is_ok(), again.compact_revision() < newest);
-    while store.sweep(64) == Sweep::More {}
+    while store.remove_compacted(64) == CompactionProgress::More {}
     store.validate();
     let left = store.view().range(&everything());
     assert_eq!(left, Ok(all), "a compaction takes nothing of the newest");

@@ -1,4 +1,4 @@
-//! Transactions nested to any depth, beside everything that moves the records they leave: compactions, sweeps, reloads,
+//! Transactions nested to any depth, beside everything that moves the records they leave: compactions, background compactions, reloads,
 //! the ends of leases.
 
 use arbitrary::Arbitrary;
@@ -39,8 +39,8 @@ pub enum Op {
     Twice { key: Key, turn: Turn },
     /// A compaction at a revision told from the newest.
     Compact(u8),
-    /// The sweep goes on.
-    Sweep(u8),
+    /// The background compaction goes on.
+    RemoveCompacted(u8),
     /// Into a snapshot and back.
     Reload,
     /// The lease that puts may name comes.
@@ -67,7 +67,7 @@ fn step(world: &mut World, op: &Op) {
         Op::Again { key, times } => world.again(*key, *times),
         Op::Twice { key, turn } => world.twice(*key, *turn),
         Op::Compact(revision) => world.compact(*revision),
-        Op::Sweep(changes) => world.sweep(*changes),
+        Op::RemoveCompacted(changes) => world.remove_compacted(*changes),
         Op::Reload => world.reload(),
         Op::Grant => world.grant(LEASE),
         Op::Revoke => world.revoke(LEASE),

@@ -5,10 +5,7 @@ pub mod log;
 mod replay;
 
 use arbitrary::Arbitrary;
-use metastore_core::wal::{
-    Chain, Expected, LogIdentity, Record, Replay, Replayed, SegmentContents, SegmentHeader,
-    decode_segment,
-};
+use metastore_core::storage::wal::{Chain, Expected, LogIdentity, Record, Replay, Replayed, SegmentContents, SegmentHeader, decode_segment};
 
 pub use damage::Damage;
 pub use log::Item;

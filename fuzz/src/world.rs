@@ -1,10 +1,10 @@
 //! A store beside its model: every request goes to both, and all that can be seen of them has to be the same.
 
-use metastore_core::check::{self, Limits};
-use metastore_core::kv_error::KvError;
-use metastore_core::lease::LeaseTerms;
-use metastore_core::mvcc::{Change, Changes, Record, Store, Sweep};
-use metastore_core::snapshot;
+use metastore_core::api::validate::{TxnLimits, self};
+use metastore_core::api::error::KvError;
+use metastore_core::api::lease::LeaseTerms;
+use metastore_core::mvcc::{Change, Changes, Record, Store, CompactionProgress};
+use metastore_core::storage::snapshot;
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
@@ -19,7 +19,7 @@ use crate::{Key, Setting, around, door, everything};
 pub struct World {
     store: Store,
     model: Model,
-    limits: Limits,
+    limits: TxnLimits,
     grants: u64,
 }
 
@@ -29,7 +29,7 @@ impl World {
         Self {
             store: Store::new(),
             model: Model::default(),
-            limits: Limits { txn_operations_max },
+            limits: TxnLimits { txn_operations_max },
             grants: 0,
         }
     }
@@ -56,7 +56,7 @@ impl World {
 
     /// A put, if both let it in at the door.
     pub fn put(&mut self, request: &PutRequest) {
-        let admitted = check::put(request, &self.limits);
+        let admitted = validate::put(request, &self.limits);
         assert_eq!(admitted, door::put(request), "at the door: {request:?}");
         if admitted.is_ok() {
             let mut changes = Changes::new();
@@ -68,7 +68,7 @@ impl World {
 
     /// A delete, if both let it in at the door.
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) {
-        let admitted = check::delete_range(request, &self.limits);
+        let admitted = validate::delete_range(request, &self.limits);
         assert_eq!(admitted, door::delete_range(request), "{request:?}");
         if admitted.is_ok() {
             let mut changes = Changes::new();
@@ -80,7 +80,7 @@ impl World {
 
     /// A transaction, if both let it in at the door.
     pub fn txn(&mut self, request: &TxnRequest) {
-        let admitted = check::txn(request, &self.limits);
+        let admitted = validate::txn(request, &self.limits);
         let expected = door::txn(request, self.limits.txn_operations_max);
         assert_eq!(admitted, expected, "at the door: {request:?}");
         if admitted.is_ok() {
@@ -98,14 +98,14 @@ impl World {
 
     /// A read in one piece, and in many of about so many bytes.
     pub fn range(&self, request: &RangeRequest, chunk_bytes: usize) {
-        let admitted = check::range(request, &self.limits);
+        let admitted = validate::range(request, &self.limits);
         assert_eq!(admitted, door::range(request), "at the door: {request:?}");
         if admitted.is_err() {
             return;
         }
         let whole = self.model.range(request);
         assert_eq!(self.store.view().range(request), whole);
-        let admitted = check::range_stream(request, &self.limits);
+        let admitted = validate::range_stream(request, &self.limits);
         assert_eq!(admitted, door::range_stream(request), "{request:?}");
         if admitted.is_ok() {
             let pieces = self.pieces(request, chunk_bytes);
@@ -189,10 +189,10 @@ impl World {
         assert_eq!(compacted, self.model.compact(&request));
     }
 
-    /// The sweep goes on for so many changes.
-    pub fn sweep(&mut self, changes: u8) {
-        let swept = self.store.sweep(usize::from(changes) + 1);
-        assert_eq!(swept == Sweep::Done, self.store.is_swept());
+    /// The background compaction goes on for so many changes.
+    pub fn check_history(&mut self, changes: u8) {
+        let compacted = self.store.remove_compacted(usize::from(changes) + 1);
+        assert_eq!(compacted == CompactionProgress::Done, self.store.is_compaction_finished());
     }
 
     /// A grant of a lease.
@@ -227,7 +227,7 @@ impl World {
         assert_eq!(restored, Ok(()), "terms and keys fit together");
         assert_eq!(reloaded.leases(), self.store.leases());
         assert_eq!(reloaded.state_hash(), self.store.state_hash());
-        if self.store.is_swept() {
+        if self.store.is_compaction_finished() {
             let bytes = (self.store.bytes_in_use(), reloaded.bytes_in_use());
             assert_eq!(bytes.0, bytes.1, "a sweep that is done leaves nothing");
         }
@@ -310,7 +310,7 @@ fn steps(request: &TxnRequest) -> usize {
         Some(Request::RequestTxn(nested)) => steps(nested),
         _ => 1,
     });
-    request.compare.len() + steps.sum::<usize>()
+    request.compare.len() + steps.bank::<usize>()
 }
 
 fn operation(request: Request) -> RequestOp {

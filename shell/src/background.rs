@@ -1,19 +1,19 @@
-//! Threads whose work nobody waits for.
+//! Threads in the background, which leave the processor to the threads that clients wait for.
 
 use std::io;
 use std::thread::{self, JoinHandle};
 
-/// What such a thread adds to the process's niceness. It gets about a tenth of the weight of a thread that answers
-/// clients, and all of a processor that has nothing else to do.
+/// What a background thread adds to the niceness of the process. It gets about a tenth of the processor time of a
+/// thread that serves clients, and all of a processor that has nothing else to do.
 const NICENESS: i32 = 10;
 
-/// Starts a thread of this name that lets others have the processor first.
+/// Starts a background thread of this name.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
     thread::Builder::new().name(name.into()).spawn(move || {
-        // On Linux this is about the calling thread alone.
+        // On Linux this affects the calling thread only.
         #[cfg(target_os = "linux")]
         if let Err(error) = rustix::process::nice(NICENESS) {
             tracing::debug!(%error, "a thread in the background keeps its priority");
@@ -27,11 +27,12 @@ mod tests {
     use super::{NICENESS, spawn};
 
     #[test]
-    fn a_thread_in_the_background_is_nicer_than_the_one_that_started_it() {
-        let niceness = || rustix::process::nice(0).expect("the system says");
+    fn a_background_thread_has_a_lower_priority_than_the_thread_that_starts_it() {
+        let niceness = || rustix::process::nice(0).expect("the niceness can be read");
         let before = niceness();
-        let there = spawn("nice", niceness).expect("a thread");
-        assert_eq!(there.join().expect("no panic"), (before + NICENESS).min(19));
+        let background = spawn("nice", niceness).expect("a thread");
+        let background = background.join().expect("no panic");
+        assert_eq!(background, (before + NICENESS).min(19));
         assert_eq!(niceness(), before);
     }
 }

@@ -1,8 +1,8 @@
-//! The server's configuration, from flags, environment variables or a YAML file as etcd's users know them.
+//! The configuration, from etcd's flags, environment variables or YAML file.
 //!
-//! [`parse`] is pure: it is given arguments, variables and a way to read a file, and touches nothing else.
-//! Precedence: a configuration file replaces everything; else command line over `METASTORE_…` over `ETCD_…` over
-//! default. Settings whose feature is not built are refused if ignoring them would be dangerous.
+//! [`parse`] gets arguments, variables and a function that reads a file, and uses nothing else. A configuration file
+//! replaces all other sources. Without one, the command line overrides `METASTORE_…`, that overrides `ETCD_…`, and that
+//! overrides the default. A setting whose feature is not implemented is an error if it would be dangerous to ignore.
 
 mod assemble;
 mod command_line;
@@ -26,21 +26,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use error::{ConfigError, Origin, Setting};
+pub use error::{ConfigError, Setting, SettingOrigin};
 pub use feature_gates::{FEATURES, FeatureGates};
 pub use help::{ETCD_VERSION, usage, version_text};
+pub use metastore_core::config::AutoCompaction;
 pub use url::{Endpoint, Scheme, Url, UrlError};
 
-/// What the process was asked to do.
+/// The result of reading the configuration.
 #[derive(Debug)]
 pub struct Startup {
-    /// Run, or print something and exit.
+    /// What the process has to do.
     pub action: Action,
-    /// One line each, for the log once it is set up.
+    /// Warnings of one line each, for the log when it is open.
     pub warnings: Vec<String>,
 }
 
-/// Run, or print something and exit.
+/// What the process has to do.
 #[derive(Debug)]
 pub enum Action {
     /// Run a member.
@@ -51,17 +52,17 @@ pub enum Action {
     Version(String),
 }
 
-/// Everything one member is told at its start. Lists of URLs are sorted and without duplicates.
+/// The configuration of one member. Lists of URLs are sorted and without duplicates.
 ///
-/// Fields of flags that [`flag_table`] lists as [`flag_table::Support::Inert`] or refused are read and checked, so that a
-/// mistake is reported, and nothing depends on them yet.
+/// Flags that are not supported yet, see [`flag_table::Support`], are also parsed and checked, so that mistakes in them
+/// are reported. Nothing else uses their fields.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     /// Name of the member. Not empty.
     pub name: String,
-    /// Where the data lives; `<name>.etcd` unless set.
+    /// The data directory; `<name>.etcd` by default.
     pub data_dir: PathBuf,
-    /// A separate directory for the log; `None` is inside `data_dir`.
+    /// A separate directory for the log; `None` if it is in `data_dir`.
     pub wal_dir: Option<PathBuf>,
 
     /// Listeners for members. At least one; IP addresses or `localhost`.
@@ -70,83 +71,83 @@ pub struct Config {
     pub listen_client_urls: Vec<Url>,
     /// Listeners only for HTTP clients. If not empty, `listen_client_urls` serve gRPC only.
     pub listen_client_http_urls: Vec<Url>,
-    /// Listeners only for health.
+    /// Listeners for the health check only.
     pub listen_metrics_urls: Vec<Url>,
-    /// What other members are told. At least one.
+    /// The URLs at which other members connect. At least one.
     pub initial_advertise_peer_urls: Vec<Url>,
-    /// What clients are told. At least one.
+    /// The URLs at which clients connect. At least one.
     pub advertise_client_urls: Vec<Url>,
 
-    /// The first members with their peer URLs; this member alone unless set. See [`Config::check_bootstrap`].
+    /// The initial members with their peer URLs; by default only this member. See [`Config::check_bootstrap`].
     pub initial_cluster: BTreeMap<String, Vec<Url>>,
-    /// Whether the cluster exists already. Without meaning once there is data.
+    /// Whether the cluster exists already. Ignored if the member has data.
     pub initial_cluster_state: ClusterState,
     /// Mixed into the ids of cluster and members.
     pub initial_cluster_token: String,
-    /// Refuse membership changes that would lose the quorum.
+    /// Reject membership changes that would lose the quorum.
     pub strict_reconfig_check: bool,
     /// Keep the data and make this its only member.
     pub force_new_cluster: bool,
-    /// Whether learners that have caught up become voters without being asked.
+    /// Promote learners that have caught up.
     pub auto_promote_learners: bool,
-    /// Most learners in the cluster.
+    /// The largest number of learners.
     pub max_learners: u32,
 
     /// A leader's heartbeat, in whole milliseconds, above zero.
     pub heartbeat_interval: Duration,
-    /// In whole milliseconds; at least five heartbeats and at most 50 s.
+    /// The election timeout, in whole milliseconds; at least five heartbeats and at most 50 s.
     pub election_timeout: Duration,
     /// Shorten the wait for the first election.
     pub initial_election_tick_advance: bool,
-    /// Ask whether an election can be won before calling it.
+    /// Check whether an election can be won before starting it.
     pub pre_vote: bool,
     /// Applied entries between two snapshots. Not 0.
     pub snapshot_count: u64,
     /// Entries kept for slow followers after a snapshot.
     pub snapshot_catchup_entries: u64,
 
-    /// Bytes of data above which what adds is refused; `None` is no quota.
+    /// Bytes of data above which writes that add data are rejected; `None` is no quota.
     pub quota_backend_bytes: Option<u64>,
-    /// Most operations in one transaction.
+    /// The largest number of operations in a transaction.
     pub max_txn_ops: u32,
-    /// Largest request in bytes.
+    /// The largest request, in bytes.
     pub max_request_bytes: u32,
-    /// Most streams of one connection.
+    /// The largest number of streams of a connection.
     pub max_concurrent_streams: u32,
     /// Pings on client connections.
-    pub grpc_keepalive: Keepalive,
+    pub grpc_keepalive: KeepaliveConfig,
     /// Options of all listening sockets.
     pub socket_options: SocketOptions,
-    /// Do not wait for the disk: a crash loses acknowledged writes.
+    /// Do not sync: a crash loses acknowledged writes.
     pub unsafe_no_fsync: bool,
 
     /// TLS, and who may connect.
-    pub security: Security,
+    pub security: SecurityConfig,
     /// Tokens and passwords.
-    pub auth: Auth,
+    pub auth: AuthConfig,
 
-    /// Where and what to log.
+    /// Log level, format and outputs.
     pub log: LogConfig,
-    /// How much is measured.
+    /// Which metrics are recorded.
     pub metrics: MetricsLevel,
     /// Serve runtime profiles.
     pub enable_pprof: bool,
-    /// Warn when applying an entry takes longer.
+    /// A warning is logged if applying an entry takes longer.
     pub warning_apply_duration: Duration,
-    /// Warn when a request takes longer.
+    /// A warning is logged if a request takes longer.
     pub warning_unary_request_duration: Duration,
 
     /// How history is compacted.
-    pub compaction: Compaction,
+    pub compaction: CompactionConfig,
     /// Interval of watch progress notifications, at least 100 ms.
     pub watch_progress_notify_interval: Duration,
-    /// Compare members' hashes this often; `None` is never.
+    /// The interval of the corruption check; `None` is never.
     pub corrupt_check_time: Option<Duration>,
     /// Serve the JSON gateway under /v3/.
     pub enable_grpc_gateway: bool,
-    /// Features switched on or off.
+    /// Features that are switched on or off.
     pub feature_gates: FeatureGates,
-    /// The file all this came from, if it was one.
+    /// The configuration file, if there is one.
     pub config_file: Option<PathBuf>,
 }
 
@@ -161,12 +162,12 @@ pub enum ClusterState {
 
 /// Pings on client connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Keepalive {
-    /// A client that pings more often is cut off.
+pub struct KeepaliveConfig {
+    /// A client that pings more often is disconnected.
     pub min_time: Duration,
-    /// Ping an idle client this often; `None` is never.
+    /// The interval of pings to an idle client; `None` is never.
     pub interval: Option<Duration>,
-    /// Close the connection this long after an unanswered ping; `None` is never.
+    /// How long after an unanswered ping the connection is closed; `None` is never.
     pub timeout: Option<Duration>,
 }
 
@@ -181,11 +182,11 @@ pub struct SocketOptions {
 
 /// TLS, and who may connect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Security {
+pub struct SecurityConfig {
     /// TLS towards clients.
-    pub client_tls: Tls,
+    pub client_tls: TlsConfig,
     /// TLS between members.
-    pub peer_tls: Tls,
+    pub peer_tls: TlsConfig,
     /// Names of allowed cipher suites; empty leaves the choice to the server.
     pub cipher_suites: Vec<String>,
     /// Lowest TLS version.
@@ -202,7 +203,7 @@ pub struct Security {
 
 /// Tokens and passwords.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Auth {
+pub struct AuthConfig {
     /// Kind of tokens.
     pub token: AuthToken,
     /// Life of an unused simple token, in whole seconds, above zero.
@@ -213,7 +214,7 @@ pub struct Auth {
 
 /// TLS of one side, clients or members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tls {
+pub struct TlsConfig {
     /// Certificate shown to those who connect.
     pub cert_file: Option<PathBuf>,
     /// Its key.
@@ -256,14 +257,14 @@ pub enum AuthToken {
     Jwt(String),
 }
 
-/// Where and what to log.
+/// Log level, format and outputs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogConfig {
     /// The lowest level.
     pub level: LogLevel,
-    /// How a line looks.
+    /// The format of a line.
     pub format: LogFormat,
-    /// All get every line. At least one.
+    /// Every output gets every line. At least one.
     pub outputs: Vec<LogOutput>,
 }
 
@@ -274,17 +275,17 @@ pub enum LogLevel {
     Debug,
     /// Normal events.
     Info,
-    /// What somebody should look at.
+    /// Warnings.
     Warn,
-    /// What went wrong.
+    /// Errors.
     Error,
-    /// Only what ends the process.
+    /// Nothing: errors that end the process are printed without the log.
     Panic,
-    /// Only what ends the process.
+    /// The same.
     Fatal,
 }
 
-/// How a log line looks.
+/// The format of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
     /// One JSON object.
@@ -293,52 +294,41 @@ pub enum LogFormat {
     Console,
 }
 
-/// Where log lines go.
+/// An output of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogOutput {
     /// Standard error.
     Stderr,
     /// Standard output.
     Stdout,
-    /// Appended to a file.
+    /// A file that is appended to.
     File(PathBuf),
 }
 
-/// How much is measured.
+/// Which metrics are recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricsLevel {
     /// Counters and gauges.
     Basic,
-    /// Latency histograms of each call too.
+    /// Also a latency histogram of each call.
     Extensive,
 }
 
 /// How history is compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Compaction {
-    /// What the server compacts by itself.
+pub struct CompactionConfig {
+    /// The automatic compaction.
     pub auto: AutoCompaction,
-    /// Most records compacted in one step. Not 0.
+    /// The largest number of records that one step removes. Not 0.
     pub batch_limit: u32,
     /// Pause between two steps. Not zero.
     pub sleep_interval: Duration,
 }
 
-/// What the server compacts by itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AutoCompaction {
-    /// Nothing.
-    Off,
-    /// Keeps this much time. Not zero.
-    Periodic(Duration),
-    /// Keeps this many revisions. Not 0.
-    Revisions(u64),
-}
-
-/// Reads arguments (without the program's name) and variables, and the configuration file if they name one.
+/// Reads the arguments without the program's name, the variables, and the configuration file if they name one.
 ///
 /// # Errors
-/// Each is one line with an exit code; see [`ConfigError::exit_code`].
+/// Each error is one line, and has an exit code, see [`ConfigError::exit_code`].
 pub fn parse(
     args: impl Iterator<Item = OsString>,
     env: impl Iterator<Item = (String, String)>,
@@ -396,8 +386,8 @@ pub fn parse(
 }
 
 impl Config {
-    /// Checks that `initial_cluster` lists this member with the URLs it advertises, and no URL twice. Only a member without
-    /// data asks: with data, the settings of the first start have no meaning any more.
+    /// Checks that `initial_cluster` lists this member with the URLs that it advertises, and has no URL twice. Only for
+    /// a member without data: with data, `initial_cluster` is ignored.
     ///
     /// # Errors
     /// [`ConfigError::NotInInitialCluster`], [`ConfigError::PeerUrlsDiffer`] and [`ConfigError::SharedPeerUrl`].

@@ -5,10 +5,10 @@ use metastore_proto::etcdserverpb::RangeRequest;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::grpc::Context;
-use crate::{status, version};
+use crate::config;
+use crate::grpc::{Context, status};
 
-/// What browsers are told of every page: pages of any origin may read it.
+/// Headers by which browsers let pages of any origin read the responses.
 const CROSS_ORIGIN: [(HeaderName, &str); 3] = [
     (
         header::ACCESS_CONTROL_ALLOW_METHODS,
@@ -21,12 +21,12 @@ const CROSS_ORIGIN: [(HeaderName, &str); 3] = [
     ),
 ];
 
-/// Answers a request of a client that is not gRPC.
+/// Responds to a request of a client that is not gRPC.
 pub(crate) async fn serve<B>(context: &Context, request: &Request<B>) -> Response<Body> {
     let mut response = match (request.method(), request.uri().path()) {
-        // Browsers ask so before they call, and proxies whether anybody is there, whatever the path.
+        // Browsers send this before a call, and proxies to check that the server is there, on any path.
         (&Method::OPTIONS, _) => Response::new(Body::empty()),
-        (_, "/version") => only_get(request).unwrap_or_else(version_of_server),
+        (_, "/version") => method_error(request).unwrap_or_else(version),
         _ => serve_health(context, request).await,
     };
     for (name, value) in CROSS_ORIGIN {
@@ -36,39 +36,40 @@ pub(crate) async fn serve<B>(context: &Context, request: &Request<B>) -> Respons
     response
 }
 
-/// Answers where only the health is to be had.
+/// Responds on a listener that serves only the health check.
 pub(crate) async fn serve_health<B>(context: &Context, request: &Request<B>) -> Response<Body> {
     match request.uri().path() {
-        "/health" => match only_get(request) {
-            Some(refusal) => refusal,
+        "/health" => match method_error(request) {
+            Some(error) => error,
             None => health(context, request.uri().query().unwrap_or_default()).await,
         },
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
     }
 }
 
-fn only_get<B>(request: &Request<B>) -> Option<Response<Body>> {
+/// The error of a request with another method than GET.
+fn method_error<B>(request: &Request<B>) -> Option<Response<Body>> {
     if request.method() == Method::GET {
         return None;
     }
-    let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-    refusal
+    let mut error = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+    error
         .headers_mut()
         .insert(header::ALLOW, HeaderValue::from_static("GET"));
-    Some(refusal)
+    Some(error)
 }
 
-/// Healthy means: the store is not full (unless that is to be left out), there is a leader (unless a serializable read is
-/// asked for), and one key can be read.
+/// A member is healthy if the store is not full (unless `exclude=NOSPACE`), there is a leader (unless
+/// `serializable=true`), and a key can be read.
 async fn health(context: &Context, query: &str) -> Response<Body> {
-    let says = |wanted: &str| query.split('&').any(|pair| pair == wanted);
-    let serializable = says("serializable=true");
-    let reason = if !says("exclude=NOSPACE") && context.alarm().is_some() {
+    let has = |wanted: &str| query.split('&').any(|pair| pair == wanted);
+    let serializable = has("serializable=true");
+    let reason = if !has("exclude=NOSPACE") && context.alarm().is_some() {
         Some("ALARM NOSPACE".to_owned())
     } else if !serializable && context.published().leader.is_none() {
         Some("RAFT NO LEADER".to_owned())
     } else {
-        read_one(context, serializable).await.err()
+        read_a_key(context, serializable).await.err()
     };
     match reason {
         None => text(StatusCode::OK, r#"{"health":"true","reason":""}"#),
@@ -82,28 +83,26 @@ async fn health(context: &Context, query: &str) -> Response<Body> {
     }
 }
 
-async fn read_one(context: &Context, serializable: bool) -> Result<(), String> {
-    let told = |status: Status| format!("RANGE ERROR:{}", status.message());
-    if let Some(refusal) = &context.published().refusal {
-        return Err(told(status::from_refusal(refusal)));
+async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String> {
+    let range_error = |status: Status| format!("RANGE ERROR:{}", status.message());
+    if let Some(error) = &context.published().refusal {
+        return Err(range_error(status::from_request_error(error)));
     }
-    if !serializable {
-        let passed = context.node.barrier().await;
-        passed.map_err(|refusal| told(status::from_refusal(&refusal)))?;
-    }
-    let probe = RangeRequest {
+    let admission = context.admit_read(serializable);
+    context.prepare_read(admission).await.map_err(range_error)?;
+    let request = RangeRequest {
         key: b"health".to_vec(),
         ..RangeRequest::default()
     };
-    let found = context.published().view.range(&probe);
-    found.map_err(|error| told(status::from_kv(&error)))?;
+    let found = context.published().view.range(&request);
+    found.map_err(|error| range_error(status::from_kv(&error)))?;
     Ok(())
 }
 
-fn version_of_server() -> Response<Body> {
+fn version() -> Response<Body> {
     let body = format!(
         r#"{{"etcdserver":"{v}","etcdcluster":"{v}","storage":"{v}"}}"#,
-        v = version::ETCD
+        v = config::ETCD_VERSION
     );
     respond(StatusCode::OK, "application/json", body)
 }
@@ -111,9 +110,9 @@ fn version_of_server() -> Response<Body> {
 fn text(code: StatusCode, body: impl Into<String>) -> Response<Body> {
     let mut response = respond(code, "text/plain; charset=utf-8", body.into());
     if code != StatusCode::OK {
-        let as_told = HeaderValue::from_static("nosniff");
+        let nosniff = HeaderValue::from_static("nosniff");
         let headers = response.headers_mut();
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, as_told);
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, nosniff);
     }
     response
 }
@@ -138,41 +137,41 @@ mod tests {
     use futures_util::FutureExt;
     use hyper::body::Body as _;
     use metastore_core::mvcc::Store;
-    use metastore_core::output::Published;
-    use metastore_core::quota::MemoryQuota;
+    use metastore_core::state::published::Published;
+    use metastore_core::state::quota::MemoryQuota;
     use metastore_proto::etcdserverpb::PutRequest;
 
     use super::*;
-    use crate::inbox::Receiver;
+    use crate::member::queue::CallReceiver;
 
-    /// A member that shows this, and where its calls end up; whoever has that does not answer.
-    fn silent_member_with(published: Published) -> (Context, Receiver) {
-        Context::showing(&Arc::new(ArcSwap::from_pointee(published)))
+    /// A member that has published this, and the receiver of its calls, which does not respond.
+    fn member_with(published: Published) -> (Context, CallReceiver) {
+        Context::with_published(&Arc::new(ArcSwap::from_pointee(published)))
     }
 
-    /// One without a leader.
-    fn leaderless_member() -> (Context, Receiver) {
-        silent_member_with(Published::at_start(Store::new().view(), 0))
+    /// A member without a leader.
+    fn leaderless_member() -> (Context, CallReceiver) {
+        member_with(Published::at_start(Store::new().view(), 0))
     }
 
-    /// One that has a leader.
-    fn silent_member() -> (Context, Receiver) {
-        silent_member_with(Published {
+    /// A member that has a leader.
+    fn member() -> (Context, CallReceiver) {
+        member_with(Published {
             leader: Some(1),
             ..Published::at_start(Store::new().view(), 0)
         })
     }
 
-    fn asked(method: Method, uri: &str) -> Request<()> {
-        let request = Request::builder().method(method).uri(uri);
-        request.body(()).expect("a fair request")
+    fn request(method: Method, uri: &str) -> Request<()> {
+        let builder = Request::builder().method(method).uri(uri);
+        builder.body(()).expect("a fair request")
     }
 
-    /// Code, content type and body of an answer that needs nobody else.
-    fn read(answer: impl Future<Output = Response<Body>>) -> (u16, String, String) {
-        let (head, mut body) = answer
+    /// Code, content type and body of a response that is there at once.
+    fn read(response: impl Future<Output = Response<Body>>) -> (u16, String, String) {
+        let (head, mut body) = response
             .now_or_never()
-            .expect("an answer at once")
+            .expect("a response at once")
             .into_parts();
         let mut text = Vec::new();
         let frames = poll_fn(|cx| {
@@ -197,22 +196,22 @@ mod tests {
     }
 
     #[test]
-    fn another_method_than_get_is_refused_without_a_look_at_the_health() {
-        let (context, _receiver) = silent_member();
+    fn another_method_than_get_is_an_error_whatever_the_health() {
+        let (context, _receiver) = member();
         for method in [Method::POST, Method::HEAD] {
-            let request = asked(method, "/health");
-            let answer = serve(&context, &request).now_or_never();
-            let answer = answer.expect("an answer at once");
-            assert_eq!(answer.status(), StatusCode::METHOD_NOT_ALLOWED);
-            assert_eq!(answer.headers()[header::ALLOW], "GET");
+            let request = request(method, "/health");
+            let response = serve(&context, &request).now_or_never();
+            let response = response.expect("a response at once");
+            assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED);
+            assert_eq!(response.headers()[header::ALLOW], "GET");
         }
-        let request = asked(Method::GET, "/health");
+        let request = request(Method::GET, "/health");
         assert!(serve(&context, &request).now_or_never().is_none());
     }
 
     #[test]
-    fn a_full_store_is_not_healthy_unless_that_is_left_out() {
-        let (context, _receiver) = silent_member_with(Published {
+    fn a_full_store_is_unhealthy_unless_that_is_excluded() {
+        let (context, _receiver) = member_with(Published {
             leader: Some(1),
             memory_quota: Some(MemoryQuota {
                 member: 1,
@@ -220,60 +219,64 @@ mod tests {
             }),
             ..Published::at_start(Store::new().view(), 10)
         });
-        let put = metastore_core::command::Request::Put(PutRequest::default());
-        let taken = context.space.take(&context.published(), &put, None);
-        assert!(taken.is_none(), "there is no room");
-        let told = read(serve(&context, &asked(Method::GET, "/health")));
+        let put = metastore_core::api::command::Request::Put(PutRequest::default());
+        let reserved = context.quota.reserve(&context.published(), &put, None);
+        assert!(reserved.is_none(), "there is no room");
+        let response = read(serve(&context, &request(Method::GET, "/health")));
         let reason = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n";
-        assert_eq!(told, plain(503, reason));
-        let request = asked(Method::GET, "/health?exclude=NOSPACE");
+        assert_eq!(response, plain(503, reason));
+        let request = request(Method::GET, "/health?exclude=NOSPACE");
         assert!(serve(&context, &request).now_or_never().is_none());
     }
 
     #[test]
-    fn a_read_that_fails_is_told_in_the_words_that_clients_know() {
-        let (context, receiver) = silent_member();
+    fn the_reason_of_a_failed_read_is_the_error_that_clients_get() {
+        let (context, receiver) = member();
         drop(receiver);
-        let told = read_one(&context, false).now_or_never();
-        let told = told.expect("an answer at once");
+        let result = read_a_key(&context, false).now_or_never();
+        let result = result.expect("a result at once");
         assert_eq!(
-            told,
+            result,
             Err("RANGE ERROR:etcdserver: server stopped".to_owned())
         );
     }
 
     #[test]
-    fn the_version_is_json_for_whoever_gets_it() {
+    fn the_version_is_json() {
         let (context, _receiver) = leaderless_member();
-        let (code, kind, text) = read(serve(&context, &asked(Method::GET, "/version")));
+        let (code, kind, text) = read(serve(&context, &request(Method::GET, "/version")));
         assert_eq!((code, kind.as_str()), (200, "application/json"));
-        let told: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-        let version = version::ETCD;
+        let versions: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        let version = config::ETCD_VERSION;
         assert_eq!(
-            told,
+            versions,
             serde_json::json!({"etcdserver": version, "etcdcluster": version, "storage": version})
         );
-        let request = asked(Method::POST, "/version");
-        let refused = serve(&context, &request).now_or_never();
-        let refused = refused.expect("an answer at once");
-        assert_eq!(refused.headers()[header::ALLOW], "GET");
-        assert_eq!(read(ready(refused)), plain(405, "Method Not Allowed\n"));
+        let request = request(Method::POST, "/version");
+        let response = serve(&context, &request).now_or_never();
+        let response = response.expect("a response at once");
+        assert_eq!(response.headers()[header::ALLOW], "GET");
+        assert_eq!(read(ready(response)), plain(405, "Method Not Allowed\n"));
     }
 
     #[test]
-    fn clients_may_ask_for_options_on_every_path_and_browsers_may_read_all_answers() {
-        let (context, _receiver) = silent_member();
+    fn every_path_has_options_and_browsers_may_read_all_responses() {
+        let (context, _receiver) = member();
         for path in ["/", "/health", "/version", "/v3/kv/put", "*"] {
-            let request = asked(Method::OPTIONS, path);
-            let answer = serve(&context, &request).now_or_never();
-            let answer = answer.expect("an answer at once");
-            assert_eq!(answer.status(), StatusCode::OK, "{path}");
-            assert!(answer.body().is_end_stream(), "{path}");
-            // Who watches over a member is no browser.
-            let answer = serve_health(&context, &request).now_or_never();
-            let answer = answer.expect("an answer at once");
-            assert!(answer.status().is_client_error(), "{path}");
-            assert!(!answer.headers().contains_key("access-control-allow-origin"));
+            let request = request(Method::OPTIONS, path);
+            let response = serve(&context, &request).now_or_never();
+            let response = response.expect("a response at once");
+            assert_eq!(response.status(), StatusCode::OK, "{path}");
+            assert!(response.body().is_end_stream(), "{path}");
+            // Browsers do not use the listeners for the health check.
+            let response = serve_health(&context, &request).now_or_never();
+            let response = response.expect("a response at once");
+            assert!(response.status().is_client_error(), "{path}");
+            assert!(
+                !response
+                    .headers()
+                    .contains_key("access-control-allow-origin")
+            );
         }
         for (method, path) in [
             (Method::OPTIONS, "/"),
@@ -281,29 +284,29 @@ mod tests {
             (Method::GET, "/other"),
             (Method::POST, "/health"),
         ] {
-            let answer = serve(&context, &asked(method, path)).now_or_never();
-            let answer = answer.expect("an answer at once");
+            let response = serve(&context, &request(method, path)).now_or_never();
+            let response = response.expect("a response at once");
             for (name, value) in &CROSS_ORIGIN {
-                assert_eq!(answer.headers()[name], value, "{path}");
+                assert_eq!(response.headers()[name], value, "{path}");
             }
-            let is_refused = answer.status().is_client_error();
-            let sniffs = !answer.headers().contains_key("x-content-type-options");
-            assert_eq!(sniffs, !is_refused, "{path}");
+            let is_error = response.status().is_client_error();
+            let sniffs = !response.headers().contains_key("x-content-type-options");
+            assert_eq!(sniffs, !is_error, "{path}");
         }
     }
 
     #[test]
-    fn another_path_is_not_found() {
-        let (context, _receiver) = silent_member();
+    fn other_paths_are_not_found() {
+        let (context, _receiver) = member();
         for path in ["/", "/healthy", "/health/", "/versions", "/v3/kv"] {
             for method in [Method::GET, Method::POST] {
-                let request = asked(method, path);
+                let request = request(method, path);
                 let not_found = plain(404, "404 page not found\n");
                 assert_eq!(read(serve(&context, &request)), not_found, "{path}");
                 assert_eq!(read(serve_health(&context, &request)), not_found, "{path}");
             }
         }
-        let version = asked(Method::GET, "/version");
+        let version = request(Method::GET, "/version");
         let not_found = plain(404, "404 page not found\n");
         assert_eq!(read(serve_health(&context, &version)), not_found);
     }
@@ -323,7 +326,7 @@ mod tests {
             ("/health?serializable=true", &healthy),
             ("/health?exclude=NOSPACE&serializable=true", &healthy),
         ] {
-            let request = asked(Method::GET, path);
+            let request = request(Method::GET, path);
             assert_eq!(read(serve(&context, &request)), *expected, "{path}");
             assert_eq!(read(serve_health(&context, &request)), *expected, "{path}");
         }
@@ -331,13 +334,13 @@ mod tests {
 
     #[test]
     fn a_member_that_leads_and_can_read_is_healthy() {
-        let (context, _receiver) = silent_member_with(Published {
+        let (context, _receiver) = member_with(Published {
             leader: Some(2),
             reads_need_no_quorum: true,
             ..Published::at_start(Store::new().view(), 0)
         });
         assert_eq!(
-            read(serve(&context, &asked(Method::GET, "/health"))),
+            read(serve(&context, &request(Method::GET, "/health"))),
             plain(200, r#"{"health":"true","reason":""}"#)
         );
     }

@@ -1,38 +1,31 @@
-//! The shell of a member: sockets, disk and threads around the core; it decides nothing about data.
+//! The server around the core: sockets, disk, threads and configuration. It decides nothing about data.
+//!
+//! | folder | what is in it | may use |
+//! |---|---|---|
+//! | `server` | start and stop, the threads, the connections of clients | all |
+//! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member` |
+//! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
+//! | `peers` | the connections from and to other members | `member`, `transport` |
+//! | `member` | the thread of the core, and the queues to and from it | `disk` |
+//! | `disk` | the data directory, the log, checkpoints | |
+//! | `transport` | sockets and their limits | |
+//! | `memory` | how much memory the process may use | |
+//! | `config`, `logging` | flags and the configuration file; log lines | |
 
 #![forbid(unsafe_code)]
 
 pub mod config;
-pub mod descriptors;
 pub mod disk;
 pub mod logging;
 pub mod notify;
 pub mod server;
 pub mod signals;
+pub mod transport;
 
 mod background;
-mod bootstrap;
-mod breathing;
-mod checkpointing;
-mod coalesced;
-mod compaction_hashes;
-mod connections;
-mod driver;
-mod feed;
+mod cluster;
 mod grpc;
 mod http;
-mod identity;
-mod inbox;
-mod listening;
+mod member;
 mod memory;
-mod node;
-mod opening;
 mod peers;
-mod promoting;
-mod recovery;
-mod seldom;
-mod status;
-mod syncs;
-mod version;
-mod waiting;
-mod watching;

@@ -1,9 +1,10 @@
-//! The log in etcd's shape: one line per event, JSON or columns, to any number of outputs.
+//! The log in etcd's format: one line per event, as JSON or in columns, to any number of outputs.
 //!
-//! A JSON line has the keys `level`, `ts` (UTC, microseconds), `caller` and `msg`, then the event's fields; an error
-//! is under `error`. Writing a line never fails and never panics: what an output does not take is lost.
+//! A JSON line has the keys `level`, `ts` (UTC, microseconds), `caller` and `msg`, and then the fields of the event. An
+//! error has the key `error`. Writing a line never fails and never panics: if an output fails, the line is lost there.
 
 mod line;
+pub(crate) mod rate_limit;
 mod timestamp;
 
 #[cfg(test)]
@@ -25,7 +26,7 @@ use tracing_subscriber::registry::Registry;
 
 use crate::config::{LogConfig, LogFormat, LogLevel, LogOutput};
 
-/// Why the log could not be set up.
+/// Why the log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     /// A log file cannot be opened for appending.
@@ -33,7 +34,7 @@ pub enum LoggingError {
     File {
         /// The file.
         path: PathBuf,
-        /// From the system.
+        /// The error of the system.
         error: io::Error,
     },
     /// The process has a log already.
@@ -41,10 +42,7 @@ pub enum LoggingError {
     SecondTime(#[from] SetGlobalDefaultError),
 }
 
-/// Opens the outputs and makes them the log of the whole process. To be called once.
-///
-/// # Errors
-/// A file that cannot be opened, or a second call.
+/// Opens the outputs and makes them the log of the process. Call it once.
 pub fn init(config: &LogConfig) -> Result<(), LoggingError> {
     let outputs = config
         .outputs
@@ -63,19 +61,19 @@ fn subscriber(config: &LogConfig, sinks: Vec<Sink>) -> impl Subscriber + Send + 
     Registry::default().with(lines.with_filter(filter(config.level)))
 }
 
-/// Our own events from the level on; those of libraries only if something is wrong, or when debugging.
+/// The events of this program from the level on. Libraries log only warnings and errors, unless the level is debug.
 fn filter(level: LogLevel) -> Targets {
     let (own, libraries) = match level {
         LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::INFO),
         LogLevel::Info => (LevelFilter::INFO, LevelFilter::WARN),
         LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
-        // What ends the process is printed by whoever ends it; no event has these levels.
+        // No event has these levels. An error that ends the process is printed without the log.
         LogLevel::Panic | LogLevel::Fatal => (LevelFilter::OFF, LevelFilter::OFF),
     };
-    // Consensus warns of each message that a dead member does not take, and names it by a decimal number that no tool
-    // shows. What an operator needs to know of that is said where the connections are kept. Only that a member's log went
-    // back is said nowhere else.
+    // openraft warns of each message that a dead member does not take, and names the member by a decimal id, which no
+    // tool shows. The peer connections log what an operator needs to know. Only a follower whose log went back is
+    // logged by openraft alone.
     let consensus = match level {
         LogLevel::Debug => libraries,
         _ => libraries.min(LevelFilter::ERROR),
@@ -87,7 +85,7 @@ fn filter(level: LogLevel) -> Targets {
         .with_target("metastore", own)
 }
 
-/// One place where lines go.
+/// An open output.
 enum Sink {
     Stderr,
     Stdout,
@@ -113,7 +111,7 @@ impl Sink {
         }
     }
 
-    /// One write for the whole line, so that lines of several threads do not mix.
+    /// Writes the line at once, so that lines of several threads do not mix.
     fn write(&self, line: &[u8]) -> io::Result<()> {
         match self {
             Sink::Stderr => io::stderr().lock().write_all(line),
@@ -135,7 +133,7 @@ impl Sink {
     }
 }
 
-/// Formats each event once and writes it to all sinks.
+/// Formats each event once, and writes it to all outputs.
 struct Lines {
     format: LogFormat,
     sinks: Vec<Sink>,
@@ -145,7 +143,7 @@ impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = line::format(self.format, SystemTime::now(), event);
         for sink in &self.sinks {
-            // There is nowhere left to complain to, and a full or closed log must not stop the member.
+            // There is no place to report an error, and a full or closed output must not stop the member.
             let _ = sink.write(line.as_bytes());
         }
     }

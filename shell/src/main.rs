@@ -1,4 +1,4 @@
-//! The `metastore` binary: flags, start, stop.
+//! The `metastore` binary: reads the configuration, runs the server, and returns its exit code.
 
 #![forbid(unsafe_code)]
 
@@ -26,13 +26,13 @@ fn main() -> ExitCode {
     }) {
         Ok(startup) => startup,
         Err(error) => {
-            complain(&error.to_string());
+            print_error(&error.to_string());
             return ExitCode::from(error.exit_code());
         }
     };
     match startup.action {
         Action::Help(text) | Action::Version(text) => {
-            // A reader that has gone away has seen enough.
+            // An error means that the reader has closed the pipe.
             let _ = io::stdout().write_all(text.as_bytes());
             ExitCode::SUCCESS
         }
@@ -41,12 +41,12 @@ fn main() -> ExitCode {
 }
 
 fn serve(config: &Config, warnings: &[String]) -> ExitCode {
-    if let Err(error) = take_file_size_signal() {
-        complain(&format!("cannot handle signals: {error}"));
+    if let Err(error) = ignore_file_size_signal() {
+        print_error(&format!("cannot handle signals: {error}"));
         return ExitCode::FAILURE;
     }
     if let Err(error) = logging::init(&config.log) {
-        complain(&error.to_string());
+        print_error(&error.to_string());
         return ExitCode::FAILURE;
     }
     for warning in warnings {
@@ -56,38 +56,38 @@ fn serve(config: &Config, warnings: &[String]) -> ExitCode {
     let server = match Server::start(config) {
         Ok(server) => server,
         Err(error) => {
-            complain(&error.to_string());
+            print_error(&error.to_string());
             return ExitCode::FAILURE;
         }
     };
-    announce(config);
+    report_ready(config);
     match server.run() {
         Stopped::Signal(signal) => {
             if let Err(error) = signals::end_by(signal) {
-                complain(&format!("cannot end by signal {signal}: {error}"));
+                print_error(&format!("cannot end by signal {signal}: {error}"));
             }
             ExitCode::SUCCESS
         }
-        // As etcd does: whoever removed it wanted it to end.
+        // As in etcd, the end of a removed member is no failure.
         Stopped::Removed => ExitCode::SUCCESS,
         Stopped::DiskFailed(reason) => {
-            complain(&format!("the disk failed: {reason}"));
+            print_error(&format!("the disk failed: {reason}"));
             ExitCode::FAILURE
         }
         Stopped::Diverged(reason) => {
-            complain(&reason);
+            print_error(&reason);
             ExitCode::FAILURE
         }
         Stopped::Panicked => {
-            complain("the member thread panicked, for the reason above; please report it");
+            print_error("the member thread panicked, for the reason above; please report it");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Says that clients are served: a line for each of their listeners, in the words that scripts wait for, and a word to
-/// whoever started the process and asked for one.
-fn announce(config: &Config) {
+/// Reports that the server serves clients: it logs a line for each listener in etcd's words, for which scripts wait,
+/// and notifies the service manager.
+fn report_ready(config: &Config) {
     let split = !config.listen_client_http_urls.is_empty();
     let grpc = if split { "grpc" } else { "grpc+http" };
     let clients = config.listen_client_urls.iter().map(|url| (grpc, url));
@@ -105,15 +105,15 @@ fn announce(config: &Config) {
     }
 }
 
-/// A write beyond what `ulimit -f` allows brings a signal that ends a process without a word. Where it is taken the
-/// write fails instead, and that is dealt with as with a full disk.
-fn take_file_size_signal() -> io::Result<()> {
-    let nobody_looks = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(signal_hook::consts::SIGXFSZ, nobody_looks)?;
+/// A write beyond the limit of `ulimit -f` raises a signal, which ends a process without a message. With a handler the
+/// write fails instead, which is handled like a full disk.
+fn ignore_file_size_signal() -> io::Result<()> {
+    let unused = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(signal_hook::consts::SIGXFSZ, unused)?;
     Ok(())
 }
 
-/// One line on standard error, whatever the log does.
-fn complain(line: &str) {
+/// Prints one line on standard error, whatever the outputs of the log are.
+fn print_error(line: &str) {
     let _ = writeln!(io::stderr(), "metastore: {line}");
 }

@@ -1,29 +1,28 @@
-//! How much memory this process may use, and what of it is for the state.
+//! Finds out how much memory this process may use, and divides it.
 //!
-//! The least limit counts: that of the machine, of the process, and of its control group and all groups around that, in
-//! either version. `memory.high` is one, too: a process beyond it is slowed down until it hardly moves.
+//! The lowest limit counts: that of the machine, of the process, or of its control group and all groups around that, in
+//! cgroup v1 or v2. `memory.high` is a limit, too: the kernel slows a process above it down until it hardly runs.
 
-mod plan;
+mod budget;
 
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 
-pub(crate) use plan::plan;
+pub(crate) use budget::MemoryBudget;
 
 /// A limit on the memory of this process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Limit {
-    /// In bytes.
+struct MemoryLimit {
     bytes: u64,
-    origin: Origin,
+    source: LimitSource,
 }
 
-/// Who sets a limit.
+/// What sets a limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Origin {
-    /// The machine has no more.
+enum LimitSource {
+    /// The memory of the machine.
     Machine,
-    /// A control group, with the file that says so.
+    /// A control group, with the file of the limit.
     ControlGroup(PathBuf),
     /// `RLIMIT_AS`.
     AddressSpace,
@@ -31,7 +30,7 @@ enum Origin {
     Data,
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for LimitSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Machine => f.write_str("the memory of this machine"),
@@ -42,66 +41,66 @@ impl fmt::Display for Origin {
     }
 }
 
-impl Limit {
-    /// What of it can be filled, in bytes.
+impl MemoryLimit {
+    /// The bytes of it that can be filled.
     fn usable(&self) -> u64 {
-        match self.origin {
-            Origin::AddressSpace => self.bytes.saturating_sub(ADDRESSES_BYTES),
+        match self.source {
+            LimitSource::AddressSpace => self.bytes.saturating_sub(ADDRESS_SPACE_OVERHEAD_BYTES),
             _ => self.bytes,
         }
     }
 }
 
-/// What a process has of addresses without memory behind them: the program, and 64 MiB that the system's allocator keeps for
-/// each of about ten threads.
-const ADDRESSES_BYTES: u64 = 768 << 20;
+/// Address space without memory behind it: the program, and 64 MiB that the system's allocator reserves for each of
+/// about ten threads.
+const ADDRESS_SPACE_OVERHEAD_BYTES: u64 = 768 << 20;
 
-/// The least limit; none where none can be found.
-fn find() -> Option<Limit> {
+/// The lowest limit; `None` if none can be found.
+fn find_limit() -> Option<MemoryLimit> {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
-    let limits = of_process().into_iter().chain(of_system(&read));
-    limits.min_by_key(Limit::usable)
+    let limits = process_limits().into_iter().chain(system_limits(&read));
+    limits.min_by_key(MemoryLimit::usable)
 }
 
 #[cfg(target_os = "linux")]
-fn of_process() -> Vec<Limit> {
+fn process_limits() -> Vec<MemoryLimit> {
     use rustix::process::{Resource, getrlimit};
 
-    let limit = |resource, origin| {
+    let limit = |resource, source| {
         let bytes = getrlimit(resource).current?;
-        Some(Limit { bytes, origin })
+        Some(MemoryLimit { bytes, source })
     };
     let limits = [
-        limit(Resource::As, Origin::AddressSpace),
-        limit(Resource::Data, Origin::Data),
+        limit(Resource::As, LimitSource::AddressSpace),
+        limit(Resource::Data, LimitSource::Data),
     ];
     limits.into_iter().flatten().collect()
 }
 
 #[cfg(not(target_os = "linux"))]
-fn of_process() -> Vec<Limit> {
+fn process_limits() -> Vec<MemoryLimit> {
     Vec::new()
 }
 
-/// What the files of a Linux say.
-fn of_system(read: &dyn Fn(&Path) -> Option<String>) -> Vec<Limit> {
+/// The limits in the files of a Linux system.
+fn system_limits(read: &dyn Fn(&Path) -> Option<String>) -> Vec<MemoryLimit> {
     let proc = |name: &str| read(&Path::new("/proc").join(name)).unwrap_or_default();
-    let machine = machine_bytes(&proc("meminfo")).map(|bytes| Limit {
+    let machine = machine_bytes(&proc("meminfo")).map(|bytes| MemoryLimit {
         bytes,
-        origin: Origin::Machine,
+        source: LimitSource::Machine,
     });
-    let files = group_files(&proc("self/cgroup"), &proc("self/mountinfo"));
+    let files = cgroup_files(&proc("self/cgroup"), &proc("self/mountinfo"));
     let groups = files.into_iter().filter_map(|file| {
-        let bytes = group_bytes(&read(&file)?)?;
-        Some(Limit {
+        let bytes = cgroup_bytes(&read(&file)?)?;
+        Some(MemoryLimit {
             bytes,
-            origin: Origin::ControlGroup(file),
+            source: LimitSource::ControlGroup(file),
         })
     });
     machine.into_iter().chain(groups).collect()
 }
 
-/// What `/proc/meminfo` says that the machine has.
+/// The memory of the machine, from `/proc/meminfo`.
 fn machine_bytes(meminfo: &str) -> Option<u64> {
     let total = meminfo
         .lines()
@@ -110,27 +109,27 @@ fn machine_bytes(meminfo: &str) -> Option<u64> {
     kibibytes.checked_mul(1024)
 }
 
-/// What a file of a control group says: a number, a word for none, or, in the first version, a list in which the kernel
-/// also counts the groups around a container, which cannot be seen from inside.
-fn group_bytes(text: &str) -> Option<u64> {
+/// The limit in a file of a control group. The file has a number, or a word for no limit. In cgroup v1 it may be a
+/// list, in which the kernel also counts the groups around a container, which cannot be seen from inside.
+fn cgroup_bytes(text: &str) -> Option<u64> {
     let listed = text.lines().find_map(|it| it.strip_prefix(HIERARCHICAL));
     let bytes: u64 = listed.unwrap_or(text).trim().parse().ok()?;
     (bytes < UNLIMITED).then_some(bytes)
 }
 
-/// The files that may have a limit on this process, from `/proc/self/cgroup` and `/proc/self/mountinfo`: of its own group
-/// first, then of those around it.
-fn group_files(cgroup: &str, mountinfo: &str) -> Vec<PathBuf> {
+/// The files that may have a limit on this process, from `/proc/self/cgroup` and `/proc/self/mountinfo`: those of its
+/// own group first, then those of the groups around it.
+fn cgroup_files(cgroup: &str, mountinfo: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    for mount in mountinfo.lines().filter_map(Mount::parse) {
+    for mount in mountinfo.lines().filter_map(CgroupMount::parse) {
         let names: &[&str] = match mount.version {
             1 => &["memory.stat", "memory.limit_in_bytes"],
             _ => &["memory.max", "memory.high"],
         };
-        let Some(group) = group_path(cgroup, mount.version) else {
+        let Some(group) = cgroup_path(cgroup, mount.version) else {
             continue;
         };
-        // A group that lies outside of what is mounted cannot be seen; then what is mounted is the nearest.
+        // A group outside of the mount cannot be seen. Then the root of the mount is the nearest group.
         let below = group.strip_prefix(&mount.root).unwrap_or(Path::new(""));
         let visible = match below
             .components()
@@ -146,30 +145,30 @@ fn group_files(cgroup: &str, mountinfo: &str) -> Vec<PathBuf> {
     files
 }
 
-/// The control group of this process that bounds its memory, in a hierarchy of this version.
-fn group_path(cgroup: &str, version: u8) -> Option<PathBuf> {
+/// The control group that limits the memory of this process, in a hierarchy of this cgroup version.
+fn cgroup_path(cgroup: &str, version: u8) -> Option<PathBuf> {
     cgroup.lines().find_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
         let controllers = fields.next()?;
-        let bounds = match version {
+        let limits_memory = match version {
             1 => controllers.split(',').any(|it| it == "memory"),
             _ => controllers.is_empty(),
         };
         let path = fields.next()?;
-        bounds.then(|| PathBuf::from(path))
+        limits_memory.then(|| PathBuf::from(path))
     })
 }
 
-/// Where a hierarchy of control groups can be seen.
-struct Mount {
+/// A mounted hierarchy of control groups.
+struct CgroupMount {
     version: u8,
-    /// The group that is seen at `point`.
+    /// The group that is mounted at `point`.
     root: PathBuf,
     point: PathBuf,
 }
 
-impl Mount {
-    /// Of a line of `/proc/self/mountinfo`; none of a mount that says nothing of memory.
+impl CgroupMount {
+    /// Parses a line of `/proc/self/mountinfo`; `None` if the mount has no limits on memory.
     fn parse(line: &str) -> Option<Self> {
         let (before, after) = line.split_once(" - ")?;
         let mut kind = after.split(' ');
@@ -178,19 +177,20 @@ impl Mount {
             "cgroup" if kind.nth(1)?.split(',').any(|it| it == "memory") => 1,
             _ => return None,
         };
-        let mut place = before
+        let mut paths = before
             .split(' ')
             .skip(3)
             .map(|it| PathBuf::from(unescape(it)));
         Some(Self {
             version,
-            root: place.next()?,
-            point: place.next()?,
+            root: paths.next()?,
+            point: paths.next()?,
         })
     }
 }
 
-/// A path without the escapes that the kernel writes for what would end a field: a backslash and three octal digits.
+/// A path without the escapes of the kernel, which writes a backslash and three octal digits for a character that would
+/// end a field.
 fn unescape(field: &str) -> String {
     let mut parts = field.split('\\');
     let mut path = parts.next().unwrap_or_default().to_owned();
@@ -210,10 +210,10 @@ fn unescape(field: &str) -> String {
     path
 }
 
-/// The entry of `memory.stat` with the least limit of a group and those around it.
+/// The entry of `memory.stat` with the lowest limit of a group and those around it.
 const HIERARCHICAL: &str = "hierarchical_memory_limit ";
 
-/// The first version of control groups has a number for no limit: the greatest whole page.
+/// cgroup v1 writes no limit as a number: the largest multiple of the page size.
 const UNLIMITED: u64 = 1 << 60;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Says to whoever started the process that it serves, in the way of systemd.
+//! Tells the service manager that the server is ready, by the protocol of systemd (`sd_notify`).
 
 use std::env;
 use std::ffi::OsStr;
@@ -6,19 +6,19 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Says that clients are served to the socket that `NOTIFY_SOCKET` names; none if it names none.
+/// Sends `READY=1` to the socket that `NOTIFY_SOCKET` names; `None` if it names none.
 pub fn ready() -> Option<io::Result<()>> {
     let name = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())?;
     Some(send(&name, b"READY=1"))
 }
 
-fn send(name: &OsStr, word: &[u8]) -> io::Result<()> {
+fn send(name: &OsStr, message: &[u8]) -> io::Result<()> {
     let socket = UnixDatagram::unbound()?;
-    socket.send_to_addr(word, &address(name)?)?;
+    socket.send_to_addr(message, &address(name)?)?;
     Ok(())
 }
 
-/// A path, or behind an `@` a name without a file.
+/// The address of a path, or of an abstract name, which begins with `@`.
 fn address(name: &OsStr) -> io::Result<SocketAddr> {
     match name.as_bytes().strip_prefix(b"@") {
         Some(name) => abstract_address(name),

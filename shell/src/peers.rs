@@ -1,22 +1,25 @@
-//! The way to the other members and from them: one thread with all connections between members, both directions.
+//! The connections to the other members and from them. One thread has them all.
 //!
-//! A member opens two connections to each other member and sends on them only; what the other has to say comes on
-//! its own. One is for urgent letters (heartbeats, votes, replies), one for bulk (entries, pieces of snapshots): so
-//! that a heartbeat waits behind bulk neither in a queue nor in the system's buffers. See `peers/link.rs` for how a
-//! connection is kept, `peers/reception.rs` for what arrives.
+//! A member opens two connections to each other member and sends messages on them only; the other member's messages
+//! come on the connections that it opened. One connection is for urgent messages (heartbeats, votes, replies), the
+//! other for bulk (entries, chunks of snapshots). So a heartbeat never waits behind bulk, neither in a queue nor in the
+//! buffers of the system. `peers/connection.rs` keeps a connection; `peers/server.rs` receives.
+//!
+//! A member connects to the members in the newest membership of its log, and before it has one, to those that it was
+//! told at its start. From other senders it accepts only short messages. It responds at the URLs that they name, for
+//! example to tell a former member that it was removed.
 
-mod callers;
-mod contacts;
+mod connection;
+mod connectivity;
 mod dial;
+pub(crate) mod discovery;
+mod dns;
 mod frame;
-mod introduction;
-mod lane;
-mod link;
-mod local;
-mod lookup;
-mod post;
-pub(crate) mod question;
-mod reception;
+mod handshake;
+mod inbound_limit;
+mod local_task;
+mod send_queue;
+mod server;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,237 +29,252 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use metastore_core::output::MemberInfo;
+use metastore_core::api::response::MemberInfo;
 use metastore_core::raft::PeerMessage;
 use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use crate::descriptors::PeerRoom;
-use crate::inbox::Inbox;
-use crate::listening::Listener;
-use crate::node::Call;
+use self::connection::PeerConnections;
+use crate::member::handle::MemberCall;
+use crate::member::outbound_queue::{OutboundMessage, OutboundQueue};
+use crate::member::queue::CallQueue;
+use crate::transport::connection_limits::PeerConnectionLimits;
+use crate::transport::listeners::Listener;
 
-pub(crate) use contacts::Contacts;
-pub(crate) use post::{Letter, Post};
+pub(crate) use connectivity::PeerConnectivity;
 
-/// What a member says of itself to the others, and how patient it is with them.
+/// What a member tells the others about itself, and the election timeout, from which all timeouts here derive.
 #[derive(Debug, Clone)]
-pub(crate) struct Me {
+pub(crate) struct LocalMember {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// Where the others reach it.
+    /// Where the others connect to it.
     pub(crate) peer_urls: Vec<String>,
-    /// How long a leader may be silent; all patience on a connection derives from it.
+    /// How long a leader may be silent.
     pub(crate) election_timeout: Duration,
 }
 
 /// The running thread.
-pub(crate) struct Peers {
+pub(crate) struct PeerThread {
     thread: JoinHandle<()>,
-    post: Post,
-    contacts: Contacts,
+    outbound: OutboundQueue,
+    connectivity: PeerConnectivity,
 }
 
-/// Everything on the thread: the ways out, by member.
-struct Office {
-    me: Me,
-    inbox: Inbox,
-    contacts: Contacts,
-    links: BTreeMap<u64, link::Peer>,
+/// The state of the thread.
+struct PeerTransport {
+    local: LocalMember,
+    /// The queue of the member thread.
+    calls: CallQueue,
+    connectivity: PeerConnectivity,
+    /// Connections to other processes, by member id.
+    peers: BTreeMap<u64, PeerConnections>,
     members: Arc<[MemberInfo]>,
-    /// Who was a member, and is none any more: a leader goes on for a moment after it was taken out.
-    left: BTreeSet<u64>,
-    /// Those that are no members and whose links go at some time, unless something is sent to them.
-    passing: BTreeMap<u64, Instant>,
-    /// For connections to members, attempts among them.
-    calls: Arc<Semaphore>,
-    /// For those to whoever is no member: such a one can name places where nobody answers.
-    calls_to_others: Arc<Semaphore>,
-    /// Who has called and is no member: when it did last, and where it says that it is reached.
-    callers: BTreeMap<u64, (Instant, Vec<String>)>,
+    /// Former members. A leader that was removed still sends for a moment.
+    removed: BTreeSet<u64>,
+    /// Peers that are no members, and when a message was last sent to them. Their connections close after a while.
+    expiring: BTreeMap<u64, Instant>,
+    /// Bounds the connections to members, attempts included.
+    permits: Arc<Semaphore>,
+    /// Bounds the connections to others, which can name URLs where nobody listens.
+    non_member_permits: Arc<Semaphore>,
+    /// Senders that are no members: when they last connected, and the peer URLs that they named.
+    unknown_senders: BTreeMap<u64, (Instant, Vec<String>)>,
 }
 
-/// How long a link to somebody who is no member outlives the last letter: it may be needed to say farewell.
-const FAREWELL_TIME: Duration = Duration::from_secs(60);
+/// How long connections to a process that is no member stay open after the last message. A removed member has to be
+/// told that it was removed.
+const NON_MEMBER_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Those that are known of only because they called: of more the newest are remembered.
-const CALLERS_MAX: usize = 32;
+/// Unknown senders that are remembered, the newest ones.
+const UNKNOWN_SENDERS_MAX: usize = 32;
 
-impl Peers {
-    /// Starts the thread. `first` is who is known before the member has said who its peers are.
+impl PeerThread {
+    /// Starts the thread. `initial` are the members to connect to until the member thread says who the members are.
     pub(crate) fn start(
-        me: Me,
+        local: LocalMember,
         listeners: Vec<Listener>,
-        room: PeerRoom,
-        inbox: Inbox,
-        first: Arc<[MemberInfo]>,
+        limits: PeerConnectionLimits,
+        calls: CallQueue,
+        initial: Arc<[MemberInfo]>,
     ) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let post = Post::default();
-        post.follow(first);
-        let letters = post.clone();
-        let contacts = Contacts::default();
-        let known = contacts.clone();
+        let outbound = OutboundQueue::default();
+        outbound.set_members(initial);
+        let connectivity = PeerConnectivity::default();
+        let (queue, status) = (outbound.clone(), connectivity.clone());
         let thread = thread::Builder::new().name("peers".into()).spawn(move || {
-            let office = Rc::new(RefCell::new(Office {
-                me,
-                inbox,
-                contacts: known,
-                links: BTreeMap::new(),
-                members: Arc::new([]),
-                left: BTreeSet::new(),
-                passing: BTreeMap::new(),
-                calls: Arc::new(Semaphore::new(room.calls)),
-                calls_to_others: Arc::new(Semaphore::new(room.calls_to_others)),
-                callers: BTreeMap::new(),
-            }));
+            let transport = PeerTransport::new(local, limits, calls, status);
+            let transport = Rc::new(RefCell::new(transport));
             LocalSet::new().block_on(&runtime, async move {
-                let callers_each = room.callers / listeners.len().max(1);
+                let inbound_max = limits.inbound / listeners.len().max(1);
                 for listener in listeners {
-                    let accepting = reception::accept(listener, callers_each, Rc::clone(&office));
+                    let accepting = server::accept(listener, inbound_max, Rc::clone(&transport));
                     tokio::task::spawn_local(accepting);
                 }
-                let tidied = Rc::clone(&office);
-                tokio::task::spawn_local(async move {
-                    loop {
-                        tokio::time::sleep(FAREWELL_TIME / 4).await;
-                        tidied.borrow_mut().tidy(Instant::now());
-                    }
-                });
-                sort(&office, &letters).await;
+                tokio::task::spawn_local(close_expired(Rc::clone(&transport)));
+                send_outbound(&transport, &queue).await;
             });
-            // A name server may let a look-up hang; nobody waits for its end.
+            // A DNS lookup may hang; nothing waits for its end.
             runtime.shutdown_background();
         })?;
         Ok(Self {
             thread,
-            post,
-            contacts,
+            outbound,
+            connectivity,
         })
     }
 
-    /// How this member is connected to the others.
-    pub(crate) fn contacts(&self) -> Contacts {
-        self.contacts.clone()
+    /// Which members this one is connected to.
+    pub(crate) fn connectivity(&self) -> PeerConnectivity {
+        self.connectivity.clone()
     }
 
-    /// Where letters to other members are handed in.
-    pub(crate) fn post(&self) -> Post {
-        self.post.clone()
+    /// The queue for messages to other members.
+    pub(crate) fn outbound(&self) -> OutboundQueue {
+        self.outbound.clone()
     }
 
-    /// Closes all connections; letters that have not left by then are lost.
+    /// Closes all connections. Messages that are still queued are lost.
     pub(crate) fn stop(self) {
-        self.post.close();
+        self.outbound.close();
         if self.thread.join().is_err() {
             tracing::error!("the thread of the connections to other members panicked");
         }
     }
 }
 
-/// Takes what the member hands in, until it closes.
-async fn sort(office: &RefCell<Office>, post: &Post) {
-    while let Some(basket) = post.take().await {
-        let mut office = office.borrow_mut();
-        if let Some(members) = basket.members {
-            office.follow(members);
+/// Sends what the member thread queues, until it closes the queue.
+async fn send_outbound(transport: &RefCell<PeerTransport>, outbound: &OutboundQueue) {
+    while let Some(batch) = outbound.take().await {
+        let mut transport = transport.borrow_mut();
+        if let Some(members) = batch.members {
+            transport.update_members(members);
         }
-        let letters = basket.letters.into_iter();
-        let back = letters.filter_map(|letter| office.send(letter)).collect();
-        office.return_letters(back);
+        let messages = batch.messages.into_iter();
+        let undelivered = messages.filter_map(|it| transport.send(it)).collect();
+        transport.return_undelivered(undelivered);
     }
 }
 
-impl Office {
-    /// Gives a letter that cannot be sent back, with the reason.
-    fn send(&mut self, letter: Letter) -> Option<(PeerMessage, String)> {
-        if !self.links.contains_key(&letter.to)
-            && let Some((_, urls)) = self.callers.get(&letter.to).cloned()
-        {
-            self.reach(letter.to, &urls, Arc::clone(&self.calls_to_others));
-            self.passing.insert(letter.to, Instant::now());
+async fn close_expired(transport: Rc<RefCell<PeerTransport>>) {
+    loop {
+        tokio::time::sleep(NON_MEMBER_LIFETIME / 4).await;
+        transport.borrow_mut().close_expired(Instant::now());
+    }
+}
+
+impl PeerTransport {
+    fn new(
+        local: LocalMember,
+        limits: PeerConnectionLimits,
+        calls: CallQueue,
+        connectivity: PeerConnectivity,
+    ) -> Self {
+        Self {
+            local,
+            calls,
+            connectivity,
+            peers: BTreeMap::new(),
+            members: Arc::new([]),
+            removed: BTreeSet::new(),
+            expiring: BTreeMap::new(),
+            permits: Arc::new(Semaphore::new(limits.outbound)),
+            non_member_permits: Arc::new(Semaphore::new(limits.outbound_to_non_members)),
+            unknown_senders: BTreeMap::new(),
         }
-        if let Some(since) = self.passing.get_mut(&letter.to) {
-            *since = Instant::now();
-        }
-        let (back, reason) = match self.links.get(&letter.to) {
-            Some(peer) => (
-                peer.send(letter.message)?,
-                "too many letters wait for this member",
-            ),
-            None => (letter.message, "no peer URL of this member is known"),
-        };
-        Some((back, reason.to_owned()))
     }
 
-    /// The membership has changed, or what is known of it. Ways to those that left stay for a while: they have to be
-    /// told.
-    fn follow(&mut self, members: Arc<[MemberInfo]>) {
-        let own = self.me.member_id;
+    /// Queues a message for its connection. Returns one that cannot be sent, with the reason.
+    fn send(&mut self, outbound: OutboundMessage) -> Option<(PeerMessage, String)> {
+        let OutboundMessage { to, message } = outbound;
+        if !self.peers.contains_key(&to)
+            && let Some((_, urls)) = self.unknown_senders.get(&to).cloned()
+        {
+            self.connect(to, &urls, Arc::clone(&self.non_member_permits));
+            self.expiring.insert(to, Instant::now());
+        }
+        if let Some(last_sent) = self.expiring.get_mut(&to) {
+            *last_sent = Instant::now();
+        }
+        let (message, reason) = match self.peers.get(&to) {
+            Some(peer) => (
+                peer.send(message)?,
+                "too many messages wait for this member",
+            ),
+            None => (message, "no peer URL of this member is known"),
+        };
+        Some((message, reason.to_owned()))
+    }
+
+    /// Connects to new members. Connections to removed members stay open for a while, since those have to be told.
+    fn update_members(&mut self, members: Arc<[MemberInfo]>) {
+        let own = self.local.member_id;
         for member in members.iter().filter(|member| member.id != own) {
-            self.reach(member.id, &member.peer_urls, Arc::clone(&self.calls));
-            self.passing.remove(&member.id);
-            self.callers.remove(&member.id);
+            self.connect(member.id, &member.peer_urls, Arc::clone(&self.permits));
+            self.expiring.remove(&member.id);
+            self.unknown_senders.remove(&member.id);
         }
         let now = Instant::now();
-        for left in self.members.iter().filter(|it| it.id != own) {
-            if members.iter().all(|member| member.id != left.id) {
-                self.passing.insert(left.id, now);
-                self.left.insert(left.id);
+        for former in self.members.iter().filter(|it| it.id != own) {
+            if members.iter().all(|member| member.id != former.id) {
+                self.expiring.insert(former.id, now);
+                self.removed.insert(former.id);
             }
         }
         self.members = members;
     }
 
-    /// Closes the ways to those that are no members and have not called for long.
-    fn tidy(&mut self, now: Instant) {
-        let gone = self
-            .passing
-            .extract_if(.., |_, since| now - *since >= FAREWELL_TIME);
-        for (id, _) in gone {
-            self.links.remove(&id);
+    /// Closes the connections to non-members that nothing was sent to for [`NON_MEMBER_LIFETIME`].
+    fn close_expired(&mut self, now: Instant) {
+        let expired = self
+            .expiring
+            .extract_if(.., |_, last_sent| now - *last_sent >= NON_MEMBER_LIFETIME);
+        for (id, _) in expired {
+            self.peers.remove(&id);
         }
     }
 
-    fn has_member(&self, id: u64) -> bool {
+    fn is_member(&self, id: u64) -> bool {
         self.members.iter().any(|member| member.id == id)
     }
 
-    /// The same where it is not known yet who the members are: a member that has started again reads that in its log.
-    fn may_have_member(&self, id: u64) -> bool {
-        self.members.is_empty() || self.has_member(id) || self.left.contains(&id)
+    /// Whether the id is or was that of a member. A member that has just started does not know the members before it
+    /// has read its log; then every id may be one.
+    fn may_be_member(&self, id: u64) -> bool {
+        self.members.is_empty() || self.is_member(id) || self.removed.contains(&id)
     }
 
-    /// Somebody called, and named the URLs to answer to. Who is not, or not yet, among the members is called back only
-    /// when the member has something to say to it.
-    fn heard_from(&mut self, id: u64, peer_urls: &[String]) {
-        if self.has_member(id) {
+    /// Remembers the peer URLs of a sender that is no member, or none yet. This member connects to it only when it has
+    /// a message for it.
+    fn note_sender(&mut self, id: u64, peer_urls: &[String]) {
+        if self.is_member(id) {
             return;
         }
-        if self.callers.len() >= CALLERS_MAX && !self.callers.contains_key(&id) {
-            let oldest = self.callers.iter().min_by_key(|(_, (at, _))| *at);
+        let senders = &mut self.unknown_senders;
+        if senders.len() >= UNKNOWN_SENDERS_MAX && !senders.contains_key(&id) {
+            let oldest = senders.iter().min_by_key(|(_, (at, _))| *at);
             let oldest = oldest.map(|(id, _)| *id);
-            oldest.and_then(|id| self.callers.remove(&id));
+            oldest.and_then(|id| senders.remove(&id));
         }
-        let caller = (Instant::now(), peer_urls.to_vec());
-        self.callers.insert(id, caller);
+        senders.insert(id, (Instant::now(), peer_urls.to_vec()));
     }
 
-    /// `places` are for all connections there.
-    fn reach(&mut self, id: u64, peer_urls: &[String], places: Arc<Semaphore>) {
-        let (me, inbox, contacts) = (&self.me, &self.inbox, &self.contacts);
-        let open = || link::Peer::open(me, id, inbox, contacts, Arc::clone(&places));
-        let peer = self.links.entry(id).or_insert_with(open);
-        peer.set_places(places);
+    /// Keeps connections to a peer at these URLs. They take their permits from `permits`.
+    fn connect(&mut self, id: u64, peer_urls: &[String], permits: Arc<Semaphore>) {
+        let (local, calls, connectivity) = (&self.local, &self.calls, &self.connectivity);
+        let open = || PeerConnections::open(local, id, calls, connectivity, Arc::clone(&permits));
+        let peer = self.peers.entry(id).or_insert_with(open);
+        peer.set_permits(permits);
         peer.set_urls(peer_urls);
     }
 
-    fn return_letters(&self, letters: Vec<(PeerMessage, String)>) {
-        if !letters.is_empty() {
-            // Without a member nobody misses them.
-            let _ = self.inbox.tell(Call::Undelivered(letters));
+    fn return_undelivered(&self, messages: Vec<(PeerMessage, String)>) {
+        if !messages.is_empty() {
+            // An error means that the member thread has ended.
+            let _ = self.calls.send(MemberCall::Undelivered(messages));
         }
     }
 }

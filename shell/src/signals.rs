@@ -1,15 +1,15 @@
-//! How the process ends by a signal.
+//! Ends the process by a signal.
 
 use std::{io, process};
 
-/// The first process of its system, or of its container.
+/// The process id of the first process of a system or of a container.
 const INIT: u32 = 1;
 
-/// Ends the process by this signal as if nobody had handled it, so that its parent sees which it was. The first process
-/// of a system or a container exits with 0 instead: to it, a signal that nobody handles does nothing.
+/// Ends the process by this signal as if it had no handler, so that its parent sees the signal. The first process of a
+/// system or a container exits with 0 instead, because the system ignores a signal without a handler there.
 ///
 /// # Errors
-/// Returns only if the system refuses, or for a signal whose default is not the end of a process.
+/// If the system refuses, or if the default action of the signal does not end a process.
 pub fn end_by(signal: i32) -> io::Result<()> {
     if process::id() == INIT {
         process::exit(0);

@@ -1,6 +1,5 @@
-//! Members are restarted one after the other while clients write: nothing is lost that a client retries once.
-
-mod cluster;
+//! Members are restarted one after the other while clients write. Every write succeeds at its second attempt at the
+//! latest.
 
 use std::{
     net::SocketAddr,
@@ -11,20 +10,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{
-    connection::{Connection, single_threaded_runtime},
-    several::{Several, get, in_words},
-};
 use metastore_proto::etcdserverpb::PutRequest;
+use metastore_test_support::{
+    cluster::{Cluster, get, status_text},
+    connection::{Connection, single_threaded_runtime},
+};
 use tokio::task::JoinSet;
 
-/// What one client did.
+/// Results of a client.
 #[derive(Default)]
 struct Tally {
     written: u64,
     retried: u64,
     failed_twice: Vec<String>,
-    /// What members answered that went on: a client cannot know whether such a write happened.
+    /// Timeouts of members that were not restarted: the client cannot know whether the write happened.
     unknown: Vec<String>,
     slowest: Duration,
 }
@@ -39,30 +38,30 @@ impl Tally {
     }
 }
 
-/// Clients that write until they are told to stop.
+/// Clients that write until they are stopped.
 struct Writers {
     clients: JoinSet<Tally>,
-    enough: Arc<AtomicBool>,
+    stop_flag: Arc<AtomicBool>,
     began: Instant,
 }
 
 impl Writers {
     fn start(addresses: &[SocketAddr]) -> Self {
-        let enough = Arc::new(AtomicBool::new(false));
+        let stop_flag = Arc::new(AtomicBool::new(false));
         let mut clients = JoinSet::new();
         for client in 0..CLIENTS {
-            clients.spawn(write(client, addresses.to_vec(), Arc::clone(&enough)));
+            clients.spawn(write(client, addresses.to_vec(), Arc::clone(&stop_flag)));
         }
         Self {
             clients,
-            enough,
+            stop_flag,
             began: Instant::now(),
         }
     }
 
-    /// What all did together, and how many writes a second that was.
+    /// The sum of all results, and the writes per second.
     async fn stop(self) -> (Tally, f64) {
-        self.enough.store(true, Ordering::Relaxed);
+        self.stop_flag.store(true, Ordering::Relaxed);
         let took = self.began.elapsed();
         let mut all = Tally::default();
         for tally in self.clients.join_all().await {
@@ -73,13 +72,13 @@ impl Writers {
     }
 }
 
-/// Writes through the members in turn; what fails is tried once more, elsewhere.
-async fn write(client: usize, addresses: Vec<SocketAddr>, enough: Arc<AtomicBool>) -> Tally {
+/// Puts through the members in turn. Retries a failed put once, on another member.
+async fn write(client: usize, addresses: Vec<SocketAddr>, stop_flag: Arc<AtomicBool>) -> Tally {
     let mut tally = Tally::default();
     let mut place = client;
     let mut connections: Vec<Option<Connection>> = addresses.iter().map(|_| None).collect();
     let mut number = 0;
-    while !enough.load(Ordering::Relaxed) {
+    while !stop_flag.load(Ordering::Relaxed) {
         let began = Instant::now();
         let put = PutRequest {
             key: format!("{client}/{number}").into_bytes(),
@@ -122,16 +121,16 @@ async fn attempt(
         Some(open) => open,
         None => connection.insert(Connection::open(address).await?),
     };
-    open.kv.put(put).await.map(|_| ()).map_err(in_words)
+    open.kv.put(put).await.map(|_| ()).map_err(status_text)
 }
 
 #[test]
-fn a_rolling_restart_loses_nothing_that_is_retried_once() {
-    let mut several = Several::of(3, &[]);
-    several.start();
+fn a_rolling_restart_fails_no_write_twice() {
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.start();
     single_threaded_runtime().block_on(async {
-        several.leader().await;
-        let addresses: Vec<_> = several
+        cluster.leader().await;
+        let addresses: Vec<_> = cluster
             .members
             .iter()
             .map(|it| it.client_address())
@@ -141,14 +140,14 @@ fn a_rolling_restart_loses_nothing_that_is_retried_once() {
         let (undisturbed, usual_rate) = alone.stop().await;
 
         let writers = Writers::start(&addresses);
-        let mut several = tokio::task::spawn_blocking(move || {
-            for member in &mut several.members {
+        let mut cluster = tokio::task::spawn_blocking(move || {
+            for member in &mut cluster.members {
                 std::thread::sleep(BETWEEN_RESTARTS);
                 member.stop();
                 member.start();
             }
             std::thread::sleep(BETWEEN_RESTARTS);
-            several
+            cluster
         })
         .await
         .expect("the restarts");
@@ -161,24 +160,24 @@ fn a_rolling_restart_loses_nothing_that_is_retried_once() {
              {:?} without restarts",
             tally.retried, tally.slowest, undisturbed.slowest
         );
-        // A machine that is slow or busy is so with and without restarts.
+        // The limits are relative, since a slow or busy machine is slow without restarts, too.
         assert!(
             rate > usual_rate * RATE_KEPT_MIN,
             "only {rate:.0} writes/s of {usual_rate:.0}"
         );
         let slowest_max = SLOWEST_MAX.max(10 * undisturbed.slowest);
         assert!(tally.slowest < slowest_max, "{:?}", tally.slowest);
-        for member in &mut several.members {
+        for member in &mut cluster.members {
             assert_eq!(get(member, "0/0", false).await, Ok(Some("v".to_owned())));
         }
     });
 }
 
 const CLIENTS: usize = 6;
-/// How long it is measured what the machine can do.
+/// Duration of the measurement without restarts.
 const UNDISTURBED: Duration = Duration::from_secs(1);
 const BETWEEN_RESTARTS: Duration = Duration::from_millis(700);
-/// The part of the usual rate that is left at least while members are restarted.
+/// The least share of the usual rate during restarts.
 const RATE_KEPT_MIN: f64 = 0.25;
-/// Of a write with its second attempt, where a write takes less than a tenth of it without restarts.
+/// Limit of a write with its second attempt, unless the slowest write without restarts took more than a tenth of it.
 const SLOWEST_MAX: Duration = Duration::from_secs(1);

@@ -1,15 +1,16 @@
-//! The verbs of the command line.
+//! The command line.
 
 use std::process::{Command, ExitCode};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::plant::Plant;
-use crate::swarm::Limit;
-use crate::world::{Options, World};
-use crate::{knobs, perf, run, scenario, shrink, swarm};
+use crate::faults::injected::InjectedFault;
+use crate::runner::seeds::Limit;
+use crate::runner::world::{Options, World};
+use crate::runner::{parameters, run, seeds, shrink};
+use crate::{perf, scenarios};
 
-/// Does what the command line asks for: 0 when every promise was kept, 1 when one was broken, 2 for a command line that
-/// makes no sense, 3 when a process could not be started.
+/// Runs the command. The exit code is 0 if all checks passed, 1 if one failed, 2 for a wrong command line, and 3 if a
+/// process could not be started.
 pub(crate) fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -28,27 +29,27 @@ pub(crate) fn main() -> ExitCode {
             let world = World::draw(seed, &options);
             Ok(run::run(world, full_trace, &replay.join(" ")))
         }
-        Task::Meta { seed, options } => swarm::meta(seed, &options),
-        Task::Swarm {
+        Task::Meta { seed, options } => seeds::meta(seed, &options),
+        Task::SeedRuns {
             first,
             limit,
             options,
             meets_all,
-        } => swarm::swarm(first, limit, &options, meets_all),
-        Task::PullRequest => swarm::pull_request(),
-        Task::Plants => swarm::plants(),
+        } => seeds::swarm(first, limit, &options, meets_all),
+        Task::PullRequest => seeds::pull_request(),
+        Task::Mutants => seeds::mutants(),
         Task::Perf { seed } => Ok(perf::perf(seed)),
         Task::Shrink { seed, options } => shrink::shrink(seed, &options),
-        Task::Scenarios => swarm::scenarios(),
+        Task::Scenarios => seeds::scenarios(),
         Task::Scenario {
             name,
             seed,
             full_trace,
         } => {
-            let scenario = scenario::named(&name).expect("its name was looked up");
+            let scenario = scenarios::named(&name).expect("its name was looked up");
             match seed {
                 Some(seed) => Ok(scenario.run(seed, full_trace)),
-                None => swarm::scenario(scenario),
+                None => seeds::scenario(scenario),
             }
         }
     };
@@ -74,7 +75,7 @@ enum Task {
         seed: u64,
         options: Options,
     },
-    Swarm {
+    SeedRuns {
         first: u64,
         limit: Limit,
         options: Options,
@@ -85,7 +86,7 @@ enum Task {
         seed: u64,
         options: Options,
     },
-    Plants,
+    Mutants,
     Perf {
         seed: u64,
     },
@@ -116,7 +117,7 @@ impl Words {
             let options = &mut parsed.options;
             match *word {
                 "--log" if *words.next()? == "full" => parsed.full_trace = true,
-                "--plant" => options.plant = Some(Plant::named(words.next()?)?),
+                "--inject" => options.injected_fault = Some(InjectedFault::named(words.next()?)?),
                 "--fixed" => options.fixed = true,
                 "--silent-loss" => options.silent_loss = true,
                 "--members" => options.members = Some(members(words.next()?)?),
@@ -124,7 +125,7 @@ impl Words {
                     let numbers = words.next()?.split(',').map(|number| number.parse().ok());
                     options.without = numbers.collect::<Option<_>>()?;
                 }
-                "--set" => options.set = knobs::parse(words.next()?)?,
+                "--set" => options.set = parameters::parse(words.next()?)?,
                 // A sweep of nothing would keep every promise.
                 "--seeds" => {
                     let seeds: u64 = words.next()?.parse().ok()?;
@@ -197,7 +198,7 @@ impl Task {
     fn parse(words: &[&str]) -> Option<Self> {
         match words {
             ["pr"] => return Some(Task::PullRequest),
-            ["plant"] => return Some(Task::Plants),
+            ["mutants"] => return Some(Task::Mutants),
             ["perf"] => return Some(Task::Perf { seed: 1 }),
             ["perf", seed] => {
                 let seed = seed.parse().ok()?;
@@ -206,7 +207,7 @@ impl Task {
             ["scenario", "all"] => return Some(Task::Scenarios),
             ["scenario", name, rest @ ..] => {
                 let words = Words::parse(rest)?;
-                let name = scenario::named(name)?.name.to_owned();
+                let name = scenarios::named(name)?.name.to_owned();
                 let plain = words.options == Options::default() && words.limit.is_none();
                 return plain.then_some(Task::Scenario {
                     name,
@@ -233,7 +234,7 @@ impl Task {
             options,
         } = Words::parse(words)?;
         match (limit, seed, first) {
-            (Some(limit), None, first) => Some(Task::Swarm {
+            (Some(limit), None, first) => Some(Task::SeedRuns {
                 first: first.unwrap_or_else(fresh_seed),
                 limit,
                 options,
@@ -262,26 +263,27 @@ const HOURS_MAX: u64 = 1000;
 
 const USAGE: &str = "\
 usage: cargo x sim                       a fresh seed, printed first
-       cargo x sim SEED [--log full]     this seed, with its whole trace
-       cargo x sim meta SEED             the same seed twice in two processes, compared byte for byte, with any of
-                                         the options of runs below
-       cargo x sim --seeds N [--from S]  N seeds, each in a process of its own, up to the first failure
+       cargo x sim SEED [--log full]     this seed, with its full trace
+       cargo x sim meta SEED             the same seed twice in two processes, compared byte for byte
+       cargo x sim --seeds N [--from S]  N seeds, each in a process of its own, until one fails
        cargo x sim --minutes N           the same for N minutes
-       cargo x sim --until HH:MM         the same until that time of the day; with --meet-all (and beyond 999 seeds)
-                                         a situation that never came about is a failure, too
-       cargo x sim pr                    300 seeds, how often which situation came about, and the planted faults
+       cargo x sim --until HH:MM         the same until that time of the day
+       cargo x sim pr                    300 seeds with their situations, and all mutants
        cargo x sim scenario NAME [SEED]  the worlds in which a bug was found once
-       cargo x sim scenario all          all of them
-       cargo x sim shrink SEED           takes away whatever the seed does not need to fail, and writes a scenario
-       cargo x sim perf [SEED]           latencies and throughput in virtual time, with links and disks modelled
-       cargo x sim plant                 each planted fault must be found within its number of seeds
-       any run of seeds with --counts: how often which situation came about
-       any run of seeds with --silent-loss: lost letters vanish, and nobody is told
-       any run of seeds with --hours N: so many hours of virtual time, in rounds
-       any run of seeds with --fixed: the membership never changes
-       any run of seeds with --members N, or --without 1,4: without these planned faults
-       any run of seeds with --set NAME=N,…: sizes and odds of the world, as a shrunk seed names them
-       any run of seeds with --plant NAME, one of those that `cargo x sim plant` lists
+       cargo x sim scenario all          all scenarios
+       cargo x sim shrink SEED           shrinks a failing seed, and prints the rest as a scenario
+       cargo x sim perf [SEED]           latency and throughput in virtual time
+       cargo x sim mutants               each injected fault must be found within its number of seeds
+options of any run:
+       --silent-loss     messages are lost silently
+       --hours N         hours of virtual time, in rounds
+       --fixed           the membership never changes
+       --members N       the number of initial members
+       --without 1,4     without these scheduled faults
+       --set NAME=N,…    parameters of the world
+       --inject NAME     one of the faults that `cargo x sim mutants` lists
+       --counts          print how often each situation occurred
+       --meet-all        fail if a situation never occurred in many seeds
 ";
 
 #[cfg(test)]
@@ -289,22 +291,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_says_what_to_do() {
-        let one = |seed, full_trace, plant| {
+    fn command_lines_are_parsed() {
+        let one = |seed, full_trace, injected_fault| {
             Some(Task::One {
                 seed,
                 full_trace,
                 options: Options {
-                    plant,
+                    injected_fault,
                     ..Options::default()
                 },
             })
         };
         assert_eq!(Task::parse(&["7"]), one(7, false, None));
         assert_eq!(Task::parse(&["7", "--log", "full"]), one(7, true, None));
-        let planted = ["--plant", "ack-before-sync", "7"];
-        let expected = one(7, false, Some(Plant::AckBeforeSync));
-        assert_eq!(Task::parse(&planted), expected);
+        let injected = ["--inject", "ack-before-sync", "7"];
+        let expected = one(7, false, Some(InjectedFault::AckBeforeSync));
+        assert_eq!(Task::parse(&injected), expected);
         let meta = |options| Some(Task::Meta { seed: 1, options });
         assert_eq!(Task::parse(&["meta", "1"]), meta(Options::default()));
         let silent = ["meta", "1", "--hours", "2", "--silent-loss"];
@@ -314,9 +316,9 @@ mod tests {
             ..Options::default()
         };
         assert_eq!(Task::parse(&silent), meta(options));
-        assert_eq!(Task::parse(&["plant"]), Some(Task::Plants));
+        assert_eq!(Task::parse(&["mutants"]), Some(Task::Mutants));
         let swarm = |limit| {
-            Some(Task::Swarm {
+            Some(Task::SeedRuns {
                 first: 3,
                 limit,
                 options: Options::default(),
@@ -359,14 +361,14 @@ mod tests {
     }
 
     #[test]
-    fn the_words_of_options_ask_for_the_same_options() {
+    fn the_arguments_of_options_parse_to_the_same_options() {
         let options = Options {
-            plant: Plant::named("leader-restore"),
+            injected_fault: InjectedFault::named("leader-restore"),
             silent_loss: true,
             fixed: true,
             members: Some(5),
             without: vec![1, 12],
-            set: vec![("clients", 1), ("crash_permille", 0)],
+            set: vec![("key_clients", 1), ("crash_permille", 0)],
             hours: 3,
             plain: false,
             counts: false,

@@ -1,7 +1,7 @@
-//! What breaks when: the plan is carried out, one task per fault.
+//! Runs the scheduled faults, one task each.
 //!
-//! A plan names members by their places among those that serve when the fault begins, so that it means something while
-//! members come and go. Of the first members each has the place that its id says.
+//! A fault names members by their position among those that are in service when it begins, so that it has a meaning
+//! while members are added and removed. The positions of the initial members are their ids.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,248 +12,257 @@ use madsim::time::sleep;
 use metastore_core::raft::PeerMessage;
 
 use crate::cluster::Cluster;
-use crate::driver::Call;
-use crate::network::Way;
-use crate::operators;
-use crate::plan::{Fault, What};
-use crate::rounds;
-use crate::sometimes::Situation;
-use crate::trace::now;
+use crate::cluster::driver::Call;
+use crate::cluster::network::Route;
+use crate::faults::schedule::{Fault, FaultKind};
+use crate::runner::rounds;
+use crate::runner::sometimes::Situation;
+use crate::runner::trace::now;
 
-/// Begins to carry out the plan.
-pub(crate) fn unleash(cluster: &Rc<Cluster>) {
-    for fault in rounds::plan(cluster) {
-        spawn_local(happen(Rc::clone(cluster), fault));
+pub(crate) mod effects;
+pub(crate) mod injected;
+pub(crate) mod maintenance;
+pub(crate) mod schedule;
+pub(crate) mod targeted;
+
+/// Starts the tasks of all scheduled faults.
+pub(crate) fn start_schedule(cluster: &Rc<Cluster>) {
+    for fault in rounds::schedule(cluster) {
+        spawn_local(run_scheduled(Rc::clone(cluster), fault));
     }
 }
 
-/// One fault, from its beginning to its end. What begins before everything heals ends then at the latest.
-async fn happen(cluster: Rc<Cluster>, fault: Fault) {
+/// One fault, from its begin to its end. It ends at the latest when the fault phase does.
+async fn run_scheduled(cluster: Rc<Cluster>, fault: Fault) {
     let at = cluster.round_began.get() + fault.at;
     sleep(at.saturating_sub(now())).await;
-    if !cluster.faulty.get() {
+    if !cluster.faults_enabled.get() {
         return;
     }
-    let Some(what) = meant(&fault.what, &cluster.serving()) else {
+    let Some(kind) = resolve_members(&fault.kind, &cluster.serving()) else {
         return;
     };
-    let fault = Fault { what, ..fault };
-    befall(&cluster, &fault).await;
+    let fault = Fault { kind, ..fault };
+    run_fault(&cluster, &fault).await;
 }
 
-/// A fault happens, to the members that it names, until it is over or everything heals.
-pub(crate) async fn befall(cluster: &Rc<Cluster>, fault: &Fault) {
+/// Injects a fault into the members that it names, until it is over or the fault phase ends.
+pub(crate) async fn run_fault(cluster: &Rc<Cluster>, fault: &Fault) {
     cluster.trace.note(format_args!("{fault}"));
-    let led = cluster.noticing.newest_led.get();
+    let led = cluster.coverage.newest_led.get();
     begin(cluster, fault);
-    let over = now() + fault.lasts;
-    while now() < over && cluster.faulty.get() {
+    let over = now() + fault.duration;
+    while now() < over && cluster.faults_enabled.get() {
         let left = over.saturating_sub(now());
         sleep(left.min(Duration::from_millis(50))).await;
     }
     let number = fault.number;
     cluster.trace.note(format_args!("fault {number} is over"));
-    let elected = cluster.noticing.newest_led.get() > led;
-    end(cluster, &fault.what, elected);
+    let elected = cluster.coverage.newest_led.get() > led;
+    end(cluster, &fault.kind, elected);
 }
 
 fn begin(cluster: &Rc<Cluster>, fault: &Fault) {
-    match &fault.what {
-        What::Split(side) => {
-            let ways = open_across(cluster, side);
+    let (number, duration) = (fault.number, fault.duration);
+    let owned = Rc::clone(cluster);
+    match &fault.kind {
+        FaultKind::Split(side) => {
+            let routes = open_across(cluster, side);
             let side = side.iter().copied().collect();
             cluster.network.borrow_mut().split(side);
-            ways.into_iter().for_each(|way| closed(cluster, way));
+            routes.into_iter().for_each(|route| closed(cluster, route));
         }
-        What::OneWay(from, to) => {
+        FaultKind::OneWay(from, to) => {
             if cluster.network.borrow_mut().cut((*from, *to)) {
                 closed(cluster, (*from, *to));
             }
         }
-        What::Clog(from, to) => cluster.network.borrow_mut().clog((*from, *to)),
-        What::PowerLoss(id) => cluster.crash(*id, "as planned", fault.lasts),
-        What::LogWriteFails(id, error) => {
-            if let Some(life) = cluster.life(*id) {
-                life.log_fault.set(Some((*error, now() + fault.lasts)));
+        FaultKind::HoldMessages(from, to) => cluster.network.borrow_mut().hold((*from, *to)),
+        FaultKind::PowerLoss(id) => cluster.crash(*id, "as scheduled", fault.duration),
+        FaultKind::LogWriteFails(id, error) => {
+            if let Some(process) = cluster.process(*id) {
+                process
+                    .log_fault
+                    .set(Some((*error, now() + fault.duration)));
             }
         }
-        What::CheckpointsFail(id) => change(cluster, *id, |ills| ills.checkpoints_fail += 1),
-        What::SlowDisk(id, times) => change(cluster, *id, |ills| ills.slow.push(*times)),
-        What::Pause(id) => change(cluster, *id, |ills| ills.pauses += 1),
-        What::Suspend(id) => {
-            change(cluster, *id, |ills| {
-                ills.pauses += 1;
-                ills.suspensions += 1;
+        FaultKind::CheckpointsFail(id) => change(cluster, *id, |node| node.checkpoints_fail += 1),
+        FaultKind::SlowDisk(id, times) => change(cluster, *id, |node| node.slow.push(*times)),
+        FaultKind::Pause(id) => change(cluster, *id, |node| node.pauses += 1),
+        FaultKind::Suspend(id) => {
+            change(cluster, *id, |node| {
+                node.pauses += 1;
+                node.suspensions += 1;
             });
-            if let Some(life) = cluster.life(*id) {
-                let led = life.leads.get();
+            if let Some(process) = cluster.process(*id) {
+                let led = process.leads.get();
                 cluster.sometimes.saw_if(led, Situation::SuspendedLeader);
-                life.clock.suspend(now());
+                process.clock.suspend(now());
             }
         }
-        What::Transfer(to) => {
-            spawn_local(operators::hand_over(Rc::clone(cluster), fault.number, *to));
+        FaultKind::Transfer(to) => {
+            spawn_local(maintenance::transfer_leadership(owned, number, *to));
         }
-        What::RollingRestart => {
-            spawn_local(operators::roll(Rc::clone(cluster)));
+        FaultKind::RollingRestart => {
+            spawn_local(maintenance::rolling_restart(owned));
         }
-        What::Rot(id) => {
-            let (number, lasts) = (fault.number, fault.lasts);
-            spawn_local(operators::rot(Rc::clone(cluster), number, *id, lasts));
+        FaultKind::BitRot(id) => {
+            spawn_local(maintenance::flip_bit(owned, number, *id, duration));
         }
-        What::LostFiles(id) => {
-            let (number, lasts) = (fault.number, fault.lasts);
-            spawn_local(operators::lose_files(
-                Rc::clone(cluster),
-                number,
-                *id,
-                lasts,
-            ));
+        FaultKind::LostFiles(id) => {
+            spawn_local(maintenance::lose_files(owned, number, *id, duration));
         }
-        What::Stranger(id) => {
-            let (stranger, lasts) = (FIRST_STRANGER + fault.number, fault.lasts);
-            spawn_local(call_as_stranger(Rc::clone(cluster), stranger, *id, lasts));
+        FaultKind::NonMember(id) => {
+            let non_member = FIRST_NON_MEMBER + number;
+            spawn_local(send_as_non_member(owned, non_member, *id, duration));
         }
     }
 }
 
-/// A fault is over, during which somebody was elected or nobody.
-fn end(cluster: &Rc<Cluster>, what: &What, elected: bool) {
-    match what {
-        What::Split(side) => {
+/// Ends a fault. `elected` says whether a leader was elected meanwhile.
+fn end(cluster: &Rc<Cluster>, kind: &FaultKind, elected: bool) {
+    match kind {
+        FaultKind::Split(side) => {
             let side: BTreeSet<u64> = side.iter().copied().collect();
-            cluster.network.borrow_mut().join(&side);
+            cluster.network.borrow_mut().end_split(&side);
         }
-        What::OneWay(from, to) => cluster.network.borrow_mut().mend((*from, *to)),
-        What::Clog(from, to) => {
-            let held = cluster.network.borrow_mut().unclog((*from, *to));
-            for (life, message) in held {
+        FaultKind::OneWay(from, to) => cluster.network.borrow_mut().repair((*from, *to)),
+        FaultKind::HoldMessages(from, to) => {
+            let held = cluster.network.borrow_mut().release((*from, *to));
+            for (incarnation, message) in held {
                 let arrived = cluster.deliver((*from, *to), message);
-                let other = arrived.is_some_and(|arrived| arrived != life);
+                let other = arrived.is_some_and(|arrived| arrived != incarnation);
                 cluster
                     .sometimes
-                    .saw_if(other, Situation::HeldIntoAnotherLife);
+                    .saw_if(other, Situation::HeldIntoLaterIncarnation);
             }
         }
-        What::PowerLoss(_)
-        | What::LogWriteFails(..)
-        | What::Transfer(_)
-        | What::RollingRestart
-        | What::Rot(_)
-        | What::LostFiles(_)
-        | What::Stranger(_) => {}
-        What::CheckpointsFail(id) => change(cluster, *id, |ills| ills.checkpoints_fail -= 1),
-        What::SlowDisk(id, times) => change(cluster, *id, |ills| {
-            let place = ills.slow.iter().position(|slow| slow == times);
-            place.map(|place| ills.slow.remove(place));
+        FaultKind::PowerLoss(_)
+        | FaultKind::LogWriteFails(..)
+        | FaultKind::Transfer(_)
+        | FaultKind::RollingRestart
+        | FaultKind::BitRot(_)
+        | FaultKind::LostFiles(_)
+        | FaultKind::NonMember(_) => {}
+        FaultKind::CheckpointsFail(id) => change(cluster, *id, |node| node.checkpoints_fail -= 1),
+        FaultKind::SlowDisk(id, times) => change(cluster, *id, |node| {
+            let place = node.slow.iter().position(|slow| slow == times);
+            place.map(|place| node.slow.remove(place));
         }),
-        What::Pause(id) | What::Suspend(id) => {
-            let suspension = u64::from(matches!(what, What::Suspend(_)));
-            let mut goes_on = false;
-            change(cluster, *id, |ills| {
-                ills.pauses -= 1;
-                ills.suspensions -= suspension;
-                goes_on = ills.suspensions == 0;
+        FaultKind::Pause(id) | FaultKind::Suspend(id) => {
+            let suspension = u64::from(matches!(kind, FaultKind::Suspend(_)));
+            let mut clock_resumes = false;
+            change(cluster, *id, |node| {
+                node.pauses -= 1;
+                node.suspensions -= suspension;
+                clock_resumes = node.suspensions == 0;
             });
-            if let Some(life) = cluster.life(*id) {
-                life.stood_still.set(Some(now()));
-                // Of several suspensions the last to end lets the clock go on.
-                if goes_on {
-                    life.clock.resume(now());
+            if let Some(process) = cluster.process(*id) {
+                process.last_paused.set(Some(now()));
+                // The clock goes on when the last of several suspensions ends.
+                if clock_resumes {
+                    process.clock.resume(now());
                 }
                 cluster
                     .sometimes
                     .saw_if(elected, Situation::PausedThroughElection);
-                life.inbox.push(Call::Nothing);
+                process.inbox.push(Call::Nothing);
             }
         }
     }
 }
 
-/// Whether the process of a member stands still.
+/// Whether a member is suspended together with its clock.
 pub(crate) fn is_suspended(cluster: &Cluster, id: u64) -> bool {
-    let ills = cluster.ills.borrow();
-    ills.get(&id).is_some_and(|ills| ills.suspensions > 0)
+    let active_faults = cluster.active_faults.borrow();
+    active_faults
+        .get(&id)
+        .is_some_and(|node| node.suspensions > 0)
 }
 
-fn change(cluster: &Cluster, id: u64, how: impl FnOnce(&mut Ills)) {
-    how(cluster.ills.borrow_mut().entry(id).or_default());
+fn change(cluster: &Cluster, id: u64, how: impl FnOnce(&mut ActiveFaults)) {
+    how(cluster.active_faults.borrow_mut().entry(id).or_default());
 }
 
-/// What ails a machine, whether its member lives or not.
+/// The faults of a node, whether its member runs or not.
 #[derive(Debug, Default)]
-pub(crate) struct Ills {
+pub(crate) struct ActiveFaults {
     pub(crate) checkpoints_fail: u64,
     pub(crate) slow: Vec<u64>,
     pub(crate) pauses: u64,
-    /// Those of the pauses in which the clock stands still, too.
+    /// Those of the pauses that stop the clock, too.
     pub(crate) suspensions: u64,
 }
 
-/// The fault with the members whose places it names; none if too few serve.
-fn meant(what: &What, serving: &[u64]) -> Option<What> {
+/// The fault with the ids of the members at its positions. None if too few members are in service.
+fn resolve_members(kind: &FaultKind, serving: &[u64]) -> Option<FaultKind> {
     let all = u64::try_from(serving.len()).ok().filter(|all| *all > 0)?;
     let at = |place: u64| serving[usize::try_from((place - 1) % all).unwrap_or(0)];
     let two = |from, to| Some((at(from), at(to))).filter(|(from, to)| from != to);
-    Some(match what {
-        What::Split(side) => {
+    Some(match kind {
+        FaultKind::Split(side) => {
             let side: BTreeSet<u64> = side.iter().copied().map(at).collect();
             if side.len() == serving.len() {
                 return None;
             }
-            What::Split(side.into_iter().collect())
+            FaultKind::Split(side.into_iter().collect())
         }
-        What::OneWay(from, to) => two(*from, *to).map(|(from, to)| What::OneWay(from, to))?,
-        What::Clog(from, to) => two(*from, *to).map(|(from, to)| What::Clog(from, to))?,
-        What::PowerLoss(place) => What::PowerLoss(at(*place)),
-        What::LogWriteFails(place, error) => What::LogWriteFails(at(*place), *error),
-        What::CheckpointsFail(place) => What::CheckpointsFail(at(*place)),
-        What::SlowDisk(place, times) => What::SlowDisk(at(*place), *times),
-        What::Pause(place) => What::Pause(at(*place)),
-        What::Suspend(place) => What::Suspend(at(*place)),
-        What::Transfer(place) => What::Transfer(at(*place)),
-        What::RollingRestart => What::RollingRestart,
-        What::Rot(place) => What::Rot(at(*place)),
-        What::LostFiles(place) => What::LostFiles(at(*place)),
-        What::Stranger(place) => What::Stranger(at(*place)),
+        FaultKind::OneWay(from, to) => {
+            two(*from, *to).map(|(from, to)| FaultKind::OneWay(from, to))?
+        }
+        FaultKind::HoldMessages(from, to) => {
+            two(*from, *to).map(|(from, to)| FaultKind::HoldMessages(from, to))?
+        }
+        FaultKind::PowerLoss(place) => FaultKind::PowerLoss(at(*place)),
+        FaultKind::LogWriteFails(place, error) => FaultKind::LogWriteFails(at(*place), *error),
+        FaultKind::CheckpointsFail(place) => FaultKind::CheckpointsFail(at(*place)),
+        FaultKind::SlowDisk(place, times) => FaultKind::SlowDisk(at(*place), *times),
+        FaultKind::Pause(place) => FaultKind::Pause(at(*place)),
+        FaultKind::Suspend(place) => FaultKind::Suspend(at(*place)),
+        FaultKind::Transfer(place) => FaultKind::Transfer(at(*place)),
+        FaultKind::RollingRestart => FaultKind::RollingRestart,
+        FaultKind::BitRot(place) => FaultKind::BitRot(at(*place)),
+        FaultKind::LostFiles(place) => FaultKind::LostFiles(at(*place)),
+        FaultKind::NonMember(place) => FaultKind::NonMember(at(*place)),
     })
 }
 
-/// Somebody who is no member speaks to one, again and again, whatever life it is in.
-async fn call_as_stranger(cluster: Rc<Cluster>, stranger: u64, to: u64, lasts: Duration) {
-    let over = now() + lasts;
-    while now() < over && cluster.faulty.get() {
-        if let Some(life) = cluster.life(to) {
-            let term = life.published.borrow().term + 1;
-            for message in PeerMessage::of_a_stranger(stranger, to, term) {
-                let from = stranger;
-                life.inbox.push(Call::Peer { from, message });
+/// Sends messages to a member under an id that belongs to no member, again and again, across restarts.
+async fn send_as_non_member(cluster: Rc<Cluster>, non_member: u64, to: u64, duration: Duration) {
+    let over = now() + duration;
+    while now() < over && cluster.faults_enabled.get() {
+        if let Some(process) = cluster.process(to) {
+            let term = process.published.borrow().term + 1;
+            for message in PeerMessage::from_non_member(non_member, to, term) {
+                let from = non_member;
+                process.inbox.push(Call::Peer { from, message });
             }
-            cluster.sometimes.saw(Situation::StrangerSpoke);
+            cluster.sometimes.saw(Situation::NonMemberSent);
         }
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Above the ids of all members.
-const FIRST_STRANGER: u64 = 1_000_000;
+const FIRST_NON_MEMBER: u64 = 1_000_000;
 
-/// What a way that was open until now means for its ends.
-fn closed(cluster: &Rc<Cluster>, way: Way) {
+/// A link that was open is cut.
+fn closed(cluster: &Rc<Cluster>, route: Route) {
     if !cluster.world.silent_loss {
-        cluster.break_connection(way.0, way.1);
+        cluster.break_connection(route.0, route.1);
     }
 }
 
-/// The open ways between these members and all others, both directions.
-fn open_across(cluster: &Cluster, side: &[u64]) -> Vec<Way> {
+/// The open links between these members and all others, in both directions.
+fn open_across(cluster: &Cluster, side: &[u64]) -> Vec<Route> {
     let network = cluster.network.borrow();
-    let all = cluster.machines.borrow().all();
-    let ways = all
+    let all = cluster.nodes.borrow().all();
+    let routes = all
         .iter()
         .flat_map(|from| all.iter().map(|to| (*from, *to)));
-    ways.filter(|(from, to)| from != to && side.contains(from) != side.contains(to))
-        .filter(|way| network.is_open(*way))
+    routes
+        .filter(|(from, to)| from != to && side.contains(from) != side.contains(to))
+        .filter(|route| network.is_open(*route))
         .collect()
 }
 
@@ -262,15 +271,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_means_those_who_serve() {
+    fn positions_resolve_to_members_in_service() {
         let serving = [2, 5, 9];
-        let meant = |what| meant(&what, &serving);
-        assert_eq!(meant(What::Pause(1)), Some(What::Pause(2)));
-        assert_eq!(meant(What::PowerLoss(5)), Some(What::PowerLoss(5)));
-        assert_eq!(meant(What::Clog(3, 1)), Some(What::Clog(9, 2)));
-        assert_eq!(meant(What::OneWay(1, 4)), None);
-        assert_eq!(meant(What::Split(vec![1, 4])), Some(What::Split(vec![2])));
-        assert_eq!(meant(What::Split(vec![1, 2, 3])), None);
-        assert_eq!(super::meant(&What::Pause(1), &[]), None);
+        let resolve_members = |kind| resolve_members(&kind, &serving);
+        assert_eq!(
+            resolve_members(FaultKind::Pause(1)),
+            Some(FaultKind::Pause(2))
+        );
+        assert_eq!(
+            resolve_members(FaultKind::PowerLoss(5)),
+            Some(FaultKind::PowerLoss(5))
+        );
+        assert_eq!(
+            resolve_members(FaultKind::HoldMessages(3, 1)),
+            Some(FaultKind::HoldMessages(9, 2))
+        );
+        assert_eq!(resolve_members(FaultKind::OneWay(1, 4)), None);
+        assert_eq!(
+            resolve_members(FaultKind::Split(vec![1, 4])),
+            Some(FaultKind::Split(vec![2]))
+        );
+        assert_eq!(resolve_members(FaultKind::Split(vec![1, 2, 3])), None);
+        assert_eq!(super::resolve_members(&FaultKind::Pause(1), &[]), None);
     }
 }

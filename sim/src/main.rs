@@ -1,4 +1,4 @@
-//! The simulator: whole clusters of the product's core in one process, on virtual time, judged from outside.
+//! The simulator: whole clusters of the product's core in one process, on virtual time, checked from outside.
 
 #![forbid(unsafe_code)]
 
@@ -9,75 +9,21 @@ compile_error!(
 );
 
 #[cfg(madsim)]
-mod child;
-#[cfg(madsim)]
-mod client;
-#[cfg(madsim)]
-mod clock;
+mod clients;
 #[cfg(madsim)]
 mod cluster;
 #[cfg(madsim)]
 mod command_line;
 #[cfg(madsim)]
-mod dice;
-#[cfg(madsim)]
-mod disk;
-#[cfg(madsim)]
-mod driver;
-#[cfg(madsim)]
 mod faults;
-#[cfg(madsim)]
-mod healing;
-#[cfg(madsim)]
-mod ingredients;
-#[cfg(madsim)]
-mod judging;
-#[cfg(madsim)]
-mod knobs;
-#[cfg(madsim)]
-mod machines;
-#[cfg(madsim)]
-mod mailbox;
-#[cfg(madsim)]
-mod majority;
-#[cfg(madsim)]
-mod moments;
-#[cfg(madsim)]
-mod network;
-#[cfg(madsim)]
-mod noticing;
-#[cfg(madsim)]
-mod operators;
 #[cfg(madsim)]
 mod perf;
 #[cfg(madsim)]
-mod plan;
+mod runner;
 #[cfg(madsim)]
-mod plant;
-#[cfg(madsim)]
-mod rounds;
-#[cfg(madsim)]
-mod run;
-#[cfg(madsim)]
-mod scenario;
-#[cfg(madsim)]
-mod shrink;
-#[cfg(madsim)]
-mod sometimes;
-#[cfg(madsim)]
-mod storage;
-#[cfg(madsim)]
-mod swarm;
-#[cfg(madsim)]
-mod trace;
-#[cfg(madsim)]
-mod watching;
-#[cfg(madsim)]
-mod workload;
-#[cfg(madsim)]
-mod world;
+mod scenarios;
 
-/// Runs spend much of their time on asking for memory and giving it back.
+/// Runs spend much of their time on memory allocation.
 #[cfg(madsim)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

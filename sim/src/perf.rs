@@ -1,17 +1,29 @@
-//! How fast a cluster is in virtual time: the same members without faults, with the latencies of links and disks
-//! modelled, and little else. The figures say what the protocol costs, not what a processor does.
+//! How fast a cluster is in virtual time: the same members without faults, with modelled latencies of links and disks,
+//! and little else. The figures show what the protocol costs, not what a processor does.
+//!
+//! Modelled are:
+//! - the latency of each message: 50 µs within a zone, 400 µs between zones, 30, 40 and 65 ms between three regions, and 60,
+//!   90 and 120 ms between three continents. Up to a fifth comes on top, and one message in a hundred takes twice as long
+//! - the order and the bandwidth of each link: 10 Gbit/s, and 1 Gbit/s between regions
+//! - the latency from a client to its member, as within a zone
+//! - one sync at a time per member, of everything that waits: 150 to 250 µs, one in a hundred 2 ms, and 1 GB/s
+//! - the member's thread: 5 µs for each step and 1 µs for each input, as measured of the core alone
+//!
+//! Not modelled are gRPC, the threads that serve connections, system calls and busy processors. On real machines these are
+//! most of the cost. So the puts per second say how far consensus, links and disks let a cluster go, and not what a server
+//! does. Keys have 16 bytes, and values 256.
 
 use std::time::Duration;
 
 use cluster::{Ask, Cluster};
-use shape::Shape;
+use topology::Topology;
 
 mod cluster;
-mod shape;
+mod topology;
 
-/// What was measured of one cluster.
+/// The measurements of one cluster.
 struct Row {
-    shape: Shape,
+    topology: Topology,
     members: u64,
     put_at_leader: Latency,
     put_elsewhere: Latency,
@@ -21,14 +33,14 @@ struct Row {
     failover: Latency,
 }
 
-/// Half of all answers came within the one, all but a hundredth within the other.
+/// The median and the 99th percentile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Latency {
     median: Duration,
     p99: Duration,
 }
 
-/// Prints the table. Answers whether the members of every cluster agreed in the end.
+/// Prints the table. Returns whether the members of every cluster agreed at the end.
 pub(crate) fn perf(seed: u64) -> bool {
     println!("seed {seed}: median / 99th percentile in milliseconds of virtual time");
     println!(
@@ -37,13 +49,13 @@ pub(crate) fn perf(seed: u64) -> bool {
     );
     println!("|---|---|---|---|---|---|---|");
     let mut all = true;
-    for shape in Shape::ALL {
+    for topology in Topology::ALL {
         for members in [3, 5, 7] {
-            match measure(shape, members, seed) {
+            match measure(topology, members, seed) {
                 Some(row) => println!("{}", row.line()),
                 None => {
                     all = false;
-                    println!("{members} in {}: the members do not agree", shape.name());
+                    println!("{members} in {}: the members do not agree", topology.name());
                 }
             }
         }
@@ -57,7 +69,7 @@ impl Row {
         format!(
             "| {} in {} | {} | {} | {} | {} | {:.0} | {} |",
             self.members,
-            self.shape.name(),
+            self.topology.name(),
             both(self.put_at_leader),
             both(self.put_elsewhere),
             both(self.read_at_leader),
@@ -77,9 +89,10 @@ fn millis(time: Duration) -> String {
     }
 }
 
-/// One cluster after the other, so that no measurement is in the way of the next; none if its members do not agree.
-fn measure(shape: Shape, members: u64, seed: u64) -> Option<Row> {
-    let mut cluster = Cluster::new(shape, members, seed);
+/// Measures one cluster after the other, so that measurements do not disturb each other. Returns nothing if the members
+/// do not agree.
+fn measure(topology: Topology, members: u64, seed: u64) -> Option<Row> {
+    let mut cluster = Cluster::new(topology, members, seed);
     let mut latency = |member, ask| in_a_row(&mut cluster, member, ask);
     let put_at_leader = latency(vec![1], Ask::Put);
     let put_elsewhere = latency((2..=members).collect(), Ask::Put);
@@ -87,10 +100,10 @@ fn measure(shape: Shape, members: u64, seed: u64) -> Option<Row> {
     let read_elsewhere = latency((2..=members).collect(), Ask::Read);
     let puts_per_second = throughput(&mut cluster, members, put_elsewhere.median);
     cluster.run_until(cluster.now() + Duration::from_secs(2));
-    let failovers = (1..=FAILOVERS).map(|number| failover(shape, members, seed + number));
+    let failovers = (1..=FAILOVERS).map(|number| failover(topology, members, seed + number));
     let failover = Latency::of(failovers.collect());
     cluster.agrees().then_some(Row {
-        shape,
+        topology,
         members,
         put_at_leader,
         put_elsewhere,
@@ -101,13 +114,13 @@ fn measure(shape: Shape, members: u64, seed: u64) -> Option<Row> {
     })
 }
 
-/// One client asks, one question after the other; the members it asks take turns.
+/// One client sends one request after the other, to these members in turn.
 fn in_a_row(cluster: &mut Cluster, members: Vec<u64>, ask: Ask) -> Latency {
     let clients: Vec<usize> = members.iter().map(|id| cluster.client(*id)).collect();
     let mut took = Vec::new();
     for number in 0..IN_A_ROW {
         cluster.ask(clients[number % clients.len()], ask);
-        let answers = cluster.answers_until(cluster.now() + PATIENCE);
+        let answers = cluster.answers_until(cluster.now() + TIMEOUT);
         let answer = answers.first().expect("nothing is broken");
         assert!(answer.well, "nothing is broken");
         took.push(answer.answered - answer.asked);
@@ -115,7 +128,7 @@ fn in_a_row(cluster: &mut Cluster, members: Vec<u64>, ask: Ask) -> Latency {
     Latency::of(took)
 }
 
-/// Many clients, each with one put at a time, spread over all members; for many times as long as one put takes.
+/// Many clients spread over all members, each with one put in flight, for twenty times as long as a single put takes.
 fn throughput(cluster: &mut Cluster, members: u64, one: Duration) -> f64 {
     for number in 0..CLIENTS {
         let client = cluster.client(1 + number % members);
@@ -137,10 +150,10 @@ fn throughput(cluster: &mut Cluster, members: u64, one: Duration) -> f64 {
     count as f64 / (end - begun).as_secs_f64()
 }
 
-/// From the moment in which the leader's machine goes to the first write that is acknowledged. Each other member has a
-/// client that tries until then.
-fn failover(shape: Shape, members: u64, seed: u64) -> Duration {
-    let mut cluster = Cluster::new(shape, members, seed);
+/// From the failure of the leader's node to the first acknowledged write. Each other member has a client that retries
+/// until then.
+fn failover(topology: Topology, members: u64, seed: u64) -> Duration {
+    let mut cluster = Cluster::new(topology, members, seed);
     // Somewhere between two heartbeats.
     cluster.run_until(cluster.now() + Duration::from_millis(1000 + seed % 100));
     cluster.stop(1);
@@ -172,12 +185,12 @@ impl Latency {
     }
 }
 
-/// Questions of one client in a row.
+/// Requests of one client in a row.
 const IN_A_ROW: usize = 300;
 const CLIENTS: u64 = 100;
 const FAILOVERS: u64 = 10;
-/// Longer than any answer takes.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Longer than any response takes.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -185,27 +198,27 @@ mod tests {
 
     #[test]
     fn a_put_takes_what_the_model_says_it_must() {
-        let mut cluster = Cluster::new(Shape::OneZone, 3, 1);
+        let mut cluster = Cluster::new(Topology::OneZone, 3, 1);
         let put = in_a_row(&mut cluster, vec![1], Ask::Put);
         // To the leader and back, to a follower and back, and a sync.
-        let least = Duration::from_micros(4 * 50 + 150);
-        assert!(put.median >= least && put.median < 3 * least, "{put:?}");
+        let min = Duration::from_micros(4 * 50 + 150);
+        assert!(put.median >= min && put.median < 3 * min, "{put:?}");
         let read = in_a_row(&mut cluster, vec![1], Ask::Read);
         assert!(read.median < put.median, "{read:?}");
         assert!(cluster.agrees());
     }
 
     #[test]
-    fn a_leader_that_rested_is_asked_at_once_wherever_the_others_are() {
-        for shape in Shape::ALL {
-            let mut cluster = Cluster::new(shape, 3, 1);
+    fn an_idle_leader_responds_at_once_at_any_distance() {
+        for topology in Topology::ALL {
+            let mut cluster = Cluster::new(topology, 3, 1);
             cluster.run_until(cluster.now() + Duration::from_secs(10));
             for ask in [Ask::Put, Ask::Read] {
                 let took = in_a_row(&mut cluster, vec![1], ask);
                 assert!(
                     took.p99 < Duration::from_secs(1),
                     "{} {took:?}",
-                    shape.name()
+                    topology.name()
                 );
             }
         }
@@ -213,7 +226,7 @@ mod tests {
 
     #[test]
     fn equal_seeds_give_equal_times() {
-        let run = |seed| failover(Shape::ThreeZones, 3, seed);
+        let run = |seed| failover(Topology::ThreeZones, 3, seed);
         assert_eq!(run(3), run(3));
         assert!(run(3) > Duration::from_millis(500));
     }

@@ -1,4 +1,4 @@
-//! A planted fault, shrunk by the program as it is used: what comes out is smaller, and still fails.
+//! Shrinks an injected fault with the program itself. The result is smaller and still fails.
 
 #![cfg(madsim)]
 
@@ -15,22 +15,22 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn what_is_left_of_a_planted_fault_is_smaller_and_still_fails() {
-    let output = sim(&["shrink", "1", "--plant", "vote-not-durable"]);
+fn a_shrunk_injected_fault_is_smaller_and_still_fails() {
+    let output = sim(&["shrink", "1", "--inject", "vote-not-durable"]);
     assert_eq!(output.status.code(), Some(1));
     let report = text(&output);
     let verdict = report.lines().find(|line| line.starts_with("FAILED "));
-    let judge = verdict.and_then(|line| line.split_whitespace().nth(1));
-    let judge = judge.unwrap_or_else(|| panic!("no verdict: {report}"));
+    let checker = verdict.and_then(|line| line.split_whitespace().nth(1));
+    let checker = checker.unwrap_or_else(|| panic!("no verdict: {report}"));
 
-    let sizes = report.lines().find_map(|line| line.split_once("weight "));
-    let (_, sizes) = sizes.unwrap_or_else(|| panic!("no sizes: {report}"));
-    let numbers: Vec<u64> = sizes
+    let limits = report.lines().find_map(|line| line.split_once("weight "));
+    let (_, limits) = limits.unwrap_or_else(|| panic!("no limits: {report}"));
+    let numbers: Vec<u64> = limits
         .split(|it: char| !it.is_ascii_digit())
         .filter_map(|word| word.parse().ok())
         .collect();
-    assert!(numbers[0] * 2 < numbers[1], "{sizes}");
-    assert!(report.contains("pub(super) const SCENARIO: Scenario"));
+    assert!(numbers[0] * 2 < numbers[1], "{limits}");
+    assert!(report.contains("        shape: |world| {"));
 
     let replay = report
         .lines()
@@ -39,7 +39,7 @@ fn what_is_left_of_a_planted_fault_is_smaller_and_still_fails() {
     let words: Vec<&str> = replay.split_whitespace().collect();
     assert!(words.contains(&"--set"), "{replay}");
     let again = text(&sim(&words));
-    let verdict = format!("FAILED {judge} ");
+    let verdict = format!("FAILED {checker} ");
     assert!(
         again.lines().any(|line| line.starts_with(&verdict)),
         "{again}"
@@ -47,8 +47,8 @@ fn what_is_left_of_a_planted_fault_is_smaller_and_still_fails() {
 }
 
 #[test]
-fn a_seed_that_keeps_its_promises_is_not_shrunk() {
-    let output = sim(&["shrink", "1", "--set", "safety_act=500,clients=1"]);
+fn a_passing_seed_is_not_shrunk() {
+    let output = sim(&["shrink", "1", "--set", "fault_phase=500,key_clients=1"]);
     assert_eq!(output.status.code(), Some(0));
-    assert!(text(&output).contains("seed 1 keeps every promise"));
+    assert!(text(&output).contains("seed 1 passes every check"));
 }

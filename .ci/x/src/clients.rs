@@ -74,7 +74,7 @@ impl Suite {
         let expectations = Expectations::read(&list)?;
         let started = Instant::now();
         let ended = (self.run)(&place)?;
-        let tally = expectations.judge(&ended);
+        let tally = expectations.check(&ended);
         for finding in &tally.findings {
             println!("{}: {finding}", self.name);
         }

@@ -23,12 +23,12 @@ const MEMBERS: u16 = 3;
 const PORTS_APART: u16 = 10_000;
 
 /// How long members of a cluster that was just stopped may still have their ports.
-const PORTS_PATIENCE: Duration = Duration::from_secs(3);
+const PORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Builds the server and runs three members until Ctrl-C. Their data stay for the next time.
 pub(crate) fn cluster(arguments: &[String]) -> Outcome {
     let places: Vec<Place> = (0..MEMBERS).map(place).collect();
-    check_ports(&places, PORTS_PATIENCE)?;
+    check_ports(&places, PORTS_TIMEOUT)?;
     let (profile, flags) = match arguments.split_first() {
         Some((first, flags)) if first == "--dev" => ("dev", flags),
         _ => ("release", arguments),
@@ -46,7 +46,7 @@ pub(crate) fn cluster(arguments: &[String]) -> Outcome {
 }
 
 /// Refuses to start where somebody listens: clients that mean one server would reach another.
-fn check_ports(places: &[Place], patience: Duration) -> Outcome {
+fn check_ports(places: &[Place], timeout: Duration) -> Outcome {
     let began = Instant::now();
     loop {
         let urls = places.iter().flat_map(|place| [&place.client, &place.peer]);
@@ -57,7 +57,7 @@ fn check_ports(places: &[Place], patience: Duration) -> Outcome {
         if taken.is_empty() {
             return Ok(());
         }
-        if began.elapsed() >= patience {
+        if began.elapsed() >= timeout {
             return Err(Failure::new(format!(
                 "somebody listens on {} already: stop that server first, or the cluster that still runs",
                 taken.join(", ")
@@ -183,7 +183,7 @@ fn wait(mut running: Vec<(&Place, Process)>, folder: &Path, watchdog: &mut Watch
                 Ok(None) => left.push((place, process)),
                 Ok(Some(status)) => {
                     println!("{} ended with {status}", place.name);
-                    failed.extend(complaint(&place.name, status, &log_of(folder, place)));
+                    failed.extend(failure_of(&place.name, status, &log_of(folder, place)));
                 }
                 Err(error) => failed.push(format!("{}: {error}", place.name)),
             }
@@ -200,7 +200,7 @@ fn wait(mut running: Vec<(&Place, Process)>, folder: &Path, watchdog: &mut Watch
 }
 
 /// What is wrong with how a member ended, be it by a code or by a signal; none if it was in good order.
-fn complaint(name: &str, status: ExitStatus, log: &Path) -> Option<String> {
+fn failure_of(name: &str, status: ExitStatus, log: &Path) -> Option<String> {
     let last = (!status.success()).then(|| last_line(log))?;
     Some(format!("{name} ended with {status}: {last}"))
 }
@@ -218,13 +218,13 @@ mod tests {
 
     #[test]
     fn a_member_that_ends_by_a_code_or_a_signal_is_named() {
-        let complaint = |raw| {
+        let failure_of = |raw| {
             let status = ExitStatus::from_raw(raw);
-            complaint("m2", status, Path::new("there-is-no-log"))
+            failure_of("m2", status, Path::new("there-is-no-log"))
         };
-        assert_eq!(complaint(0), None);
+        assert_eq!(failure_of(0), None);
         for (raw, word) in [(6, "SIGABRT"), (9, "SIGKILL"), (1 << 8, "status: 1")] {
-            let said = complaint(raw).unwrap_or_default();
+            let said = failure_of(raw).unwrap_or_default();
             assert!(said.starts_with("m2 ended with "), "{said}");
             assert!(said.contains(word), "{said}");
         }

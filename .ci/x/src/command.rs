@@ -90,7 +90,7 @@ impl Child {
     pub(crate) fn run(self) -> Outcome {
         eprintln!("+ {self}");
         let status = self.command().status();
-        self.judge(status)
+        self.check(status)
     }
 
     /// Runs the child to its end, its output going to a file of its own.
@@ -100,7 +100,7 @@ impl Child {
         let (out, err) =
             log.map_err(|error| Failure::new(format!("cannot write {}: {error}", path.display())))?;
         let status = self.command().stdout(out).stderr(err).status();
-        self.judge(status)
+        self.check(status)
     }
 
     /// Runs the child and answers what it printed, without the blanks at both ends.
@@ -110,9 +110,9 @@ impl Child {
         match output {
             Ok(output) => {
                 let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-                self.judge(Ok(output.status)).map(|()| text)
+                self.check(Ok(output.status)).map(|()| text)
             }
-            Err(error) => self.judge(Err(error)).map(|()| String::new()),
+            Err(error) => self.check(Err(error)).map(|()| String::new()),
         }
     }
 
@@ -136,7 +136,7 @@ impl Child {
         command
     }
 
-    fn judge(&self, status: std::io::Result<ExitStatus>) -> Outcome {
+    fn check(&self, status: std::io::Result<ExitStatus>) -> Outcome {
         let status = status.map_err(|error| Failure {
             code: NOT_FOUND,
             reason: format!("cannot start `{}`: {error}", self.program),

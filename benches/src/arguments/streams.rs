@@ -1,23 +1,23 @@
-//! The verbs that talk over streams, or decide by answers what they send next.
+//! The commands that use streams, or whose next request depends on a response.
 
 use std::io;
 use std::time::Duration;
 
 use clap::Args;
 
-use super::{Load, Reach, duration};
-use crate::lease::{self, Renewals, expiry};
+use super::{LoadArgs, ServerArgs, duration};
+use crate::client::request::PreparedRequest;
 use crate::measurement::Measurement;
-use crate::message::Message;
-use crate::schedule::Until;
-use crate::workload::Workload;
-use crate::{stm, watch};
+use crate::workloads::kv::Workload;
+use crate::workloads::lease::{self, Renewals, expiry};
+use crate::workloads::schedule::Until;
+use crate::workloads::{stm, watch};
 
-/// How to measure.
+/// Options of every command of this file.
 #[derive(Args)]
-pub(crate) struct Run {
+pub(crate) struct RunArgs {
     #[command(flatten)]
-    reach: Reach,
+    server: ServerArgs,
     /// Length of the keys, bytes
     #[arg(long, default_value_t = 16)]
     key_size: usize,
@@ -30,7 +30,7 @@ pub(crate) struct Run {
     /// How long to measure, e.g. 500ms, 10s, 2m
     #[arg(long, value_parser = duration, default_value = "10s")]
     duration: Duration,
-    /// How much to do instead of how long
+    /// Operations to do, instead of a duration
     #[arg(long)]
     total: Option<u64>,
     /// Load before the measurement, not counted, e.g. 2s
@@ -41,9 +41,9 @@ pub(crate) struct Run {
     pub(crate) json: bool,
 }
 
-/// How watchers and puts are spread.
+/// How watchers and puts are distributed over streams, connections and keys.
 #[derive(Args)]
-struct Spread {
+struct WatchArgs {
     /// Watch streams
     #[arg(long, default_value_t = 10)]
     streams: usize,
@@ -53,10 +53,10 @@ struct Spread {
     /// Connections of the puts
     #[arg(long, default_value_t = 1)]
     put_conns: usize,
-    /// Consecutive keys that a watcher on a range watches
+    /// Consecutive keys per watcher of a range
     #[arg(long, default_value_t = 10)]
     range_keys: u64,
-    /// Share of the watchers that are on a range instead of one key, 0 to 1
+    /// Share of the watchers that watch a range instead of one key, 0 to 1
     #[arg(long, default_value_t = 0.0)]
     ranges: f64,
 }
@@ -64,19 +64,19 @@ struct Spread {
 #[derive(Args)]
 pub(crate) struct Watch {
     #[command(flatten)]
-    pub(crate) run: Run,
+    pub(crate) run: RunArgs,
     #[command(flatten)]
-    spread: Spread,
+    watch_args: WatchArgs,
     /// Watchers
     #[arg(long, default_value_t = 1000)]
     watchers: usize,
-    /// Keys that the watchers take turns with
+    /// Keys, assigned to the watchers in turn
     #[arg(long, default_value_t = 1)]
     keys: u64,
-    /// Puts that are not yet received everywhere
+    /// Puts that some watcher has not received yet
     #[arg(long, default_value_t = 10)]
     in_flight: usize,
-    /// Puts per second at fixed times; without it, as many as are delivered
+    /// Puts per second at fixed times; without it, as many as the server delivers
     #[arg(long)]
     rate: Option<f64>,
 }
@@ -84,13 +84,13 @@ pub(crate) struct Watch {
 #[derive(Args)]
 pub(crate) struct WatchLatency {
     #[command(flatten)]
-    pub(crate) run: Run,
+    pub(crate) run: RunArgs,
     #[command(flatten)]
-    spread: Spread,
+    watch_args: WatchArgs,
     /// Watchers
     #[arg(long, default_value_t = 10)]
     watchers: usize,
-    /// Keys that the watchers take turns with
+    /// Keys, assigned to the watchers in turn
     #[arg(long, default_value_t = 1)]
     keys: u64,
     /// Puts per second at fixed times
@@ -101,16 +101,16 @@ pub(crate) struct WatchLatency {
 #[derive(Args)]
 pub(crate) struct WatchCreate {
     #[command(flatten)]
-    pub(crate) run: Run,
+    pub(crate) run: RunArgs,
     #[command(flatten)]
-    spread: Spread,
-    /// Watchers, each of a key of its own
+    watch_args: WatchArgs,
+    /// Watchers, each with its own key
     #[arg(long, default_value_t = 100_000)]
     watchers: usize,
-    /// Create requests under way on each stream
+    /// Create requests in flight per stream
     #[arg(long, default_value_t = 100)]
     creating: usize,
-    /// Keep them, read the server's memory, and put at 1,000/s for the duration to see that they work
+    /// Keep the watchers, read the server's memory, and put 1,000 keys/s for the duration to check that they work
     #[arg(long)]
     idle: bool,
 }
@@ -118,16 +118,16 @@ pub(crate) struct WatchCreate {
 #[derive(Args)]
 pub(crate) struct SlowWatchers {
     #[command(flatten)]
-    pub(crate) run: Run,
+    pub(crate) run: RunArgs,
     #[command(flatten)]
-    spread: Spread,
-    /// Watchers that read all the time
+    watch_args: WatchArgs,
+    /// Watchers that always read
     #[arg(long, default_value_t = 500)]
     watchers: usize,
-    /// Watchers that do not read while puts go on
+    /// Watchers that do not read during the puts
     #[arg(long, default_value_t = 500)]
     slow: usize,
-    /// Keys that the watchers take turns with
+    /// Keys, assigned to the watchers in turn
     #[arg(long, default_value_t = 100)]
     keys: u64,
     /// Puts per second at fixed times
@@ -138,28 +138,28 @@ pub(crate) struct SlowWatchers {
 #[derive(Args)]
 pub(crate) struct LeaseGrant {
     #[command(flatten)]
-    pub(crate) load: Load,
+    pub(crate) load: LoadArgs,
     /// Time to live, seconds
     #[arg(long, default_value_t = 3600)]
-    ttl: u64,
+    ttl: u32,
 }
 
 #[derive(Args)]
 pub(crate) struct LeaseKeepalive {
     #[command(flatten)]
-    pub(crate) run: Run,
-    /// Streams, each with one renewal under way
+    pub(crate) run: RunArgs,
+    /// Streams, each with one renewal in flight
     #[arg(long, default_value_t = 100)]
     clients: usize,
     /// Connections
     #[arg(long, default_value_t = 10)]
     conns: usize,
-    /// Leases of each stream
+    /// Leases per stream
     #[arg(long, default_value_t = 10)]
     leases: usize,
     /// Time to live, seconds
     #[arg(long, default_value_t = 3600)]
-    ttl: u64,
+    ttl: u32,
     /// Renewals per second at fixed times
     #[arg(long)]
     rate: Option<f64>,
@@ -168,16 +168,16 @@ pub(crate) struct LeaseKeepalive {
 #[derive(Args)]
 pub(crate) struct LeaseExpiry {
     #[command(flatten)]
-    pub(crate) run: Run,
+    pub(crate) run: RunArgs,
     /// Leases, each with one key
     #[arg(long, default_value_t = 100_000)]
     leases: usize,
     /// Connections
     #[arg(long, default_value_t = 10)]
     conns: usize,
-    /// Time to live, seconds; more than granting takes
+    /// Time to live, seconds; must be longer than the grants take
     #[arg(long, default_value_t = 60)]
-    ttl: u64,
+    ttl: u32,
     /// Puts per second at fixed times
     #[arg(long, default_value_t = 1000.0)]
     rate: f64,
@@ -186,31 +186,31 @@ pub(crate) struct LeaseExpiry {
 #[derive(Args)]
 pub(crate) struct Stm {
     #[command(flatten)]
-    pub(crate) run: Run,
-    /// Clients, each with one transaction under way
+    pub(crate) run: RunArgs,
+    /// Clients, each with one transaction in flight
     #[arg(long, default_value_t = 100)]
     clients: usize,
     /// Connections
     #[arg(long, default_value_t = 10)]
     conns: usize,
-    /// Keys there are
+    /// Keys in total
     #[arg(long, default_value_t = 100)]
     keys: u64,
-    /// Keys a transaction reads and writes
+    /// Keys that a transaction reads and writes
     #[arg(long, default_value_t = 2)]
     keys_per_txn: usize,
 }
 
-impl Run {
+impl RunArgs {
     fn until(&self) -> Until {
         self.total
             .map_or(Until::Elapsed(self.duration), Until::Total)
     }
 
-    fn watch(&self, shape: watch::Shape) -> io::Result<watch::Plan> {
+    fn watch(&self, config: watch::Config) -> io::Result<watch::Plan> {
         Ok(watch::Plan {
-            site: self.reach.site()?,
-            shape,
+            target: self.server.target()?,
+            config,
             key_bytes: self.key_size,
             value_bytes: self.val_size,
             seed: self.seed,
@@ -220,9 +220,9 @@ impl Run {
     }
 }
 
-impl Spread {
-    fn shape(&self, watchers: usize, keys: u64) -> watch::Shape {
-        watch::Shape {
+impl WatchArgs {
+    fn config(&self, watchers: usize, keys: u64) -> watch::Config {
+        watch::Config {
             watchers,
             streams: self.streams,
             connections: self.conns,
@@ -230,68 +230,70 @@ impl Spread {
             range_keys: self.range_keys,
             ranges: self.ranges,
             put_connections: self.put_conns,
-            ..watch::Shape::THOUSAND
+            ..watch::Config::THOUSAND
         }
     }
 }
 
 impl Watch {
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
-        let shape = watch::Shape {
+        let config = watch::Config {
             in_flight: self.in_flight,
             rate: self.rate,
-            ..self.spread.shape(self.watchers, self.keys)
+            ..self.watch_args.config(self.watchers, self.keys)
         };
-        watch::deliver(&self.run.watch(shape)?)
+        watch::deliver(&self.run.watch(config)?)
     }
 }
 
 impl WatchLatency {
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
-        let shape = watch::Shape {
+        let config = watch::Config {
             in_flight: watch::OPEN_LOOP,
             rate: Some(self.rate),
-            ..self.spread.shape(self.watchers, self.keys)
+            ..self.watch_args.config(self.watchers, self.keys)
         };
-        watch::deliver(&self.run.watch(shape)?)
+        watch::deliver(&self.run.watch(config)?)
     }
 }
 
 impl WatchCreate {
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
-        let shape = watch::Shape {
+        let config = watch::Config {
             creating: self.creating,
             in_flight: watch::OPEN_LOOP,
-            rate: watch::Shape::IDLE.rate,
-            ..self.spread.shape(self.watchers, watch::Shape::IDLE.keys)
+            rate: watch::Config::IDLE.rate,
+            ..self
+                .watch_args
+                .config(self.watchers, watch::Config::IDLE.keys)
         };
-        watch::create(&self.run.watch(shape)?, self.idle)
+        watch::create(&self.run.watch(config)?, self.idle)
     }
 }
 
 impl SlowWatchers {
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
-        let shape = watch::Shape {
+        let config = watch::Config {
             slow: self.slow,
             in_flight: watch::OPEN_LOOP,
             rate: Some(self.rate),
-            ..self.spread.shape(self.watchers, self.keys)
+            ..self.watch_args.config(self.watchers, self.keys)
         };
-        watch::slow(&self.run.watch(shape)?)
+        watch::slow(&self.run.watch(config)?)
     }
 }
 
 impl LeaseGrant {
-    pub(crate) fn workload(&self, load: &Load) -> Workload {
-        let authority = &load.target.reach.endpoint;
-        Workload::fixed(Message::lease_grant(authority, self.ttl))
+    pub(crate) fn workload(&self, load: &LoadArgs) -> Workload {
+        let authority = &load.keys.server.endpoint;
+        Workload::fixed(PreparedRequest::lease_grant(authority, self.ttl))
     }
 }
 
 impl LeaseKeepalive {
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
         lease::keep_alive(&lease::Plan {
-            site: self.run.reach.site()?,
+            target: self.run.server.target()?,
             renewals: Renewals {
                 clients: self.clients,
                 connections: self.conns,
@@ -306,11 +308,11 @@ impl LeaseKeepalive {
 }
 
 impl LeaseExpiry {
-    /// Measures; the duration is how long puts go on after the expiry.
+    /// Here the duration is how long the puts continue after the last lease has expired.
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
         expiry::run(&expiry::Plan {
-            site: self.run.reach.site()?,
-            shape: expiry::Shape {
+            target: self.run.server.target()?,
+            config: expiry::Config {
                 leases: self.leases,
                 ttl_seconds: self.ttl,
                 connections: self.conns,
@@ -326,8 +328,8 @@ impl LeaseExpiry {
 impl Stm {
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
         stm::run(&stm::Plan {
-            site: self.run.reach.site()?,
-            shape: stm::Shape {
+            target: self.run.server.target()?,
+            config: stm::Config {
                 clients: self.clients,
                 connections: self.conns,
                 keys: self.keys,

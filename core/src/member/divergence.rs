@@ -1,72 +1,68 @@
-//! Whether the leader's log has what this member has applied.
+//! Divergence: the leader's log lacks an entry that this member has applied.
 //!
-//! What is applied is agreed on, and every later leader has it, as long as no disk loses what it acknowledged. Where disks
-//! did, or were replaced by older copies, a quorum may have gone on without entries that others have applied. Consensus takes
-//! it for granted that a leader has them: it would follow that leader and answer from another history than everybody else.
-//! So the member stops at once. Its disk may be the only one that still has what the others lost.
+//! An applied entry is committed, and every later leader has it, as long as no disk loses what it has acknowledged. If disks
+//! did, or were replaced by older copies, a quorum may have gone on without entries that other members have applied. Raft
+//! assumes that a leader has them: it would follow that leader and serve another history than the other members do. So the
+//! member stops at once. Its disk may be the only one that still has the lost entries.
 
-use super::Member;
+use super::context::Context;
 use crate::mvcc::View;
-use crate::raft::following;
-use crate::raft::types::{Append, LogId, Snapshot, Vote, places};
+use crate::raft::metrics;
+use crate::raft::types::{Append, LogId, Snapshot, Vote, log_ids};
 
-impl Member {
-    /// The place of an entry that is agreed on here and is another in the log of the leader that appends, if what it says
-    /// shows one.
-    pub(super) fn contradicted_by(&self, append: &Append) -> Option<u64> {
-        let committed = self.committed_before(append.vote)?;
-        let is_new = |id: &LogId| id.index() > committed.index();
-        let known = places(append).take_while(|id| !is_new(id));
-        // What follows the first new one has no earlier term than that.
-        let told = known.chain(places(append).find(is_new));
-        let mut told = told.chain(append.leader_commit);
-        told.find_map(|id| self.contradiction(committed, id))
-    }
-
-    /// As [`Member::contradicted_by`], of a leader that sends its state: that must continue the one here.
-    pub(super) fn contradicted_by_snapshot(&self, vote: Vote, snapshot: &Snapshot) -> Option<u64> {
-        let committed = self.committed_before(vote)?;
-        let last = snapshot.meta.last_log_id?;
-        let replica = self.replica.borrow();
-        let applied = replica.last_applied.map_or(0, |id| id.index());
-        let theirs = &snapshot.snapshot.view.kv;
-        let continues = last.index() < applied || continues(&replica.state.kv().view(), theirs);
-        self.contradiction(committed, last)
-            .or((!continues).then_some(applied))
-    }
-
-    /// The last entry known to be agreed on, if a leader with this vote must have it: those of earlier terms may not.
-    fn committed_before(&self, vote: Vote) -> Option<LogId> {
-        let (term, committed) = following::term_and_committed(&self.raft);
-        let leads = vote.committed && vote.leader_id.term >= term;
-        // A snapshot counts as committed before it is installed. Until then the log may have what it replaces.
-        let is_here = committed.is_none_or(|id| self.log.id_at(id.index()) == Some(id));
-        let agreed = match is_here {
-            true => committed,
-            false => self.replica.borrow().last_applied,
-        };
-        agreed.filter(|_| leads)
-    }
-
-    /// The place where a log that has this entry differs from the one here, up to what is agreed on.
-    fn contradiction(&self, committed: LogId, id: LogId) -> Option<u64> {
-        let term = |id: LogId| id.committed_leader_id().term;
-        // Terms never fall along a log.
-        let agrees = match self.log.id_at(id.index()) {
-            _ if id.index() > committed.index() => term(id) >= term(committed),
-            Some(own) => id == own,
-            None => term(id) <= term(committed),
-        };
-        (!agrees).then_some(id.index().min(committed.index()))
-    }
+/// The index of a committed entry that conflicts with the log of the leader that sent this append, if there is one.
+pub(super) fn conflict_with_append(cx: &Context, append: &Append) -> Option<u64> {
+    let committed = committed_before(cx, append.vote)?;
+    let is_new = |id: &LogId| id.index() > committed.index();
+    let known = log_ids(append).take_while(|id| !is_new(id));
+    // The first new entry is enough: terms never decrease along a log.
+    let first_new = log_ids(append).find(is_new);
+    let mut ids = known.chain(first_new).chain(append.leader_commit);
+    ids.find_map(|id| conflict(cx, committed, id))
 }
 
-/// Whether a later state has the newest revision of this one as it is here, as far as it still tells.
+/// The same for a leader that sends a snapshot. Its history has to continue the one here.
+pub(super) fn conflict_with_snapshot(cx: &Context, vote: Vote, snapshot: &Snapshot) -> Option<u64> {
+    let committed = committed_before(cx, vote)?;
+    let last = snapshot.meta.last_log_id?;
+    let state_machine = cx.state_machine.borrow();
+    let applied = state_machine.last_applied.map_or(0, |id| id.index());
+    let (own, theirs) = (state_machine.state.kv(), &snapshot.snapshot.view.kv);
+    let continues = last.index() < applied || continues(&own.view(), theirs);
+    conflict(cx, committed, last).or((!continues).then_some(applied))
+}
+
+/// The last entry known to be committed, if a leader with this vote must have it. Leaders of earlier terms may lack it.
+fn committed_before(cx: &Context, vote: Vote) -> Option<LogId> {
+    let (term, committed) = metrics::term_and_committed(&cx.raft);
+    let leads = vote.committed && vote.leader_id.term >= term;
+    // A snapshot counts as committed before it is installed. Until then the log may hold the entries that it replaces.
+    let is_in_log = committed.is_none_or(|id| cx.log.id_at(id.index()) == Some(id));
+    let committed = match is_in_log {
+        true => committed,
+        false => cx.state_machine.borrow().last_applied,
+    };
+    committed.filter(|_| leads)
+}
+
+/// The committed index at which a log with the entry `id` differs from the log here.
+fn conflict(cx: &Context, committed: LogId, id: LogId) -> Option<u64> {
+    let term = |id: LogId| id.committed_leader_id().term;
+    // Terms never decrease along a log.
+    let agrees = match cx.log.id_at(id.index()) {
+        _ if id.index() > committed.index() => term(id) >= term(committed),
+        Some(own) => id == own,
+        None => term(id) <= term(committed),
+    };
+    (!agrees).then_some(id.index().min(committed.index()))
+}
+
+/// Whether a later state has the newest revision of this one unchanged, as far as compaction lets it tell.
 fn continues(own: &View, theirs: &View) -> bool {
     let newest = own.revision();
     if theirs.revision() < newest || theirs.compact_revision() < own.compact_revision() {
         return false;
     }
-    // A compaction leaves of a revision what is still valid.
+    // A compaction keeps only what is still valid of a revision.
     newest <= theirs.compact_revision() || own.log.records(newest) == theirs.log.records(newest)
 }

@@ -1,4 +1,4 @@
-//! Members on a pretend wire with a pretend disk: no sockets, no sleeping, the clock jumps to the next alarm.
+//! Whole members on a simulated network and disk. There are no sockets, and the clock jumps to the next timeout.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -6,24 +6,27 @@ use std::time::Duration;
 use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
 
 use super::*;
-use crate::codec;
-use crate::compactor::AutoCompaction;
-use crate::input::Proposal;
-use crate::lease::LeaseAnswer;
-use crate::output::{DiskOp, MemberInfo, Outcome, Refusal};
+use crate::api::command::Command;
+use crate::api::error::RequestError;
+use crate::api::lease::LeaseResponse;
+use crate::api::response::{CommandResponse, MemberInfo};
+use crate::config::AutoCompaction;
+use crate::member::Proposal;
+use crate::raft::disk_op::DiskOp;
 use crate::raft::message::{Body, Forwarded, MessageKind, PeerMessage};
 use crate::raft::network::{Reply, Request as PeerRequest};
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::raft::{RecoveredLog, position_of};
-use crate::snapshot::{self, Encoder};
-use crate::wal::Record;
+use crate::storage::codec;
+use crate::storage::snapshot::{self, Encoder};
+use crate::storage::wal::Record;
 
-/// What a disk holds durably, as a restart would find it.
+/// The durable contents of a disk.
 #[derive(Default, Clone)]
 struct Disk {
     vote: Option<Vote>,
     entries: BTreeMap<u64, Entry>,
-    /// As far as the log says.
+    /// The commit index in the log.
     committed: Option<LogId>,
     checkpoint: Option<Vec<u8>>,
 }
@@ -75,127 +78,127 @@ impl Disk {
     }
 }
 
-/// A cluster in one value: members, their disks, the letters between them, and one clock.
-struct World {
+/// A cluster: the members, their disks, the messages between them, and one clock.
+struct Cluster {
     now: Duration,
     members: BTreeMap<u64, Member>,
     disks: BTreeMap<u64, Disk>,
     wire: VecDeque<(u64, u64, PeerMessage)>,
     cut_off: Vec<u64>,
-    /// Ways on which nothing arrives, from one member to another.
-    cut_ways: Vec<(u64, u64)>,
-    /// Requests that arrived while ways were cut. A reply that is lost breaks a connection, and that tells both ends.
+    /// Links that drop all messages, as sender and receiver.
+    cut_links: Vec<(u64, u64)>,
+    /// Requests that arrived while links were cut. A lost reply breaks the connection, which both ends notice.
     requests: BTreeMap<(u64, u64), PeerMessage>,
-    /// A member whose checkpoints are durable at once but confirmed by hand, and those of it that are not yet.
-    slow_checkpoints: Option<u64>,
+    /// A member whose checkpoints a test confirms, and its unconfirmed ones.
+    manual_checkpoints: Option<u64>,
     unconfirmed: Vec<u64>,
-    /// Of each checkpoint that was asked for, whether consensus waits for it.
+    /// For each checkpoint, whether raft waits for it.
     awaited: Vec<bool>,
-    answers: BTreeMap<u64, Result<Outcome, Refusal>>,
-    /// The revision that each member shows last.
-    shown: BTreeMap<u64, i64>,
+    answers: BTreeMap<u64, Result<CommandResponse, RequestError>>,
+    /// The last published revision of each member.
+    visible_revisions: BTreeMap<u64, i64>,
     /// How often each member has published.
     publications: BTreeMap<u64, usize>,
-    /// The leaders that each member named one after the other: when, the term, whom.
+    /// The leaders that each member has published: time, term, leader.
     leaders: BTreeMap<u64, Vec<(Duration, u64, Option<u64>)>>,
-    /// The revision that a member showed at its answer to a proposal or a barrier.
+    /// The published revision when a proposal or a read was answered.
     visible_when_answered: BTreeMap<u64, i64>,
-    barriers: BTreeMap<u64, Result<(), Refusal>>,
-    lease_answers: BTreeMap<u64, Result<LeaseAnswer, Refusal>>,
-    membership_answers: BTreeMap<u64, Result<Arc<[MemberInfo]>, Refusal>>,
-    transfer_answers: BTreeMap<u64, Result<(), Refusal>>,
-    /// The members that said they were removed, in that order.
+    reads: BTreeMap<u64, Result<(), RequestError>>,
+    lease_answers: BTreeMap<u64, Result<LeaseResponse, RequestError>>,
+    membership_answers: BTreeMap<u64, Result<Arc<[MemberInfo]>, RequestError>>,
+    transfer_answers: BTreeMap<u64, Result<(), RequestError>>,
+    /// The members that have stopped because they were removed, in this order.
     removed: Vec<u64>,
-    /// The members that said they had applied what their leader's log does not have.
+    /// The members that have stopped because their leader lacks entries.
     diverged: Vec<u64>,
     corrupt: Vec<u64>,
-    acquitted: Vec<u64>,
-    /// The snapshots that arrived: transfers, with the chunks of each.
+    corruption_cleared: Vec<u64>,
+    /// The chunks of each snapshot that arrived.
     snapshots: BTreeMap<u64, Vec<u64>>,
-    /// Whether what members ask and tell the leader for their clients is lost without a word.
-    lost_forwards: bool,
-    /// Whose word about states is lost, and who hears none.
+    /// Whether forwarded requests and their results are lost.
+    drops_forwarded: bool,
+    /// A member that neither sends nor receives state hashes.
     mute: Option<u64>,
-    /// Whether chunks wait until a test lets them through.
+    /// Whether chunks wait until a test delivers them.
     slow: bool,
     waiting_chunks: VecDeque<(u64, u64, PeerMessage)>,
-    /// So many answers about the end of a snapshot are still to be lost without a word.
-    lost_ends: usize,
-    /// How long each letter is on its way, and those that are: when they arrive, from whom, to whom.
-    distance: Duration,
-    under_way: VecDeque<(Duration, u64, u64, PeerMessage)>,
-    /// How many letters had entries, or were heartbeats.
+    /// The number of replies to snapshots that will be lost.
+    lost_snapshot_replies: usize,
+    /// The latency of each message, and those in flight: arrival, sender, receiver.
+    latency: Duration,
+    in_flight: VecDeque<(Duration, u64, u64, PeerMessage)>,
+    /// The number of appends, including heartbeats.
     appends: usize,
-    /// The longest letter with what came of proposals, and the letters with answers about leases.
-    letter_bytes_max: usize,
-    answers_to_leases: Vec<PeerMessage>,
-    /// Whether letters overtake one another.
-    shuffled: bool,
-    dice: u64,
+    /// The longest message with results of proposals, and the messages with responses to lease requests.
+    result_bytes_max: usize,
+    lease_responses: Vec<PeerMessage>,
+    /// Whether messages are reordered.
+    reorders: bool,
+    rng_state: u64,
 }
 
-fn settings(id: u64, of: u64, incarnation: u32) -> Settings {
-    Settings {
+fn settings(id: u64, of: u64, incarnation: u32) -> MemberConfig {
+    MemberConfig {
         initial_members: (1..=of)
             .map(|id| (id, vec![format!("http://127.0.0.1:{id}")]))
             .collect(),
         seed: id * 1000 + u64::from(incarnation),
         incarnation,
-        ..Settings::usual(id)
+        ..MemberConfig::usual(id)
     }
 }
 
-impl World {
+impl Cluster {
     fn new(size: u64) -> Self {
-        let mut world = Self {
+        let mut cluster = Self {
             now: Duration::ZERO,
             members: BTreeMap::new(),
             disks: (1..=size).map(|id| (id, Disk::default())).collect(),
             wire: VecDeque::new(),
             cut_off: Vec::new(),
-            cut_ways: Vec::new(),
+            cut_links: Vec::new(),
             requests: BTreeMap::new(),
-            slow_checkpoints: None,
+            manual_checkpoints: None,
             unconfirmed: Vec::new(),
             awaited: Vec::new(),
             answers: BTreeMap::new(),
-            shown: BTreeMap::new(),
+            visible_revisions: BTreeMap::new(),
             publications: BTreeMap::new(),
             leaders: BTreeMap::new(),
             visible_when_answered: BTreeMap::new(),
-            barriers: BTreeMap::new(),
+            reads: BTreeMap::new(),
             lease_answers: BTreeMap::new(),
             membership_answers: BTreeMap::new(),
             transfer_answers: BTreeMap::new(),
             removed: Vec::new(),
             diverged: Vec::new(),
             corrupt: Vec::new(),
-            acquitted: Vec::new(),
+            corruption_cleared: Vec::new(),
             snapshots: BTreeMap::new(),
             slow: false,
             waiting_chunks: VecDeque::new(),
-            lost_ends: 0,
-            lost_forwards: false,
+            lost_snapshot_replies: 0,
+            drops_forwarded: false,
             mute: None,
-            distance: Duration::ZERO,
-            under_way: VecDeque::new(),
+            latency: Duration::ZERO,
+            in_flight: VecDeque::new(),
             appends: 0,
-            letter_bytes_max: 0,
-            answers_to_leases: Vec::new(),
-            shuffled: false,
-            dice: 1,
+            result_bytes_max: 0,
+            lease_responses: Vec::new(),
+            reorders: false,
+            rng_state: 1,
         };
         for id in 1..=size {
-            world.start(id, size, 0);
+            cluster.start(id, size, 0);
         }
-        world
+        cluster
     }
 
     fn start(&mut self, id: u64, of: u64, incarnation: u32) {
         self.start_with(settings(id, of, incarnation));
     }
 
-    fn start_with(&mut self, settings: Settings) {
+    fn start_with(&mut self, settings: MemberConfig) {
         let id = settings.id;
         let recovered = self.disks.entry(id).or_default().recovered();
         let member = Member::new(settings, recovered, self.now).expect("a good checkpoint");
@@ -211,33 +214,33 @@ impl World {
         self.settle();
     }
 
-    /// Performs all outputs and delivers all letters until the world is quiet.
+    /// Performs all outputs and delivers all messages until nothing is left.
     fn settle(&mut self) {
         loop {
             let mut busy = false;
             for id in self.members.keys().copied().collect::<Vec<u64>>() {
                 busy |= self.drain(id);
             }
-            let next = match self.shuffled {
+            let next = match self.reorders {
                 true => self.draw(),
                 false => 0,
             };
             let Some((from, to, message)) = self.wire.remove(next) else {
-                if busy || self.blink() {
+                if busy || self.wait_a_microsecond() {
                     continue;
                 }
                 return;
             };
             let lost = self.cut_off.contains(&from)
                 || self.cut_off.contains(&to)
-                || self.cut_ways.contains(&(from, to));
+                || self.cut_links.contains(&(from, to));
             let now = self.now;
             if let (Body::Request(PeerRequest::Chunk(chunk)), false) = (&message.body, lost) {
                 let chunks = self.snapshots.entry(chunk.transfer).or_default();
                 chunks.push(chunk.number);
             }
-            if !self.cut_ways.is_empty() {
-                self.note_way(lost, from, to, &message);
+            if !self.cut_links.is_empty() {
+                self.track_request(lost, from, to, &message);
             }
             match self.members.get_mut(&to) {
                 Some(member) if !lost => member.handle(now, Input::Peer { from, message }),
@@ -246,7 +249,7 @@ impl World {
         }
     }
 
-    fn note_way(&mut self, lost: bool, from: u64, to: u64, message: &PeerMessage) {
+    fn track_request(&mut self, lost: bool, from: u64, to: u64, message: &PeerMessage) {
         match &message.body {
             Body::Request(_) if !lost => {
                 self.requests.insert((from, message.call), message.clone());
@@ -267,8 +270,8 @@ impl World {
         }
     }
 
-    /// Consensus gathers confirmations for a microsecond: lets that alarm ring, and none that is further off.
-    fn blink(&mut self) -> bool {
+    /// Raft collects confirmations for a microsecond. Lets only timeouts of this length pass.
+    fn wait_a_microsecond(&mut self) -> bool {
         let soon = self.now + Duration::from_micros(1);
         let next = self
             .members
@@ -311,7 +314,7 @@ impl World {
                     let about = checkpoint.description.encode();
                     let bytes = Encoder::new(checkpoint.view, &about).flatten().collect();
                     self.disks.entry(id).or_default().checkpoint = Some(bytes);
-                    if self.slow_checkpoints == Some(id) {
+                    if self.manual_checkpoints == Some(id) {
                         self.unconfirmed.push(checkpoint.index);
                         continue;
                     }
@@ -326,7 +329,7 @@ impl World {
                 }
                 Output::Disk(DiskOp::DropCovered { .. }) | Output::Compacted { .. } => {}
                 Output::Publish(published) => {
-                    self.shown.insert(id, published.view.revision());
+                    self.visible_revisions.insert(id, published.view.revision());
                     *self.publications.entry(id).or_default() += 1;
                     let (term, leader) = (published.term, published.leader);
                     let named = self.leaders.entry(id).or_default();
@@ -358,26 +361,26 @@ impl World {
             Output::Removed => self.removed.push(id),
             Output::Diverged { .. } => self.diverged.push(id),
             Output::Corrupt { .. } => self.corrupt.push(id),
-            Output::Acquitted => self.acquitted.push(id),
+            Output::CorruptionCleared => self.corruption_cleared.push(id),
             Output::Answer { token, answer } => {
-                let shown = self.shown.get(&id).copied().unwrap_or(1);
-                self.visible_when_answered.insert(token, shown);
+                let visible_revisions = self.visible_revisions.get(&id).copied().unwrap_or(1);
+                self.visible_when_answered.insert(token, visible_revisions);
                 assert!(
                     self.answers.insert(token, answer).is_none(),
                     "one answer per token"
                 );
             }
-            Output::LeaseAnswer { token, answer } => {
+            Output::LeaseResponse { token, answer } => {
                 assert!(
                     self.lease_answers.insert(token, answer).is_none(),
                     "one answer per token"
                 );
             }
-            Output::BarrierPassed { tokens, result } => {
-                let shown = self.shown.get(&id).copied().unwrap_or(1);
-                let passed = tokens.iter().map(|token| (*token, shown));
+            Output::ReadIndexReached { tokens, result } => {
+                let visible_revisions = self.visible_revisions.get(&id).copied().unwrap_or(1);
+                let passed = tokens.iter().map(|token| (*token, visible_revisions));
                 self.visible_when_answered.extend(passed);
-                self.barriers
+                self.reads
                     .extend(tokens.into_iter().map(|token| (token, result.clone())));
             }
             Output::Disk(_)
@@ -389,21 +392,22 @@ impl World {
         }
     }
 
-    /// A letter that is on its way, at random.
+    /// The position of a random message.
     fn draw(&mut self) -> usize {
-        self.dice = self
-            .dice
+        self.rng_state = self
+            .rng_state
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);
-        usize::try_from(self.dice >> 33).unwrap_or(0) % self.wire.len().max(1)
+        usize::try_from(self.rng_state >> 33).unwrap_or(0) % self.wire.len().max(1)
     }
 
     fn send(&mut self, from: u64, to: u64, message: PeerMessage) {
-        if self.lost_ends > 0 && matches!(message.body, Body::Reply(Reply::Snapshot(_))) {
-            self.lost_ends -= 1;
+        if self.lost_snapshot_replies > 0 && matches!(message.body, Body::Reply(Reply::Snapshot(_)))
+        {
+            self.lost_snapshot_replies -= 1;
             return;
         }
-        if self.lost_forwards && matches!(message.body, Body::Forwarded(_)) {
+        if self.drops_forwarded && matches!(message.body, Body::Forwarded(_)) {
             return;
         }
         let compares = matches!(message.body, Body::Request(PeerRequest::Compare(_)));
@@ -411,44 +415,44 @@ impl World {
             return;
         }
         self.appends += usize::from(message.kind() == MessageKind::Append);
-        if let Body::Forwarded(Forwarded::Ended(_)) = message.body {
+        if let Body::Forwarded(Forwarded::ProposalResults(_)) = message.body {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
-            self.letter_bytes_max = self.letter_bytes_max.max(bytes.len());
+            self.result_bytes_max = self.result_bytes_max.max(bytes.len());
         }
-        if let Body::Forwarded(Forwarded::LeaseAnswers(_)) = message.body {
-            self.answers_to_leases.push(message.clone());
+        if let Body::Forwarded(Forwarded::LeaseResponses(_)) = message.body {
+            self.lease_responses.push(message.clone());
         }
-        if !self.distance.is_zero() {
-            let at = self.now + self.distance;
-            return self.under_way.push_back((at, from, to, message));
+        if !self.latency.is_zero() {
+            let at = self.now + self.latency;
+            return self.in_flight.push_back((at, from, to, message));
         }
         let chunk = matches!(message.body, Body::Request(PeerRequest::Chunk(_)));
-        let lane = match chunk && self.slow && !self.cut_off.contains(&to) {
+        let queue = match chunk && self.slow && !self.cut_off.contains(&to) {
             true => &mut self.waiting_chunks,
             false => &mut self.wire,
         };
-        lane.push_back((from, to, message));
+        queue.push_back((from, to, message));
     }
 
-    /// Lets virtual time pass, alarm by alarm.
+    /// Lets time pass, from timeout to timeout.
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
-        // Whoever rings far more often turns in a circle.
+        // A member with far more timeouts is in an endless loop.
         let mut rings_left = 10_000 + 20_000 * time.as_secs();
         loop {
-            rings_left = rings_left.checked_sub(1).expect("alarms are rare");
+            rings_left = rings_left.checked_sub(1).expect("timeouts are rare");
             let next = self
                 .members
                 .values()
                 .filter_map(Member::poll_timeout)
-                .chain(self.under_way.front().map(|letter| letter.0))
+                .chain(self.in_flight.front().map(|message| message.0))
                 .min()
                 .unwrap_or(end);
             self.now = next.min(end).max(self.now);
             let now = self.now;
-            let here = |letter: &mut (Duration, u64, u64, PeerMessage)| letter.0 <= now;
-            while let Some((_, from, to, message)) = self.under_way.pop_front_if(here) {
+            let here = |message: &mut (Duration, u64, u64, PeerMessage)| message.0 <= now;
+            while let Some((_, from, to, message)) = self.in_flight.pop_front_if(here) {
                 self.wire.push_back((from, to, message));
             }
             for member in self.members.values_mut() {
@@ -485,218 +489,24 @@ impl World {
     }
 }
 
-mod alone;
+mod awaited_results;
+mod basics;
+mod check_quorum;
 mod checkpoints;
 mod compactions;
-mod comparison;
+mod corruption_check;
 mod divergence;
-mod forwarding;
-mod forwarding_changes;
-mod healing;
-mod large_entries;
-mod leadership;
+mod force_new_cluster;
+mod forwarded_changes;
+mod large_deletes;
+mod latency;
+mod leader_transfer;
 mod leases;
-mod long_ways;
+mod member_discovery;
 mod membership;
-mod memory;
-mod reading;
+mod memory_quota;
+mod partitions;
+mod proposals;
+mod read_index;
+mod responses;
 mod snapshots;
-mod strangers;
-mod to_the_end;
-mod transfers;
-
-#[test]
-fn a_lone_member_leads_and_answers_within_microseconds() {
-    let mut world = World::new(1);
-    assert_eq!(world.leader(), Some(1));
-    assert!(world.now < Duration::from_micros(10));
-    assert!(world.members[&1].published().reads_need_no_quorum);
-    world.put(1, 7, "a");
-    assert!(matches!(world.answers.get(&7), Some(Ok(Outcome::Put(_)))));
-    assert_eq!(world.members[&1].published().view.revision(), 2);
-}
-
-#[test]
-fn a_restarted_member_has_every_acknowledged_write_and_continues_the_revisions() {
-    let mut world = World::new(1);
-    for token in 0..250 {
-        world.put(1, token, &format!("k{token}"));
-    }
-    let hash = world.members[&1].state_hash();
-    let published = world.members[&1].published().clone();
-    world.members.remove(&1);
-    world.start(1, 1, 1);
-    assert_eq!(world.leader(), Some(1));
-    assert_eq!(world.members[&1].state_hash(), hash);
-    assert!(world.members[&1].published().term > published.term);
-    world.put(1, 1000, "after");
-    assert_eq!(
-        world.members[&1].published().view.revision(),
-        published.view.revision() + 1
-    );
-}
-
-#[test]
-fn nothing_is_answered_before_the_disk_confirms() {
-    let mut world = World::new(1);
-    let put = PutRequest {
-        key: b"a".to_vec(),
-        ..PutRequest::default()
-    };
-    let member = world.members.get_mut(&1).expect("it was started");
-    let now = world.now;
-    member.handle(
-        now,
-        Input::Propose(vec![Proposal {
-            token: 1,
-            command: Request::Put(put).into(),
-        }]),
-    );
-    let mut ticket = None;
-    while let Some(output) = member.poll_output() {
-        match output {
-            Output::Disk(DiskOp::Write {
-                ticket: t,
-                sync: true,
-                ..
-            }) => ticket = Some(t),
-            Output::Answer { .. } => panic!("an answer before its write was durable"),
-            _ => {}
-        }
-    }
-    assert_eq!(member.published().view.revision(), 1);
-    let up_to = ticket.expect("a put is written");
-    member.handle(
-        now,
-        Input::Written {
-            up_to,
-            result: Ok(()),
-        },
-    );
-    member.handle(now + Duration::from_micros(1), Input::Tick);
-    let outputs: Vec<Output> = std::iter::from_fn(|| member.poll_output()).collect();
-    let publish = outputs
-        .iter()
-        .position(|o| matches!(o, Output::Publish(_)))
-        .expect("a view is published");
-    let answer = outputs
-        .iter()
-        .position(|o| matches!(o, Output::Answer { token: 1, .. }))
-        .expect("an answer");
-    assert!(
-        publish < answer,
-        "readers see a write before its writer hears of it"
-    );
-}
-
-#[test]
-fn a_proposal_without_an_end_is_answered_at_its_deadline() {
-    let mut world = World::new(3);
-    world.pass(Duration::from_secs(5));
-    let leader = world
-        .leader()
-        .expect("three connected members elect a leader");
-    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    world.cut_off = others;
-    world.put(leader, 5, "a");
-    world.pass(Duration::from_millis(6_900));
-    assert_eq!(world.answers.get(&5), None);
-    world.pass(Duration::from_millis(200));
-    assert_eq!(world.answers.get(&5), Some(&Err(Refusal::TimedOut)));
-}
-
-#[test]
-fn three_members_agree_and_a_cut_off_leader_is_replaced() {
-    let mut world = World::new(3);
-    world.pass(Duration::from_secs(5));
-    let first = world
-        .leader()
-        .expect("three connected members elect a leader");
-    assert!(!world.members[&first].published().reads_need_no_quorum);
-    for token in 0..50 {
-        world.put(first, token, &format!("k{token}"));
-    }
-    assert!((0..50).all(|token| matches!(world.answers.get(&token), Some(Ok(Outcome::Put(_))))));
-
-    world.cut_off = vec![first];
-    world.pass(Duration::from_secs(8));
-    let second = world.leader().expect("the majority elects another leader");
-    assert_ne!(first, second);
-    world.put(second, 100, "more");
-    assert!(matches!(world.answers.get(&100), Some(Ok(_))));
-
-    world.cut_off.clear();
-    world.pass(Duration::from_secs(8));
-    let hashes: Vec<u64> = world.members.values().map(Member::state_hash).collect();
-    assert!(
-        hashes.iter().all(|hash| *hash == hashes[0]),
-        "members at one index hold one state: {hashes:x?}"
-    );
-    assert!(
-        world
-            .members
-            .values()
-            .all(|m| m.published().view.revision() == 52)
-    );
-}
-
-#[test]
-fn a_member_that_missed_more_than_the_log_holds_catches_up_by_snapshot() {
-    let mut world = World::new(3);
-    world.pass(Duration::from_secs(5));
-    let leader = world.leader().expect("a leader");
-    let behind = (1..=3).find(|id| *id != leader).expect("a follower");
-    world.cut_off = vec![behind];
-    world.pass(Duration::from_secs(3));
-    for token in 0..1000 {
-        world.put(leader, token, &format!("k{}", token % 10));
-    }
-    world.pass(Duration::from_secs(1));
-    world.cut_off.clear();
-    world.pass(Duration::from_secs(5));
-    assert_eq!(world.snapshots.len(), 1);
-    assert_eq!(world.members[&behind].published().view.revision(), 1001);
-    assert_eq!(
-        world.members[&behind].state_hash(),
-        world.members[&leader].state_hash()
-    );
-}
-
-#[test]
-fn equal_inputs_give_equal_outputs() {
-    let run = || {
-        let mut world = World::new(3);
-        world.pass(Duration::from_secs(3));
-        let leader = world.leader();
-        for token in 0..20 {
-            world.put(leader.unwrap_or(1), token, "k");
-        }
-        world.pass(Duration::from_secs(1));
-        let disks: Vec<String> = world
-            .disks
-            .values()
-            .map(|d| format!("{:?}{:?}", d.vote, d.entries))
-            .collect();
-        (leader, world.now, disks, world.answers)
-    };
-    assert_eq!(run(), run());
-}
-
-#[test]
-fn the_log_in_memory_is_bounded_in_bytes() {
-    let mut world = World::new(1);
-    for token in 0..100 {
-        let put = PutRequest {
-            key: b"k".to_vec(),
-            value: vec![0; 1 << 20],
-            ..PutRequest::default()
-        };
-        let command = Request::Put(put).into();
-        world.handle(1, Input::Propose(vec![Proposal { token, command }]));
-        assert!(
-            world.members[&1].log_bytes() < 12 << 20,
-            "after {token} megabytes"
-        );
-    }
-    assert!(world.members[&1].log_bytes() > 0);
-}

@@ -1,4 +1,4 @@
-//! Bulk delete: many keys deleted in one revision and yet bit by bit, on a copy that nobody sees before it is whole.
+//! Bulk delete: deletes many keys in one revision, but in small steps, on a copy that nobody sees until it is complete.
 
 use std::sync::Arc;
 
@@ -8,33 +8,33 @@ use metastore_proto::mvccpb::KeyValue;
 use super::keyspace::Keyspace;
 use super::record::RecordPacker;
 use super::{Record, Store, header, range};
-use crate::key::{Key, KeyRange};
-use crate::lease::Keys;
+use crate::api::key::{Key, KeyRange, Keys};
 
-/// A delete under way. Whoever began it lets the store be until [`Store::finish_delete`].
+/// A delete in progress. Nothing else may change the store until [`Store::finish_delete`].
 pub(crate) struct BulkDelete {
-    /// The store as it will be.
+    /// The store after the delete.
     store: Store,
-    doomed: Doomed,
-    /// Where to go on; none when nothing is left.
+    target: DeleteTarget,
+    /// The key to continue at. `None` when nothing is left to delete.
     next: Option<Key>,
     tombstones: Vec<Record>,
     prev_kvs: Vec<KeyValue>,
 }
 
-/// Which keys go.
-enum Doomed {
+/// The keys to delete.
+enum DeleteTarget {
     Range(DeleteRangeRequest),
-    /// All that hang on a lease.
+    /// All keys attached to a lease.
     Lease(i64, Keys),
 }
 
 impl Store {
-    /// Begins to delete a range, if more than `keys_max` keys go. What they were is kept only if the answer `is_awaited`.
+    /// Starts deleting a range, if that deletes more than `keys_max` keys. Previous values are kept only if
+    /// `with_response`.
     pub(crate) fn begin_delete_range(
         &self,
         request: &DeleteRangeRequest,
-        is_awaited: bool,
+        with_response: bool,
         keys_max: usize,
     ) -> Option<BulkDelete> {
         let range = KeyRange::new(&request.key, &request.range_end);
@@ -49,28 +49,28 @@ impl Store {
         });
         is_large.then(|| {
             let request = DeleteRangeRequest {
-                prev_kv: request.prev_kv && is_awaited,
+                prev_kv: request.prev_kv && with_response,
                 ..request.clone()
             };
             let first = Key::from(request.key.as_slice());
-            self.begin_delete(Doomed::Range(request), Some(first))
+            self.begin_delete(DeleteTarget::Range(request), Some(first))
         })
     }
 
-    /// Begins to end a lease, if more than `keys_max` keys hang on it.
+    /// Starts revoking a lease, if more than `keys_max` keys are attached to it.
     pub(crate) fn begin_revoke(&self, id: i64, keys_max: usize) -> Option<BulkDelete> {
         let lease = self.leases.get(id)?;
         if lease.keys.len() <= keys_max {
             return None;
         }
         let first = lease.keys.next(&Key::from(&[][..])).cloned();
-        let mut delete = self.begin_delete(Doomed::Lease(id, lease.keys.clone()), first);
+        let mut delete = self.begin_delete(DeleteTarget::Lease(id, lease.keys.clone()), first);
         let removed = delete.store.leases.remove(id);
         assert!(removed.is_ok(), "the lease was just found");
         Some(delete)
     }
 
-    fn begin_delete(&self, doomed: Doomed, next: Option<Key>) -> BulkDelete {
+    fn begin_delete(&self, target: DeleteTarget, next: Option<Key>) -> BulkDelete {
         let store = Store {
             view: self.view.clone(),
             bytes_in_use: self.bytes_in_use,
@@ -81,59 +81,58 @@ impl Store {
         };
         BulkDelete {
             store,
-            doomed,
+            target,
             next,
             tombstones: Vec::new(),
             prev_kvs: Vec::new(),
         }
     }
 
-    /// Puts a delete that [`BulkDelete::is_done`] into force, as one revision.
-    pub(crate) fn finish_delete(&mut self, delete: BulkDelete) -> BulkDeleted {
-        assert!(delete.is_done(), "a delete is put into force as a whole");
+    /// Commits a delete that [`BulkDelete::is_done`] as one revision.
+    pub(crate) fn finish_delete(&mut self, delete: BulkDelete) -> BulkDeleteResponse {
+        assert!(delete.is_done(), "an unfinished delete is not committed");
         assert!(
             self.view.revision == delete.store.view.revision
                 && self.view.compact_revision == delete.store.view.compact_revision,
-            "nothing else changes the store while a delete is under way"
+            "nothing else changes the store during a delete"
         );
-        let deleted = range::amount(delete.tombstones.len());
+        let deleted = range::key_count(delete.tombstones.len());
         *self = delete.store;
         self.view.log.push(delete.tombstones);
         self.view.revision += 1;
         let header = header(self.view.revision);
-        match delete.doomed {
-            Doomed::Range(_) => BulkDeleted::Range(DeleteRangeResponse {
+        match delete.target {
+            DeleteTarget::Range(_) => BulkDeleteResponse::Range(DeleteRangeResponse {
                 header,
                 deleted,
                 prev_kvs: delete.prev_kvs,
             }),
-            Doomed::Lease(..) => BulkDeleted::Lease(LeaseRevokeResponse { header }),
+            DeleteTarget::Lease(..) => BulkDeleteResponse::Lease(LeaseRevokeResponse { header }),
         }
     }
 }
 
-/// What came of a delete.
-pub(crate) enum BulkDeleted {
+/// The response to a finished delete.
+pub(crate) enum BulkDeleteResponse {
     Range(DeleteRangeResponse),
     Lease(LeaseRevokeResponse),
 }
 
 impl BulkDelete {
-    /// Whether nothing is left to delete.
     pub(crate) fn is_done(&self) -> bool {
         self.next.is_none()
     }
 
-    /// The keys as they are so far.
+    /// The keyspace with the deletes so far.
     pub(crate) fn keyspace(&self) -> &Keyspace {
         &self.store.view.keyspace
     }
 
-    /// Deletes about `keys_max` more keys, and answers their new records.
-    pub(crate) fn go_on(&mut self, keys_max: usize) -> &[Record] {
+    /// Deletes about `keys_max` more keys and returns their tombstones.
+    pub(crate) fn delete_some(&mut self, keys_max: usize) -> &[Record] {
         let first = self.tombstones.len();
         let mut leaves = 0;
-        // A leaf without any key that goes takes its time, too.
+        // Reading a leaf takes time too, even if none of its keys is deleted.
         while self.tombstones.len() + leaves < first + keys_max.max(1)
             && let Some(from) = self.next.take()
         {
@@ -143,7 +142,7 @@ impl BulkDelete {
         &self.tombstones[first..]
     }
 
-    /// Deletes what goes of one leaf, and answers where to go on.
+    /// Deletes the matching keys of one leaf and returns the key to continue at.
     fn delete_in_leaf(&mut self, from: &Key) -> Option<Key> {
         let Store {
             view,
@@ -153,16 +152,16 @@ impl BulkDelete {
             ..
         } = &mut self.store;
         let (tombstones, prev_kvs) = (&mut self.tombstones, &mut self.prev_kvs);
-        let (doomed, revision) = (&self.doomed, view.revision + 1);
+        let (target, revision) = (&self.target, view.revision + 1);
         let next = view.keyspace.push_to_leaf(from.as_bytes(), |newest| {
-            if newest.is_tombstone() || !doomed.contains(newest) {
+            if newest.is_tombstone() || !target.contains(newest) {
                 return None;
             }
             let sub = u32::try_from(tombstones.len());
             let sub = sub.expect("a command changes fewer than 2^32 keys");
             let tombstone = packer.tombstone(newest.key(), (revision, sub));
             *bytes_in_use += tombstone.size();
-            if let Doomed::Range(request) = doomed {
+            if let DeleteTarget::Range(request) = target {
                 leases.move_key(newest.key(), newest.lease(), 0);
                 if request.prev_kv {
                     prev_kvs.push(newest.to_key_value());
@@ -171,11 +170,11 @@ impl BulkDelete {
             tombstones.push(tombstone.clone());
             Some(tombstone)
         });
-        self.doomed.first_from(next?)
+        self.target.first_from(next?)
     }
 }
 
-impl Doomed {
+impl DeleteTarget {
     fn contains(&self, newest: &Record) -> bool {
         match self {
             Self::Range(request) => {
@@ -185,7 +184,7 @@ impl Doomed {
         }
     }
 
-    /// Where the next key that goes may be, at or after the beginning of a leaf.
+    /// The first key at or after the start of a leaf that may have to be deleted.
     fn first_from(&self, leaf: Key) -> Option<Key> {
         match self {
             Self::Range(request) => match KeyRange::new(&request.key, &request.range_end) {

@@ -1,17 +1,17 @@
-//! What applied commands changed, for watchers, leases and the quota.
+//! The changes made by applied commands. Watchers, leases and the quota read them.
 
 use super::record::Record;
 
-/// One key changed.
+/// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The new record, a tombstone for a delete. It knows its key and revision.
+    /// The new record, with its key and revision. A delete leaves a tombstone.
     pub record: Record,
-    /// The value it replaced; `None` if the key did not exist.
+    /// The record it replaced. `None` if the key did not exist.
     pub previous: Option<Record>,
 }
 
-/// The changes of the commands applied so far, in order; commands only append.
+/// The changes of all commands applied so far, in order. Commands only append.
 #[derive(Clone, Debug, Default)]
 pub struct Changes(Vec<Change>);
 
@@ -21,7 +21,7 @@ impl Changes {
         Changes::default()
     }
 
-    /// Forgets all changes but keeps the room.
+    /// Removes all changes but keeps the capacity.
     pub fn clear(&mut self) {
         self.0.clear();
     }
@@ -36,7 +36,7 @@ impl Changes {
         self.0.len()
     }
 
-    /// Whether nothing changed.
+    /// Whether there are no changes.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -50,7 +50,7 @@ impl Changes {
         self.0.push(change);
     }
 
-    /// Forgets those that came after the first `length`.
+    /// Keeps only the first `length` changes.
     pub(crate) fn truncate(&mut self, length: usize) {
         self.0.truncate(length);
     }

@@ -1,14 +1,14 @@
-//! Entries: what a range found, encoded as it is taken.
+//! The entries of a range response, encoded lazily.
 //!
-//! An answer is one message, however long. Made as a whole it takes the memory of all its values twice, and more while its
-//! buffer grows; the records are there already.
+//! A range response is a single message of any length. Encoding it whole would hold all values twice, and more while
+//! the buffer grows.
 
 use std::vec;
 
+use super::encoding::{encode_record, entry_len};
 use super::record::Record;
-use crate::watch::event::{encode_record, entry_len};
 
-/// The entries of one [`metastore_proto::etcdserverpb::RangeResponse`] as bytes, in pieces of whole entries.
+/// The encoded entries of one [`metastore_proto::etcdserverpb::RangeResponse`], in pieces of whole entries.
 #[derive(Clone, Debug)]
 pub struct Entries {
     records: vec::IntoIter<Record>,
@@ -16,7 +16,7 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// `piece_bytes` is what a piece has at least, unless it is the last.
+    /// Every piece but the last has at least `piece_bytes` bytes.
     pub(crate) fn new(records: Vec<Record>, piece_bytes: usize) -> Self {
         Self {
             records: records.into_iter(),
@@ -24,7 +24,7 @@ impl Entries {
         }
     }
 
-    /// Bytes of all pieces that are still to come.
+    /// The size of all remaining pieces, in bytes.
     pub fn encoded_len(&self) -> usize {
         let records = self.records.as_slice().iter();
         records.map(|record| entry_len(TAG_KVS, record)).sum()
@@ -47,5 +47,5 @@ impl Iterator for Entries {
     }
 }
 
-/// Of a range response.
+/// The field number of `kvs` in `RangeResponse`.
 const TAG_KVS: u32 = 2;

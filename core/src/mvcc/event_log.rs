@@ -1,4 +1,4 @@
-//! Event log: which records each revision wrote, in order; what watch catch-up and compaction walk.
+//! Event log: the records that each revision wrote, in order. Watch catch-up and background compaction read it.
 
 use std::sync::Arc;
 
@@ -6,30 +6,30 @@ use im::OrdMap;
 
 use super::record::Record;
 
-/// The records of every revision from the first kept to the newest; cloning is O(1).
+/// The records of every revision from the oldest kept to the newest. Cloning is O(1).
 ///
-/// Revisions are contiguous and each wrote at least one record, so a revision is found by arithmetic. Records are
-/// shared with the histories. Full blocks live in a persistent map, the newest block beside it, so that an append
-/// touches one block only; the front goes in whole blocks.
+/// Revisions are contiguous and each wrote at least one record, so the index of a revision is computed. The records are
+/// shared with the histories. Full blocks are in a persistent map and the newest block is beside it, so an append
+/// touches only one block. Old revisions are dropped in whole blocks.
 #[derive(Clone, Debug)]
 pub struct EventLog {
-    full: OrdMap<i64, Arc<[Written]>>,
-    tail: Arc<Vec<Written>>,
-    /// The revision of entry 0 of block 0, gone or not.
+    full: OrdMap<i64, Arc<[RevisionRecords]>>,
+    tail: Arc<Vec<RevisionRecords>>,
+    /// The revision of the first entry of block 0, even if that block was dropped.
     origin: i64,
-    /// The revision the next append gets.
+    /// The revision of the next append.
     next: i64,
 }
 
-/// What one revision wrote.
+/// The records that one revision wrote.
 #[derive(Clone, Debug)]
-enum Written {
+enum RevisionRecords {
     One(Record),
     Many(Arc<Vec<Record>>),
 }
 
 impl EventLog {
-    /// A log whose first revision will be `origin`.
+    /// An empty log. Its first revision will be `origin`.
     pub fn starting_at(origin: i64) -> Self {
         EventLog {
             full: OrdMap::new(),
@@ -39,12 +39,12 @@ impl EventLog {
         }
     }
 
-    /// The revision after the newest.
+    /// The revision after the newest one.
     pub fn next_revision(&self) -> i64 {
         self.next
     }
 
-    /// The oldest revision still present; [`EventLog::next_revision`] when there is none.
+    /// The oldest revision in the log, or [`EventLog::next_revision`] if the log is empty.
     pub fn first_revision(&self) -> i64 {
         let block = self
             .full
@@ -53,7 +53,7 @@ impl EventLog {
         self.origin + block * BLOCK_REVISIONS
     }
 
-    /// The records written by `revision` in order; empty if it is not in the log.
+    /// The records written by `revision`, in order. Empty if the revision is not in the log.
     pub fn records(&self, revision: i64) -> &[Record] {
         if !(self.origin..self.next).contains(&revision) {
             return &[];
@@ -63,10 +63,12 @@ impl EventLog {
             true => Some(self.tail.as_slice()),
             false => self.full.get(&block).map(|block| &**block),
         };
-        written.map_or(&[], |written| written[self.place_of(revision)].records())
+        written.map_or(&[], |written| {
+            written[self.index_in_block(revision)].records()
+        })
     }
 
-    /// Appends the records of the next revision; there must be at least one.
+    /// Appends the records of the next revision. There must be at least one.
     pub fn push(&mut self, mut records: Vec<Record>) {
         assert!(!records.is_empty(), "every revision changes something");
         let at_next = |record: &Record| record.mod_revision() == self.next;
@@ -75,19 +77,19 @@ impl EventLog {
             return self.push_one(records.swap_remove(0));
         }
         records.shrink_to_fit();
-        self.append(Written::Many(Arc::new(records)));
+        self.append(RevisionRecords::Many(Arc::new(records)));
     }
 
-    /// Appends the only record of the next revision.
+    /// Appends the next revision, which has only this record.
     pub fn push_one(&mut self, record: Record) {
         assert!(
             record.mod_revision() == self.next,
             "revisions are contiguous"
         );
-        self.append(Written::One(record));
+        self.append(RevisionRecords::One(record));
     }
 
-    /// Frees one block that lies wholly below `revision`; answers whether there was one.
+    /// Drops one block whose revisions are all below `revision`. Returns whether there was one.
     pub fn drop_block_below(&mut self, revision: i64) -> bool {
         match self.full.get_min() {
             Some(&(block, _)) if self.origin + (block + 1) * BLOCK_REVISIONS <= revision => {
@@ -98,17 +100,17 @@ impl EventLog {
         }
     }
 
-    fn append(&mut self, written: Written) {
+    fn append(&mut self, written: RevisionRecords) {
         if Arc::get_mut(&mut self.tail).is_none() {
-            // A view shares the tail. Copy it with its final capacity: the next appends must not move it again.
+            // A view shares the tail, so copy it. The copy has its final capacity: later appends must not reallocate.
             let mut tail = Vec::with_capacity(BLOCK);
             tail.extend_from_slice(&self.tail);
             self.tail = Arc::new(tail);
         }
-        let tail = Arc::get_mut(&mut self.tail).expect("nobody shares a tail just made");
+        let tail = Arc::get_mut(&mut self.tail).expect("a new tail is not shared");
         tail.push(written);
         if tail.len() == BLOCK {
-            let full: Arc<[Written]> = Arc::from(tail.as_slice());
+            let full: Arc<[RevisionRecords]> = Arc::from(tail.as_slice());
             tail.clear();
             self.full.insert(self.block_of(self.next), full);
         }
@@ -119,22 +121,22 @@ impl EventLog {
         (revision - self.origin) / BLOCK_REVISIONS
     }
 
-    fn place_of(&self, revision: i64) -> usize {
+    fn index_in_block(&self, revision: i64) -> usize {
         usize::try_from((revision - self.origin) % BLOCK_REVISIONS)
             .expect("a remainder of a positive number")
     }
 }
 
-impl Written {
+impl RevisionRecords {
     fn records(&self) -> &[Record] {
         match self {
-            Written::One(record) => std::slice::from_ref(record),
-            Written::Many(records) => records,
+            RevisionRecords::One(record) => std::slice::from_ref(record),
+            RevisionRecords::Many(records) => records,
         }
     }
 }
 
-/// With its reference counts a full block is exactly 1 KiB.
+/// A full block is exactly 1 KiB, with its reference counts.
 const BLOCK: usize = 63;
 const BLOCK_REVISIONS: i64 = BLOCK as i64;
 
@@ -152,7 +154,7 @@ mod tests {
 
     #[test]
     fn an_entry_is_two_words() {
-        assert_eq!(size_of::<Written>(), 16);
+        assert_eq!(size_of::<RevisionRecords>(), 16);
     }
 
     #[test]
@@ -168,12 +170,12 @@ mod tests {
         while log.drop_block_below(300) {}
         assert_eq!(log.first_revision(), 2 + 4 * BLOCK_REVISIONS);
         for revision in 0..600 {
-            let wanted = if (log.first_revision()..500).contains(&revision) {
+            let expected = if (log.first_revision()..500).contains(&revision) {
                 1 + usize::from(revision % 7 == 0)
             } else {
                 0
             };
-            assert_eq!(log.records(revision).len(), wanted, "{revision}");
+            assert_eq!(log.records(revision).len(), expected, "{revision}");
             assert!(
                 log.records(revision)
                     .iter()
@@ -183,7 +185,7 @@ mod tests {
         assert_eq!(
             (early.first_revision(), early.next_revision()),
             (2, 101),
-            "a clone is not affected"
+            "a clone does not change"
         );
         assert_eq!(early.records(100).len(), 1);
         assert!(early.records(101).is_empty());

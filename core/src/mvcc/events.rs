@@ -1,4 +1,4 @@
-//! Events: the changes of past revisions, as watchers that lag behind read them.
+//! Events: the changes of past revisions, as unsynced watchers read them.
 
 use super::view::FIRST_REVISION;
 use super::{Change, Record, View};
@@ -6,9 +6,9 @@ use super::{Change, Record, View};
 /// All changes of one revision, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevisionEvents {
-    /// The revision they share.
+    /// The revision of all these changes.
     pub revision: i64,
-    /// What it changed. The value before is missing where it was compacted away.
+    /// The changes. `previous` is missing where it was compacted.
     pub changes: Vec<Change>,
 }
 
@@ -16,7 +16,7 @@ pub struct RevisionEvents {
 pub struct Events<'a> {
     view: &'a View,
     next: i64,
-    /// The first revision not to be yielded any more.
+    /// The first revision after the requested ones.
     end: i64,
 }
 
@@ -44,7 +44,7 @@ impl Iterator for Events<'_> {
         let records = self.view.log.records(revision);
         assert!(
             !records.is_empty(),
-            "revision {revision} lies between the boundary and the newest, so it has events"
+            "revision {revision} is not compacted, so it has events"
         );
         let changes = records.iter().map(|record| {
             let history = self
@@ -53,8 +53,8 @@ impl Iterator for Events<'_> {
                 .get(record.key())
                 .expect("a key with a retained event has a history");
             let before = history.last_before(record.position());
-            // The value before an event of the boundary's own revision lies below the boundary: swept or not yet,
-            // it is never shown, so that all members agree. Above the boundary it always survives.
+            // At the compact revision, the previous value may be removed already or not yet. It is never returned, so
+            // that all members give the same response. Above the compact revision it is always present.
             let kept = |before: &Record| {
                 revision > self.view.compact_revision || before.mod_revision() == revision
             };

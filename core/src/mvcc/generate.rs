@@ -1,4 +1,4 @@
-//! Random requests over few keys, for tests against the model.
+//! Random requests with few keys, for tests against the model.
 
 use metastore_proto::etcdserverpb::compare::TargetUnion;
 use metastore_proto::etcdserverpb::request_op::Request;

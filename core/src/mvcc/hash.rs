@@ -1,40 +1,40 @@
-//! Hashes that members compare to find out whether they still agree.
+//! Hashes that members compare to detect different states.
 
 use metastore_proto::etcdserverpb::HashKvResponse;
 use metastore_proto::mvccpb::KeyValue;
 use prost::Message as _;
 
 use super::{Record, Store, View, header};
-use crate::key::KeyRange;
-use crate::kv_error::KvError;
+use crate::api::error::KvError;
+use crate::api::key::KeyRange;
 
-/// A compaction, by the boundaries before it and after it.
+/// A compaction: the compact revisions before and after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// The compact revision before; -1 if it was the first.
+    /// The compact revision before it. -1 for the first compaction.
     pub before: i64,
-    /// The compact revision since.
+    /// The compact revision after it.
     pub revision: i64,
 }
 
 impl Compaction {
-    /// The hash of the key history up to the new boundary as it was before the compaction. Members remember it and compare
-    /// it later, when nothing else is left of that history.
+    /// The hash of the key history up to the new compact revision, as it was before the compaction. Members keep it and
+    /// compare it later, when that history is gone.
     ///
-    /// `view` is one of the time between the compaction and the sweep after it, so that nothing behind the boundary before
-    /// has been freed.
+    /// `view` must be taken after the compaction and before its background removal. Otherwise records above the
+    /// previous compact revision may be missing.
     pub fn hash(self, view: &View) -> HashKvResponse {
         assert!(
             self.revision <= view.compact_revision,
-            "the view knows of the compaction"
+            "the view includes the compaction"
         );
         view.hash_between(self.before, self.revision)
     }
 }
 
 impl View {
-    /// The hash of the key history up to `revision`; 0 stands for the newest. A negative revision has a hash too: that of
-    /// nothing.
+    /// The hash of the key history up to `revision`. 0 means the newest revision. A negative revision gives the hash of
+    /// an empty history, as in etcd.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, KvError> {
         match revision {
             0 => Ok(self.hash_between(self.compact_revision, self.revision)),
@@ -44,19 +44,19 @@ impl View {
         }
     }
 
-    /// CRC-32C over the bytes `key` and then, in order of position, of every record its binary position (`t` behind
-    /// it for a delete) and its value as a message. At or below the boundary only the values count that are the
-    /// newest of their key as of `revision`, so that it does not matter how far the sweep came.
-    fn hash_between(&self, boundary: i64, revision: i64) -> HashKvResponse {
+    /// CRC-32C over the bytes `key`, then over every record in order of position. A record adds its binary position
+    /// (with a `t` appended for a delete) and its value as a message. At or below the compact revision, only the newest
+    /// value of each key as of `revision` counts. So the hash does not depend on the progress of background compaction.
+    fn hash_between(&self, compact_revision: i64, revision: i64) -> HashKvResponse {
         let mut records: Vec<&Record> = Vec::new();
         for history in self.keyspace.histories(KeyRange::ALL) {
             let old = history
                 .live_at(revision)
-                .filter(|record| record.mod_revision() <= boundary);
+                .filter(|record| record.mod_revision() <= compact_revision);
             records.extend(old);
             let recent = history
                 .iter()
-                .skip_while(|record| record.mod_revision() <= boundary);
+                .skip_while(|record| record.mod_revision() <= compact_revision);
             records.extend(recent.take_while(|record| record.mod_revision() <= revision));
         }
         records.sort_unstable_by_key(|record| record.position());
@@ -66,12 +66,12 @@ impl View {
         HashKvResponse {
             header: header(self.revision),
             hash,
-            compact_revision: boundary,
+            compact_revision,
             hash_revision: revision,
         }
     }
 
-    /// A hash of the whole logical state: both revisions and every retained record.
+    /// A hash of the whole logical state: the revision, the compact revision and every retained record.
     pub fn state_hash(&self) -> u32 {
         let hash = crc32c::crc32c(&self.revision.to_le_bytes());
         let hash = crc32c::crc32c_append(hash, &self.compact_revision.to_le_bytes());
@@ -84,7 +84,7 @@ impl View {
 }
 
 impl Store {
-    /// As [`View::state_hash`].
+    /// See [`View::state_hash`].
     pub fn state_hash(&self) -> u32 {
         self.view.state_hash()
     }

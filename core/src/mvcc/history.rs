@@ -6,14 +6,16 @@ use im::OrdMap;
 
 use super::record::{Position, Record};
 
-/// The records of one key in order of position; never empty.
+/// The records of one key, ordered by position. Never empty.
 ///
-/// A worked example. `put a; put a; delete a; put a` at revisions 2 to 5 leaves `put@2 put@3 delete@4 put@5`:
-/// two generations, the first ended by the tombstone at 4. Compacting at 3 is entitled to remove `put@2`;
-/// at 4 all before the tombstone, which itself stays for watchers that start there; at 5 the tombstone as well.
+/// Example: `put a; put a; delete a; put a` at revisions 2 to 5 leaves `put@2 put@3 delete@4 put@5`. These are two
+/// generations; the tombstone at 4 ends the first.
+/// - Compacting at 3 removes `put@2`.
+/// - Compacting at 4 removes everything before the tombstone. The tombstone stays for watchers that start at 4.
+/// - Compacting at 5 removes the tombstone as well.
 ///
-/// One record, the common case, needs no allocation beside the record. More live in chunks under a persistent
-/// map, so that a put copies at most one chunk, a lookup is logarithmic, and dropping never recurses deeply.
+/// Most keys have one record, which needs no further allocation. More records are kept in chunks in a persistent map.
+/// So a put copies at most one chunk, a lookup is logarithmic, and dropping a history never recurses deeply.
 #[derive(Clone, Debug)]
 pub enum History {
     /// A single record.
@@ -22,10 +24,10 @@ pub enum History {
     Many(Arc<Chunks>),
 }
 
-/// Two or more records: closed chunks by their first position, and the open chunk of the newest.
+/// Two or more records: closed chunks by their first position, and the open chunk with the newest records.
 ///
-/// A transaction may change a key more than once, so a revision alone does not name a chunk: one may end within a
-/// revision, and the next begin within it.
+/// A transaction may change a key more than once, so a chunk can end and the next one begin within one revision. That
+/// is why chunks are found by position, not by revision.
 #[derive(Debug)]
 pub struct Chunks {
     closed: OrdMap<Position, Arc<[Record]>>,
@@ -33,23 +35,23 @@ pub struct Chunks {
     open: Vec<Record>,
 }
 
-/// What [`History::trim`] did.
+/// The result of [`History::trim`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Trim {
-    /// This many bytes of records went; others remain.
+    /// Records of this many bytes were removed. Others remain.
     Freed(u64),
-    /// Every record was removable: the key itself must go, and these bytes with it.
-    Gone(u64),
+    /// All records are removable, with this many bytes. The caller must remove the key.
+    AllRemovable(u64),
 }
 
-/// How much one pass of the sweep removes.
-enum Slice {
+/// How much one call of [`History::trim`] removes.
+enum Removal {
     Everything,
     Chunk,
 }
 
 impl History {
-    /// The latest record, be it a tombstone.
+    /// The newest record. It may be a tombstone.
     pub fn newest(&self) -> &Record {
         match self {
             History::One(record) => record,
@@ -57,17 +59,17 @@ impl History {
         }
     }
 
-    /// The key all records share.
+    /// The key of all these records.
     pub fn key(&self) -> &[u8] {
         self.newest().key()
     }
 
-    /// The last record at or before revision `at`, be it a tombstone.
+    /// The last record at or before revision `at`. It may be a tombstone.
     pub fn last_at(&self, at: i64) -> Option<&Record> {
         self.last_before((at.checked_add(1)?, 0))
     }
 
-    /// The record that gave the key its value at revision `at`; `None` if it did not exist then.
+    /// The record with the value of the key at revision `at`. `None` if the key did not exist then.
     pub fn live_at(&self, at: i64) -> Option<&Record> {
         let newest = self.newest();
         let record = if newest.mod_revision() <= at {
@@ -90,7 +92,7 @@ impl History {
     pub fn push(&mut self, record: Record) {
         assert!(
             self.newest().position() < record.position(),
-            "history only grows forward"
+            "records are pushed in order"
         );
         match self {
             History::One(only) => {
@@ -118,7 +120,7 @@ impl History {
             .chain(open)
     }
 
-    /// The records at or after `revision`, oldest first, found without a walk over those before.
+    /// The records at or after `revision`, oldest first. Older chunks are skipped without reading them.
     pub fn since(&self, revision: i64) -> impl Iterator<Item = &Record> {
         let (one, many) = match self {
             History::One(record) => (Some(record), None),
@@ -139,31 +141,33 @@ impl History {
             .skip_while(move |record| record.mod_revision() < revision)
     }
 
-    /// The records a compaction at `compact` is not entitled to remove, oldest first.
+    /// The records that a compaction at `compact` keeps, oldest first.
     pub fn retained(&self, compact: i64) -> impl Iterator<Item = &Record> {
-        let floor = self.floor(compact);
-        self.iter()
-            .skip_while(move |record| floor.is_some_and(|floor| record.position() < floor))
+        let retained_from = self.retained_from(compact);
+        self.iter().skip_while(move |record| {
+            retained_from.is_some_and(|retained_from| record.position() < retained_from)
+        })
     }
 
-    /// Removes what a compaction at `compact` is entitled to remove, as the sweep passes revision `passing`.
+    /// Removes records that a compaction at `compact` does not keep. Background compaction calls this for every change
+    /// of the key, with the revision of the change in `passing`.
     ///
-    /// The sweep passes every change of the key. Only the last one at or below the boundary removes everything;
-    /// each earlier one removes at most one whole chunk, so that a key of a million versions goes in slices.
+    /// Only the last change at or below the compact revision removes everything. Each earlier one removes at most one
+    /// whole chunk, so that the removal of a million versions is spread over many calls.
     pub fn trim(&mut self, compact: i64, passing: i64) -> Trim {
-        let Some((floor, slice)) = self.removable(compact, passing) else {
+        let Some((retained_from, removal)) = self.removable(compact, passing) else {
             return Trim::Freed(0);
         };
         match self {
-            History::One(record) => Trim::Gone(record.size()),
+            History::One(record) => Trim::AllRemovable(record.size()),
             History::Many(chunks) => {
                 let chunks = Arc::make_mut(chunks);
-                let freed = match slice {
-                    Slice::Everything => chunks.trim(floor),
-                    Slice::Chunk => chunks.drop_oldest_chunk(),
+                let freed = match removal {
+                    Removal::Everything => chunks.trim(retained_from),
+                    Removal::Chunk => chunks.drop_oldest_chunk(),
                 };
                 match (chunks.closed.is_empty(), chunks.open.as_slice()) {
-                    (true, []) => return Trim::Gone(freed),
+                    (true, []) => return Trim::AllRemovable(freed),
                     (true, [only]) => *self = History::One(only.clone()),
                     (_, open) => {
                         assert!(!open.is_empty(), "the open chunk holds the newest record")
@@ -179,7 +183,7 @@ impl History {
         self.removable(compact, passing).is_some()
     }
 
-    /// Builds a history from records in order; `None` from no records.
+    /// Builds a history from ordered records. `None` if there are no records.
     pub fn from_records(mut records: Vec<Record>) -> Option<History> {
         if records.len() < 2 {
             return records.pop().map(History::One);
@@ -194,30 +198,32 @@ impl History {
         })))
     }
 
-    /// What the sweep may remove when it passes a change: everything below the position, or only one chunk of it.
-    fn removable(&self, compact: i64, passing: i64) -> Option<(Position, Slice)> {
-        let floor = self.floor(compact)?;
+    /// What [`History::trim`] may remove: the records before the position, all of them or one chunk.
+    fn removable(&self, compact: i64, passing: i64) -> Option<(Position, Removal)> {
+        let retained_from = self.retained_from(compact)?;
         let last = self.last_at(compact)?;
-        let slice = if last.mod_revision() <= passing {
-            Slice::Everything
+        let removal = if last.mod_revision() <= passing {
+            Removal::Everything
         } else {
-            Slice::Chunk
+            Removal::Chunk
         };
         let begins_below = match self {
-            History::One(record) => record.position() < floor,
-            History::Many(chunks) => chunks.begins_below(floor, matches!(slice, Slice::Chunk)),
+            History::One(record) => record.position() < retained_from,
+            History::Many(chunks) => {
+                chunks.begins_below(retained_from, matches!(removal, Removal::Chunk))
+            }
         };
-        begins_below.then_some((floor, slice))
+        begins_below.then_some((retained_from, removal))
     }
 
-    /// Where the records that survive a compaction at `compact` begin; `None` if all are newer.
+    /// The position of the first record that a compaction at `compact` keeps. `None` if all records are newer.
     ///
-    /// Below the boundary only the last record survives, and only if it is a value. At the boundary all do:
-    /// a watcher may start there.
-    fn floor(&self, compact: i64) -> Option<Position> {
+    /// Below the compact revision, only the last record is kept, and only if it is not a tombstone. At the compact
+    /// revision all records are kept, because a watcher may start there.
+    fn retained_from(&self, compact: i64) -> Option<Position> {
         let last = self.last_at(compact)?;
-        let whole_boundary = last.mod_revision() == compact || last.is_tombstone();
-        Some(if whole_boundary {
+        let keeps_whole_revision = last.mod_revision() == compact || last.is_tombstone();
+        Some(if keeps_whole_revision {
             (compact, 0)
         } else {
             last.position()
@@ -237,7 +243,7 @@ impl Chunks {
 
     fn close(&mut self, chunk: Arc<[Record]>) {
         let replaced = self.closed.insert(chunk[0].position(), chunk);
-        assert!(replaced.is_none(), "two chunks never begin alike");
+        assert!(replaced.is_none(), "chunks begin at different positions");
     }
 
     fn last_before(&self, position: Position) -> Option<&Record> {
@@ -253,33 +259,30 @@ impl Chunks {
         last_in(chunk).map(|index| &chunk[index])
     }
 
-    /// Whether the oldest record, or with `whole_chunk` the whole oldest closed chunk, lies below `floor`.
-    fn begins_below(&self, floor: Position, whole_chunk: bool) -> bool {
+    /// Whether the oldest record is before `position`. With `whole_chunk`: whether all records of the oldest closed
+    /// chunk are.
+    fn begins_below(&self, position: Position, whole_chunk: bool) -> bool {
         match self.closed.get_min() {
             Some((_, chunk)) => {
-                chunk[if whole_chunk { chunk.len() - 1 } else { 0 }].position() < floor
+                chunk[if whole_chunk { chunk.len() - 1 } else { 0 }].position() < position
             }
-            None => !whole_chunk && self.open[0].position() < floor,
+            None => !whole_chunk && self.open[0].position() < position,
         }
     }
 
     fn drop_oldest_chunk(&mut self) -> u64 {
-        let first = self
-            .closed
-            .get_min()
-            .expect("asked only with a closed chunk")
-            .0;
+        let first = self.closed.get_min().expect("there is a closed chunk").0;
         let chunk = self
             .closed
             .remove(&first)
-            .expect("the least key is present");
+            .expect("the first key is present");
         chunk.iter().map(Record::size).sum()
     }
 
-    fn trim(&mut self, floor: Position) -> u64 {
+    fn trim(&mut self, position: Position) -> u64 {
         let mut freed = 0;
         while let Some(&(first, ref chunk)) = self.closed.get_min() {
-            let below = chunk.partition_point(|record| record.position() < floor);
+            let below = chunk.partition_point(|record| record.position() < position);
             if below == chunk.len() {
                 freed += self.drop_oldest_chunk();
                 continue;
@@ -294,7 +297,7 @@ impl Chunks {
         }
         let below = self
             .open
-            .partition_point(|record| record.position() < floor);
+            .partition_point(|record| record.position() < position);
         freed
             + self
                 .open
@@ -305,7 +308,7 @@ impl Chunks {
 }
 
 impl Clone for Chunks {
-    /// Leaves room for the record whose arrival makes the copy necessary.
+    /// Reserves capacity for one more record: a push causes this copy.
     fn clone(&self) -> Self {
         let mut open =
             Vec::with_capacity((self.open.len() + 2).next_multiple_of(2).min(CHUNK_RECORDS));
@@ -317,7 +320,7 @@ impl Clone for Chunks {
     }
 }
 
-/// The greatest position before this one; none before the first.
+/// The greatest position before this one. `None` for the first.
 fn before((revision, sub): Position) -> Option<Position> {
     match sub.checked_sub(1) {
         Some(sub) => Some((revision, sub)),
@@ -325,8 +328,8 @@ fn before((revision, sub): Position) -> Option<Position> {
     }
 }
 
-/// Records of a closed chunk. A put copies the open one, which counts up a reference to each of its records: fewer are
-/// faster, more take less memory.
+/// Records in a closed chunk. A put copies the open chunk and increments a reference count for each record in it.
+/// Smaller chunks make puts faster, larger ones need less memory.
 const CHUNK_RECORDS: usize = 8;
 
 #[cfg(test)]
@@ -382,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn two_changes_of_one_revision_are_told_apart_across_chunks() {
+    fn changes_of_one_revision_are_distinguished_across_chunks() {
         let mut history = history(2..=8);
         history.push(put(9, 0));
         history.push(put(9, 1));
@@ -393,28 +396,28 @@ mod tests {
     }
 
     #[test]
-    fn a_boundary_within_a_revision_that_spans_two_chunks_keeps_all_of_it() {
+    fn compacting_at_a_revision_that_spans_two_chunks_keeps_all_of_it() {
         for before in 1..=20 {
             for subs in 2..=3 {
                 let mut history = history(1..=before);
                 (0..subs).for_each(|sub| history.push(put(before + 1, sub)));
                 (before + 2..before + 12).for_each(|at| history.push(put(at, 0)));
-                let boundary = before + 1;
+                let compact = before + 1;
                 let expected: Vec<Position> =
-                    history.retained(boundary).map(Record::position).collect();
+                    history.retained(compact).map(Record::position).collect();
                 assert_eq!(expected.len(), 10 + subs as usize);
-                history.trim(boundary, boundary);
+                history.trim(compact, compact);
                 let left: Vec<Position> = history.iter().map(Record::position).collect();
                 assert_eq!(
                     left, expected,
-                    "{before} records before, {subs} at the boundary"
+                    "{before} records before, {subs} at the compact revision"
                 );
             }
         }
     }
 
     #[test]
-    fn passing_a_change_below_the_last_frees_at_most_one_chunk() {
+    fn passing_a_change_that_is_not_the_last_frees_at_most_one_chunk() {
         let mut history = history(1..=100);
         let chunk = CHUNK_RECORDS as u64 * put(1, 0).size();
         let chunks_below = 69 / CHUNK_RECORDS as i64;
@@ -426,7 +429,7 @@ mod tests {
         assert_eq!(
             history.trim(70, 60),
             Trim::Freed(0),
-            "the next chunk is needed in part"
+            "part of the next chunk is retained"
         );
         history.trim(70, 70);
         assert_eq!(revisions(&history), (70..=100).collect::<Vec<_>>());
@@ -435,16 +438,16 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_goes_only_when_the_boundary_has_passed_it() {
+    fn a_tombstone_is_removed_by_a_compaction_above_it() {
         let mut ended = history(2..=3);
         ended.push(RecordPacker::default().tombstone(b"k", (4, 0)));
         ended.trim(4, 4);
         assert_eq!(revisions(&ended), [4]);
-        assert!(matches!(ended.trim(5, 4), Trim::Gone(_)));
+        assert!(matches!(ended.trim(5, 4), Trim::AllRemovable(_)));
     }
 
     #[test]
-    fn a_history_built_at_once_equals_one_that_grew() {
+    fn from_records_equals_pushing_each_record() {
         for depth in [1, 2, 8, 9, 16, 17, 100] {
             let grown = history(1..=depth);
             let built =
@@ -455,7 +458,8 @@ mod tests {
         assert!(History::from_records(Vec::new()).is_none());
     }
 
-    /// What happens to a key: changes in one revision, or the sweep passes a revision under a boundary so far back.
+    /// A step of the test: the key changes, or background compaction passes a revision. Both revisions of a pass count
+    /// back from the newest.
     #[derive(Debug, Clone)]
     enum Event {
         Change {
@@ -463,7 +467,7 @@ mod tests {
             subs: u32,
         },
         Pass {
-            boundary_back: i64,
+            compact_back: i64,
             passing_back: i64,
         },
     }
@@ -471,8 +475,8 @@ mod tests {
     fn event() -> impl Strategy<Value = Event> {
         prop_oneof![
             3 => (1i64..3, 1u32..4).prop_map(|(skip, subs)| Event::Change { skip, subs }),
-            1 => (0i64..20, 0i64..10).prop_map(|(boundary_back, passing_back)| Event::Pass {
-                boundary_back,
+            1 => (0i64..20, 0i64..10).prop_map(|(compact_back, passing_back)| Event::Pass {
+                compact_back,
                 passing_back
             }),
         ]
@@ -484,12 +488,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_history_is_a_list_of_positions_from_which_only_the_oldest_go(
+        fn trimming_removes_only_the_oldest_records(
             events in prop::collection::vec(event(), 1..80)
         ) {
             let mut history = History::One(put(1, 0));
             let mut list: Vec<Position> = vec![(1, 0)];
-            let (mut revision, mut boundary) = (1, 0);
+            let (mut revision, mut compact) = (1, 0);
             for event in events {
                 match event {
                     Event::Change { skip, subs } => {
@@ -499,17 +503,17 @@ mod tests {
                             list.push((revision, sub));
                         }
                     }
-                    Event::Pass { boundary_back, passing_back } => {
-                        boundary = boundary.max(revision - boundary_back);
-                        let kept = list.iter().rposition(|at| at.0 <= boundary);
-                        // Of what lies below the boundary the last; at it, all.
-                        let kept = kept.map_or(0, |last| match list[last].0 == boundary {
-                            true => list.partition_point(|at| at.0 < boundary),
+                    Event::Pass { compact_back, passing_back } => {
+                        compact = compact.max(revision - compact_back);
+                        let kept = list.iter().rposition(|at| at.0 <= compact);
+                        // Below the compact revision only the last record is kept, at it all of them.
+                        let kept = kept.map_or(0, |last| match list[last].0 == compact {
+                            true => list.partition_point(|at| at.0 < compact),
                             false => last,
                         });
                         let retained = list.split_off(kept);
-                        prop_assert_eq!(positions(history.retained(boundary)), retained.clone());
-                        history.trim(boundary, boundary - passing_back);
+                        prop_assert_eq!(positions(history.retained(compact)), retained.clone());
+                        history.trim(compact, compact - passing_back);
                         let left = positions(history.iter());
                         prop_assert!(left.ends_with(&retained), "{:?} of {:?}", left, retained);
                         if passing_back == 0 {

@@ -9,16 +9,15 @@ use im::OrdMap;
 
 use super::history::History;
 use super::record::Record;
-use crate::key::{Key, KeyRange};
+use crate::api::key::{Key, KeyRange};
 
-/// All histories, ordered by key; cloning is O(1) and shares everything.
+/// All histories, ordered by key. Cloning is O(1) and shares everything.
 ///
-/// The persistent map orders leaves by a lower bound of their keys; a leaf is a plain sorted vector. Against one
-/// map entry per key this halves the memory of the index, and a leaf knows how many of its keys are alive, so
-/// that counting a large range reads no records.
+/// The persistent map orders leaves by a lower bound of their keys. A leaf is a sorted vector. This needs half the
+/// memory of one map entry per key. A leaf also counts its live keys, so counting a large range reads no records.
 ///
-/// Invariants: a leaf at bound `b` holds only keys at or after `b` and before the next bound; the first bound is
-/// the empty key; only the first leaf may be empty.
+/// Invariants: a leaf at bound `b` has only keys at or after `b` and before the next bound. The first bound is the
+/// empty key. Only the first leaf may be empty.
 #[derive(Clone, Debug)]
 pub struct Keyspace {
     leaves: OrdMap<Key, Arc<Leaf>>,
@@ -28,15 +27,15 @@ pub struct Keyspace {
 #[derive(Debug)]
 struct Leaf {
     histories: Vec<History>,
-    /// The tag of each history's key, in the order of the histories; the rest means nothing.
+    /// The tag of each history's key, in the same order. Entries after the last history are unused.
     tags: [u8; LEAF_KEYS],
-    /// How many of the histories end in a value.
+    /// Number of histories whose newest record is not a tombstone.
     live: usize,
-    /// No record of the leaf is newer than this.
+    /// At least the newest mod revision in the leaf.
     mod_revision_max: i64,
 }
 
-/// A run of neighbouring histories from one leaf.
+/// Adjacent histories of one leaf.
 #[derive(Clone, Copy, Debug)]
 pub struct Run<'a> {
     /// The histories, in key order.
@@ -45,7 +44,7 @@ pub struct Run<'a> {
 }
 
 impl Keyspace {
-    /// A keyspace without keys.
+    /// An empty keyspace.
     pub fn new() -> Self {
         Keyspace {
             leaves: OrdMap::unit(Key::from(&[][..]), Arc::new(Leaf::new(Vec::new()))),
@@ -53,7 +52,7 @@ impl Keyspace {
         }
     }
 
-    /// How many keys have a history, deleted ones included.
+    /// Number of keys with a history, including deleted keys.
     pub fn len(&self) -> usize {
         self.keys
     }
@@ -75,7 +74,7 @@ impl Keyspace {
         self.push_with(kept.key(), |_| record);
     }
 
-    /// Adds the newest record of `key`, made from the history so far, and returns it.
+    /// Makes the newest record of `key` from its history so far, adds it and returns it.
     pub fn push_with(
         &mut self,
         key: &[u8],
@@ -89,7 +88,7 @@ impl Keyspace {
         );
         let place = leaf.find(key);
         let record = make(place.map(|index| &leaf.histories[index]));
-        assert!(record.key() == key, "a record goes to its own key");
+        assert!(record.key() == key, "the record has the key of its history");
         match place {
             Some(index) => leaf.push_at(index, record.clone()),
             None => {
@@ -103,10 +102,10 @@ impl Keyspace {
         record
     }
 
-    /// Adds a newest record to each history of one leaf for which `make` has one, and answers where the next leaf begins.
-    /// The leaf is the one in which `from` would lie.
+    /// Adds the record that `make` returns, if any, to each history of the leaf that covers `from`. Returns the start
+    /// of the next leaf.
     ///
-    /// Many neighbours are changed several times as fast as one by one.
+    /// This is several times as fast as changing the keys one by one.
     pub fn push_to_leaf(
         &mut self,
         from: &[u8],
@@ -127,14 +126,17 @@ impl Keyspace {
         for index in 0..leaf.histories.len() {
             let newest = leaf.histories[index].newest();
             if let Some(record) = make(newest) {
-                assert!(newest.key() == record.key(), "a record goes to its own key");
+                assert!(
+                    newest.key() == record.key(),
+                    "the record has the key of its history"
+                );
                 leaf.push_at(index, record);
             }
         }
         next
     }
 
-    /// Changes the history of `key`, if there is one; answering `false` removes the key altogether.
+    /// Changes the history of `key`, if there is one. If `edit` returns `false`, the key is removed.
     pub fn edit<T>(
         &mut self,
         key: &[u8],
@@ -149,8 +151,8 @@ impl Keyspace {
                 .expect("the bound was just found"),
         );
         let was_live = !leaf.histories[index].newest().is_tombstone();
-        let (keep, answer) = edit(&mut leaf.histories[index]);
-        assert!(keep || !was_live, "only a deleted key is ever removed");
+        let (keep, result) = edit(&mut leaf.histories[index]);
+        assert!(keep || !was_live, "only deleted keys are removed");
         if !keep {
             leaf.remove_at(index);
             self.keys -= 1;
@@ -158,15 +160,15 @@ impl Keyspace {
                 self.join(&bound);
             }
         }
-        Some(answer)
+        Some(result)
     }
 
-    /// The histories in `range`, in runs, in key order.
+    /// The histories in `range` in key order, grouped by leaf.
     pub fn runs<'a>(&'a self, range: KeyRange<'a>) -> Runs<'a> {
         let (first, _) = self.leaf_of(range.start());
         let from = Bound::Included(first.as_bytes());
         let to = match range {
-            // No bound may lie before the first leaf's own.
+            // The end of the range must not be before `first`.
             KeyRange::One(key) => Bound::Included(key),
             KeyRange::Between(start, end) => Bound::Excluded(end.max(start)),
             KeyRange::From(_) => Bound::Unbounded,
@@ -185,12 +187,12 @@ impl Keyspace {
         self.runs(range).flat_map(|run| run.histories)
     }
 
-    /// How many keys of `range` exist at revision `at`.
+    /// Number of keys in `range` that exist at revision `at`.
     pub fn count(&self, range: KeyRange<'_>, at: i64) -> usize {
         self.runs(range).map(|run| run.live_at(at)).sum()
     }
 
-    /// Builds the keyspace from histories in strictly ascending key order.
+    /// Builds a keyspace from histories in strictly ascending key order.
     pub fn from_sorted(histories: impl Iterator<Item = History>) -> Self {
         let mut keyspace = Keyspace::new();
         let mut leaf = Vec::with_capacity(LEAF_KEYS);
@@ -209,7 +211,7 @@ impl Keyspace {
         keyspace
     }
 
-    /// Panics in words if an invariant of the structure is broken.
+    /// Panics if an invariant of the structure is broken.
     pub fn validate(&self) {
         let mut keys = 0;
         let mut previous: Option<&[u8]> = None;
@@ -222,45 +224,45 @@ impl Keyspace {
                 index == 0 || !leaf.histories.is_empty(),
                 "only the first leaf may be empty"
             );
-            assert!(leaf.histories.len() <= LEAF_KEYS, "a leaf is bounded");
+            assert!(leaf.histories.len() <= LEAF_KEYS, "a leaf is not too large");
             let live = leaf
                 .histories
                 .iter()
                 .filter(|history| !history.newest().is_tombstone())
                 .count();
-            assert_eq!(leaf.live, live, "a leaf knows its live keys");
+            assert_eq!(leaf.live, live, "the number of live keys is correct");
             assert!(
                 index == 0 || previous < Some(bound.as_bytes()),
-                "a leaf ends before the next bound"
+                "the keys of a leaf are below the next bound"
             );
             for (history, tag) in leaf.histories.iter().zip(leaf.tags) {
                 let key = history.key();
-                assert!(previous < Some(key), "keys ascend strictly");
-                assert_eq!(tag, tag_of(key), "a leaf knows the tags of its keys");
+                assert!(previous < Some(key), "keys are strictly ascending");
+                assert_eq!(tag, tag_of(key), "each key has its tag");
                 assert!(
                     bound.as_bytes() <= key,
-                    "a key lies at or after its leaf's bound"
+                    "a key is at or after the bound of its leaf"
                 );
                 assert!(
                     history.newest().mod_revision() <= leaf.mod_revision_max,
-                    "a leaf knows its newest change"
+                    "no record is newer than its leaf's newest revision"
                 );
                 previous = Some(key);
             }
             keys += leaf.histories.len();
         }
-        assert_eq!(keys, self.keys, "the number of keys is right");
+        assert_eq!(keys, self.keys, "the number of keys is correct");
     }
 
     fn leaf_of(&self, key: &[u8]) -> (&Key, &Leaf) {
         let (bound, leaf) = self
             .leaves
             .get_prev(key)
-            .expect("the first bound lies before every key");
+            .expect("the first bound is before every key");
         (bound, leaf)
     }
 
-    /// Merges a leaf that became small with a neighbour, if the two fit with room to spare.
+    /// Merges a small leaf with a neighbour if the result leaves room for more keys.
     fn join(&mut self, bound: &Key) {
         let from = (Bound::Included(bound.as_bytes()), Bound::Unbounded);
         let before = (Bound::Unbounded, Bound::Excluded(bound.as_bytes()));
@@ -321,10 +323,10 @@ impl Leaf {
         }
     }
 
-    /// The place of `key`, if it has a history.
+    /// The index of `key`, if it has a history.
     ///
-    /// Each look at a key costs up to four cache misses, so that a binary search would cost twenty. The tags lie
-    /// beside each other: nearly always they leave the one key to look at, whose record is needed anyway.
+    /// Comparing one key costs up to four cache misses, so a binary search would cost about twenty. The tags are
+    /// adjacent in memory. They nearly always leave only one key to compare, and the caller needs its record anyway.
     fn find(&self, key: &[u8]) -> Option<usize> {
         let tag = tag_of(key);
         let tags = &self.tags[..self.histories.len()];
@@ -336,7 +338,7 @@ impl Leaf {
         self.tags.copy_within(index + 1.., index);
     }
 
-    /// Takes the histories of the leaf to the right.
+    /// Appends the histories of the leaf to the right.
     fn append(&mut self, right: &Leaf) {
         let (middle, end) = (
             self.histories.len(),
@@ -356,7 +358,7 @@ impl Leaf {
         history.push(record);
     }
 
-    /// Inserts the first record of a key; returns the right part if the leaf had to be split.
+    /// Inserts the first record of a key. Returns the right half if the leaf had to be split.
     fn insert_or_split(&mut self, record: Record) -> Option<Leaf> {
         let index = self
             .histories
@@ -385,9 +387,9 @@ impl Leaf {
         self.histories.insert(index, History::One(record));
     }
 
-    /// Splits a full leaf that is about to take a key at `index`; returns the right part.
+    /// Splits a full leaf before a key is inserted at `index`. Returns the right half.
     ///
-    /// At its very end only the new key goes right, so that keys arriving in order fill their leaves.
+    /// If the key goes to the end, the right half is empty. So keys that arrive in order fill their leaves.
     fn split_for(&mut self, index: usize) -> Leaf {
         let middle = if index == self.histories.len() {
             index
@@ -409,7 +411,7 @@ impl Leaf {
 }
 
 impl Clone for Leaf {
-    /// Leaves room for the key whose arrival may make the copy necessary.
+    /// Reserves capacity for one more key: an insert may cause this copy.
     fn clone(&self) -> Self {
         let steps = 1 + self.histories.len() / LEAF_KEYS_STEP;
         let mut histories = Vec::with_capacity((steps * LEAF_KEYS_STEP).min(LEAF_KEYS));
@@ -419,25 +421,26 @@ impl Clone for Leaf {
 }
 
 impl<'a> Run<'a> {
-    /// How many keys of the run belong to the state after a compaction at `compact`, swept or not.
-    pub fn passed(&self, compact: i64) -> usize {
+    /// Number of keys in the run with a newest record that a compaction at `compact` keeps.
+    pub fn retained_keys(&self, compact: i64) -> usize {
         match self.whole {
             Some(leaf) if leaf.live == leaf.histories.len() => leaf.live,
-            _ if self.is_gone(compact) => 0,
+            _ if self.is_compacted(compact) => 0,
             _ => {
                 let newest = self.histories.iter().map(History::newest);
-                newest.filter(|record| record.is_passed(compact)).count()
+                newest.filter(|record| record.is_retained(compact)).count()
             }
         }
     }
 
-    /// Whether it is known without a look at the keys that a compaction at `compact` gave up all of them.
-    pub fn is_gone(&self, compact: i64) -> bool {
+    /// Whether a compaction at `compact` removes all keys of the run. Only the summary of the leaf is read, so `false`
+    /// may be wrong.
+    pub fn is_compacted(&self, compact: i64) -> bool {
         self.whole
             .is_some_and(|leaf| leaf.live == 0 && leaf.mod_revision_max < compact)
     }
 
-    /// How many keys of the run exist at revision `at`.
+    /// Number of keys in the run that exist at revision `at`.
     pub fn live_at(&self, at: i64) -> usize {
         match self.whole {
             Some(leaf) if leaf.mod_revision_max <= at => leaf.live,
@@ -466,7 +469,7 @@ impl<'a> Iterator for Runs<'a> {
         let leaves = self.leaves.as_mut()?;
         let (_, leaf) = leaves.next()?;
         let histories = leaf.histories.as_slice();
-        // Only the outer leaves can reach beyond the range; the keys of others need no look.
+        // Only the first and the last leaf can reach beyond the range, so only their keys are compared.
         let from = if self.at_first {
             histories.partition_point(|history| history.key() < self.range.start())
         } else {
@@ -501,15 +504,15 @@ impl<'a> Run<'a> {
     }
 }
 
-/// A byte that tells most keys of a leaf apart.
+/// A hash that differs for most keys of a leaf.
 fn tag_of(key: &[u8]) -> u8 {
     crc32c::crc32c(key).to_le_bytes()[0]
 }
 
-/// Keys of a full leaf: the copy of a leaf, which most puts cause, counts up a reference to each of them, each in a
-/// cache line of its own, so that fewer are faster; more take less memory.
+/// Maximum number of keys in a leaf. Most puts copy a leaf and increment a reference count for each key, each in its
+/// own cache line. Smaller leaves make puts faster, larger ones need less memory.
 const LEAF_KEYS: usize = 16;
-/// Leaves grow by this many keys.
+/// The capacity of a leaf grows in steps of this many keys.
 const LEAF_KEYS_STEP: usize = 4;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A naive model of the store for tests: the full state of every revision, kept for ever.
+//! A simple model of the store for tests. It keeps the full state of every revision.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,22 @@ use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_proto::etcdserverpb::*;
 use metastore_proto::mvccpb::KeyValue;
 
-use crate::key::KeyRange;
-use crate::kv_error::KvError;
+use crate::api::error::KvError;
+use crate::api::key::KeyRange;
 
 pub(crate) type State = BTreeMap<Vec<u8>, KeyValue>;
-/// A change: the key, and its new value unless it was deleted.
+/// A change: the key and its new value. `None` for a delete.
 pub(crate) type ModelChange = (Vec<u8>, Option<KeyValue>);
 
 pub(crate) struct Model {
-    /// By revision; 0 is unused.
+    /// Indexed by revision. Index 0 is unused.
     pub(crate) states: Vec<State>,
     pub(crate) events: Vec<Vec<ModelChange>>,
     pub(crate) compact_revision: i64,
     pub(crate) leases: Vec<i64>,
 }
 
-/// A command in progress on a copy of the state.
+/// A command that is being applied to a copy of the state.
 struct Work {
     before: i64,
     state: State,
@@ -101,7 +101,7 @@ impl Model {
         Ok(response)
     }
 
-    /// Takes a lease and all its keys away, and tells the revision; none if there is no such lease.
+    /// Revokes a lease and deletes its keys. Returns the revision, or `None` if there is no such lease.
     pub(crate) fn revoke(&mut self, id: i64) -> Option<i64> {
         let place = self.leases.iter().position(|lease| *lease == id)?;
         self.leases.remove(place);
@@ -157,7 +157,7 @@ impl Model {
         Ok(())
     }
 
-    /// Runs a branch; everything in it passed the check.
+    /// Runs a branch that passed the check.
     fn run(&self, request: &TxnRequest, work: &mut Work) -> TxnResponse {
         let (succeeded, list) = self.branch(request);
         let mut responses = Vec::new();
@@ -255,20 +255,20 @@ impl Work {
 
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let range = KeyRange::new(&request.key, &request.range_end);
-        let doomed: Vec<KeyValue> = self
+        let deleted: Vec<KeyValue> = self
             .state
             .values()
             .filter(|kv| range.contains(&kv.key))
             .cloned()
             .collect();
-        for kv in &doomed {
+        for kv in &deleted {
             self.state.remove(&kv.key);
             self.changes.push((kv.key.clone(), None));
         }
         DeleteRangeResponse {
             header: header(self.revision()),
-            deleted: doomed.len() as i64,
-            prev_kvs: if request.prev_kv { doomed } else { Vec::new() },
+            deleted: deleted.len() as i64,
+            prev_kvs: if request.prev_kv { deleted } else { Vec::new() },
         }
     }
 }
@@ -282,7 +282,7 @@ fn header(revision: i64) -> Option<ResponseHeader> {
     })
 }
 
-/// The rules of a range, written down once more in the plainest way.
+/// An independent implementation of range requests, as simple as possible.
 fn read(state: &State, request: &RangeRequest, revision: i64) -> RangeResponse {
     let range = KeyRange::new(&request.key, &request.range_end);
     let all: Vec<KeyValue> = state

@@ -1,4 +1,4 @@
-//! Reading a range of keys at one revision: count, filter, sort, limit, in that order of effect.
+//! Range requests at one revision. Keys are counted, filtered, sorted and then limited.
 
 use std::cmp::Ordering;
 
@@ -9,16 +9,16 @@ use metastore_proto::mvccpb::KeyValue;
 use super::View;
 use super::keyspace::Keyspace;
 use super::record::Record;
-use crate::key::KeyRange;
-use crate::kv_error::KvError;
-use crate::work::Work;
+use crate::api::error::KvError;
+use crate::api::key::KeyRange;
+use crate::mvcc::work::Work;
 
-/// Answers `request` at revision `at`, whatever revision it names; the header is left to the caller.
+/// Reads `request` at revision `at` and ignores the revision in the request. The caller sets the header.
 pub(crate) fn read(keyspace: &Keyspace, at: i64, request: &RangeRequest) -> RangeResponse {
     if request.count_only {
         let range = KeyRange::new(&request.key, &request.range_end);
         return RangeResponse {
-            count: amount(keyspace.count(range, at)),
+            count: key_count(keyspace.count(range, at)),
             ..RangeResponse::default()
         };
     }
@@ -28,49 +28,53 @@ pub(crate) fn read(keyspace: &Keyspace, at: i64, request: &RangeRequest) -> Rang
         header: None,
         kvs: kvs.map(|record| key_value(record, request)).collect(),
         more: found.more,
-        count: amount(found.count),
+        count: key_count(found.count),
     }
 }
 
-/// What a range has in its answer.
-pub(crate) struct Found<'a> {
+/// The result of a range, not yet encoded.
+pub(crate) struct RangeResult<'a> {
     pub(crate) records: Vec<&'a Record>,
-    /// Whether the limit left some out.
+    /// Whether the limit excluded some records.
     pub(crate) more: bool,
-    /// How many keys there are, filters and limit aside.
+    /// Number of keys in the range, regardless of filters and limit.
     pub(crate) count: usize,
 }
 
-/// Finds what [`read`] answers with, where that is more than a count.
-pub(crate) fn find<'a>(keyspace: &'a Keyspace, at: i64, request: &'a RangeRequest) -> Found<'a> {
+/// Finds the records for [`read`]. Not for requests with `count_only`.
+pub(crate) fn find<'a>(
+    keyspace: &'a Keyspace,
+    at: i64,
+    request: &'a RangeRequest,
+) -> RangeResult<'a> {
     let range = KeyRange::new(&request.key, &request.range_end);
     let limit = limit(request);
     let order = Order::of(request);
-    // One more than the limit tells whether there is more. An order other than by key needs all matches first,
-    // save for one quirk clients know: without a sort order, a target other than the key sorts what the limit
-    // left over, unless a filter had everything read anyway.
+    // One record more than the limit shows whether there are more. Orders other than by key need all matches first.
+    // etcd has one exception, which clients may rely on: without a sort order, but with a target other than the key, it
+    // sorts only the records within the limit. With filters, all records are read anyway.
     let take = match order {
         Order::Key => limit.map(|limit| limit + 1),
         Order::Sorted {
             limit_first: true, ..
-        } if !filters(request) => limit.map(|limit| limit + 1),
+        } if !has_filters(request) => limit.map(|limit| limit + 1),
         Order::Sorted { .. } => None,
     };
     let (mut records, count) = collect(keyspace, range, at, request, take.unwrap_or(usize::MAX));
     order.sort(&mut records);
     let more = limit.is_some_and(|limit| records.len() > limit);
     records.truncate(limit.unwrap_or(usize::MAX));
-    Found {
+    RangeResult {
         records,
         more,
         count,
     }
 }
 
-/// Counts what it takes to answer `request`, whether or not anybody waits for the answer.
+/// Adds the cost of `request` to `work`, whether or not the response will be sent.
 ///
 /// # Errors
-/// When that is too much.
+/// If the total exceeds the limit.
 pub(crate) fn count_work(
     view: &View,
     request: &RangeRequest,
@@ -85,14 +89,14 @@ pub(crate) fn count_work(
     if let KeyRange::One(key) = range {
         let history = view.keyspace.get(key).filter(|_| !request.count_only);
         let record = history.and_then(|history| history.live_at(at));
-        let read = record.map_or(0, |record| Work::READ + Work::of_bytes(size(record)));
-        return work.add(Work::LOOK + read);
+        let read = record.map_or(0, |record| Work::READ + Work::for_bytes(size(record)));
+        return work.add(Work::SCAN + read);
     }
-    view.pass(range, work)?;
+    view.count_scan(range, work)?;
     if request.count_only {
         return Ok(());
     }
-    // What can be had without a look at the records comes first.
+    // First the costs that are known without reading the records.
     let there = view.keyspace.count(range, at);
     let listed = there.min(limit(request).unwrap_or(usize::MAX));
     work.add(Work::READ * listed as u64)?;
@@ -103,19 +107,20 @@ pub(crate) fn count_work(
         there
     };
     let histories = view.keyspace.histories(range);
-    let sizes = histories.filter_map(|history| history.live_at(at).map(size));
+    let limits = histories.filter_map(|history| history.live_at(at).map(size));
     let (mut bytes, mut bytes_max) = (0, 0);
-    for size in sizes.take(looked_at) {
+    for size in limits.take(looked_at) {
         bytes += size;
         bytes_max = size.max(bytes_max);
     }
-    // Which ones a limit leaves of those that are sorted or filtered is not known yet.
-    work.add(Work::of_bytes(
+    // If the range is sorted or filtered, it is not known yet which records the limit will leave. So this is an upper
+    // bound.
+    work.add(Work::for_bytes(
         bytes.min(bytes_max.saturating_mul(listed as u64)),
     ))
 }
 
-/// The revision that a range inside a command reads; 0 sees the command's own changes.
+/// The revision that a range inside a command reads. 0 includes the changes of the command.
 pub(crate) fn at_revision(request: &RangeRequest) -> i64 {
     match request.revision {
         ..=0 => i64::MAX,
@@ -123,7 +128,7 @@ pub(crate) fn at_revision(request: &RangeRequest) -> i64 {
     }
 }
 
-/// The request's limit; `None` for none.
+/// The limit of the request. `None` means no limit.
 pub(crate) fn limit(request: &RangeRequest) -> Option<usize> {
     (request.limit > 0).then(|| {
         usize::try_from(request.limit)
@@ -132,17 +137,17 @@ pub(crate) fn limit(request: &RangeRequest) -> Option<usize> {
     })
 }
 
-/// Whether the answer is in key order with nothing left out but by the limit.
+/// Whether the response is in key order and only the limit excludes records.
 pub fn is_in_key_order(request: &RangeRequest) -> bool {
-    matches!(Order::of(request), Order::Key) && !filters(request)
+    matches!(Order::of(request), Order::Key) && !has_filters(request)
 }
 
-/// The message for a record, with what the request asks to leave out left out.
+/// The message for a record, without the fields that the request excludes.
 pub(crate) fn key_value(record: &Record, request: &RangeRequest) -> KeyValue {
     if !request.keys_only {
         return record.to_key_value();
     }
-    // Clients of old know the lease in keys-only answers sorted by value, and only there.
+    // With `keys_only`, etcd returns the lease only if sorted by value.
     let lease = if request.sort_target == SortTarget::Value as i32 {
         record.lease()
     } else {
@@ -154,12 +159,12 @@ pub(crate) fn key_value(record: &Record, request: &RangeRequest) -> KeyValue {
     }
 }
 
-/// A number of keys as the messages count them.
-pub(crate) fn amount(count: usize) -> i64 {
+/// Converts a number of keys to the type in messages.
+pub(crate) fn key_count(count: usize) -> i64 {
     i64::try_from(count).expect("keys in memory are fewer than 2^63")
 }
 
-/// The first `take` records that pass the filters, and how many keys there are in all, filters aside.
+/// The first `take` records that match the filters, and the number of all keys, regardless of filters.
 fn collect<'a>(
     keyspace: &'a Keyspace,
     range: KeyRange<'a>,
@@ -167,7 +172,7 @@ fn collect<'a>(
     request: &RangeRequest,
     take: usize,
 ) -> (Vec<&'a Record>, usize) {
-    let filtered = filters(request);
+    let filtered = has_filters(request);
     let (mut found, mut count) = (Vec::new(), 0);
     for run in keyspace.runs(range) {
         if found.len() == take {
@@ -176,7 +181,7 @@ fn collect<'a>(
         }
         for record in run.iter().filter_map(|history| history.live_at(at)) {
             count += 1;
-            if found.len() < take && (!filtered || passes(record, request)) {
+            if found.len() < take && (!filtered || matches_filters(record, request)) {
                 found.push(record);
             }
         }
@@ -184,14 +189,14 @@ fn collect<'a>(
     (found, count)
 }
 
-fn filters(request: &RangeRequest) -> bool {
+fn has_filters(request: &RangeRequest) -> bool {
     request.min_mod_revision != 0
         || request.max_mod_revision != 0
         || request.min_create_revision != 0
         || request.max_create_revision != 0
 }
 
-fn passes(record: &Record, request: &RangeRequest) -> bool {
+fn matches_filters(record: &Record, request: &RangeRequest) -> bool {
     let within = |revision: i64, min: i64, max: i64| {
         (min == 0 || min <= revision) && (max == 0 || revision <= max)
     };
@@ -206,7 +211,7 @@ fn passes(record: &Record, request: &RangeRequest) -> bool {
     )
 }
 
-/// The order an answer comes in.
+/// The order of a response.
 #[derive(Clone, Copy)]
 enum Order {
     Key,
@@ -231,7 +236,7 @@ impl Order {
         }
     }
 
-    /// Sorts; ties stay in key order, on every member alike.
+    /// Sorts the records. Equal ones stay in key order, so that all members give the same response.
     fn sort(self, records: &mut [&Record]) {
         let Order::Sorted {
             target, descending, ..

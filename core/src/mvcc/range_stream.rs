@@ -1,24 +1,24 @@
-//! Range stream: one range answer in chunks, all of one view.
+//! Range stream: one range response in chunks that all read the same view.
 
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
 
-use super::range::{self, amount, key_value, limit};
+use super::range::{self, key_count, key_value, limit};
 use super::{View, header};
-use crate::key::KeyRange;
+use crate::api::key::KeyRange;
 
-/// Yields the chunks of one range answer; the last alone has header, `more` and `count`, and there is always one.
+/// Returns the chunks of one range response. There is at least one. Only the last one has a header, `more` and `count`.
 ///
-/// Chunks hold disjoint, ordered slices; put together they are the answer [`View::range`] gives.
+/// The chunks are disjoint and ordered. Merged they equal the response of [`View::range`].
 #[derive(Clone, Debug)]
 pub struct RangeStream {
     view: View,
     at: i64,
     request: RangeRequest,
     chunk_bytes: usize,
-    /// Where the next chunk begins.
+    /// The first key of the next chunk.
     next_key: Vec<u8>,
-    /// How many more entries the limit allows.
+    /// Number of entries that the limit still allows.
     left: usize,
     done: bool,
 }
@@ -37,19 +37,19 @@ impl RangeStream {
         }
     }
 
-    /// The revision the stream reads.
+    /// The revision that the stream reads.
     pub fn at_revision(&self) -> i64 {
         self.at
     }
 
-    /// Whether a compaction at `compact_revision` has overtaken the stream.
+    /// Whether the revision of the stream was compacted since.
     ///
-    /// The stream itself could go on, as its view keeps the past alive; clients are promised the compacted error.
+    /// The stream could continue, because its view still has the records. But clients expect the compacted error.
     pub fn overtaken_by(&self, compact_revision: i64) -> bool {
         self.at < compact_revision
     }
 
-    /// Entries from `next_key` on until a chunk is full, and where the one after begins if there is any.
+    /// The next chunk, and the first key of the one after it, if there are more keys.
     fn fill(&self) -> (RangeResponse, Option<Vec<u8>>) {
         let mut chunk = RangeResponse::default();
         let mut bytes = 0;
@@ -83,10 +83,10 @@ impl Iterator for RangeStream {
         }
         if self.request.count_only || !range::is_in_key_order(&self.request) {
             self.done = true;
-            let answer = range::read(&self.view.keyspace, self.at, &self.request);
+            let response = range::read(&self.view.keyspace, self.at, &self.request);
             return Some(RangeResponse {
                 header: header(self.view.revision),
-                ..answer
+                ..response
             });
         }
         let (mut chunk, next_key) = self.fill();
@@ -98,7 +98,7 @@ impl Iterator for RangeStream {
                 let all = KeyRange::new(&self.request.key, &self.request.range_end);
                 chunk.header = header(self.view.revision);
                 chunk.more = next_key.is_some();
-                chunk.count = amount(self.view.keyspace.count(all, self.at));
+                chunk.count = key_count(self.view.keyspace.count(all, self.at));
             }
         }
         Some(chunk)

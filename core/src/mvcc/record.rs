@@ -1,18 +1,18 @@
-//! Record: one change of one key, as one allocation of packed bytes.
+//! Record: one change of one key, packed into one allocation.
 
 use std::fmt;
 use std::sync::Arc;
 
 use metastore_proto::mvccpb::KeyValue;
 
-/// A point in history: the revision of a command and the place of the change within it.
+/// The revision of a command, and the index of the change within it (etcd: main and sub revision).
 pub type Position = (i64, u32);
 
-/// What one put or delete left behind; cloning shares it.
+/// The record of one put or delete. Clones share the bytes.
 ///
-/// Key and value live in the same allocation as the numbers: a store of small values is mostly allocator
-/// overhead, and a key of its own would cost a block, a pointer and a cache miss more. The layout, all
-/// little-endian:
+/// Key, value and numbers share one allocation. In a store of small values most memory is allocator overhead, and a
+/// separate key would cost another block, a pointer and a cache miss. The layout, with little-endian numbers and sizes
+/// in bytes:
 ///
 /// ```text
 /// mod revision 8 | create revision 8 | version 6 | sub revision 4 | key length 4 | flags 1 | 0
@@ -27,29 +27,29 @@ impl Record {
         self.number(MOD)
     }
 
-    /// The revision that brought the key into existence; 0 for a tombstone.
+    /// The revision that created the key. 0 for a tombstone.
     pub fn create_revision(&self) -> i64 {
         self.number(CREATE)
     }
 
-    /// How many puts the key had since its creation, this one included; 0 for a tombstone.
+    /// Number of puts since the creation of the key, including this one. 0 for a tombstone.
     pub fn version(&self) -> i64 {
         let mut bytes = [0; 8];
         bytes[..VERSION_BYTES].copy_from_slice(&self.0[VERSION..VERSION + VERSION_BYTES]);
         i64::from_le_bytes(bytes)
     }
 
-    /// The place of this change among those of its revision, from 0.
+    /// The index of this change within its revision, from 0.
     pub fn sub_revision(&self) -> u32 {
         self.short(SUB)
     }
 
-    /// Revision and place within it; unique among all records.
+    /// Mod revision and sub revision. Unique among all records.
     pub fn position(&self) -> Position {
         (self.mod_revision(), self.sub_revision())
     }
 
-    /// The lease the key is attached to; 0 for none.
+    /// The lease of the key. 0 for none.
     pub fn lease(&self) -> i64 {
         if self.0[FLAGS] & LEASED == 0 {
             0
@@ -69,17 +69,17 @@ impl Record {
         &self.0[start..start + self.short(KEY_LENGTH) as usize]
     }
 
-    /// The value; empty for a tombstone.
+    /// The value. Empty for a tombstone.
     pub fn value(&self) -> &[u8] {
         &self.0[self.key_start() + self.short(KEY_LENGTH) as usize..]
     }
 
-    /// Bytes this record occupies, without the allocator's share.
+    /// The size of this record in memory, in bytes, without allocator overhead.
     pub fn size(&self) -> u64 {
         (self.0.len() + REFERENCE_COUNTS) as u64
     }
 
-    /// The record as the message clients know; of a tombstone only key and revision are set.
+    /// The record as an API message. A tombstone has only key and mod revision.
     pub fn to_key_value(&self) -> KeyValue {
         KeyValue {
             value: self.value().to_vec(),
@@ -88,7 +88,7 @@ impl Record {
         }
     }
 
-    /// Like [`Record::to_key_value`] with neither value nor lease.
+    /// Like [`Record::to_key_value`], without value and lease.
     pub fn to_key_only(&self) -> KeyValue {
         KeyValue {
             key: self.key().to_vec(),
@@ -100,12 +100,12 @@ impl Record {
         }
     }
 
-    /// The packed bytes, as the snapshot writes them.
+    /// The packed bytes, as written to snapshots.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Takes packed bytes back, refusing whatever no store could have written.
+    /// Restores a record from packed bytes. `None` if no store could have written them.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Record> {
         if bytes.len() < HEADER
             || bytes[FLAGS] & !(TOMBSTONE | LEASED) != 0
@@ -120,13 +120,13 @@ impl Record {
         if !key_fits || (leased && record.lease() == 0) {
             return None;
         }
-        let numbers_hold = if record.is_tombstone() {
-            let bare = record.create_revision() == 0 && record.version() == 0 && !leased;
-            bare && record.value().is_empty()
+        let numbers_are_valid = if record.is_tombstone() {
+            let is_empty = record.create_revision() == 0 && record.version() == 0 && !leased;
+            is_empty && record.value().is_empty()
         } else {
             (1..=record.mod_revision()).contains(&record.create_revision()) && record.version() > 0
         };
-        (numbers_hold && record.mod_revision() > 1).then_some(record)
+        (numbers_are_valid && record.mod_revision() > 1).then_some(record)
     }
 
     fn key_start(&self) -> usize {
@@ -153,25 +153,25 @@ impl Record {
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (main, sub) = self.position();
-        let verb = if self.is_tombstone() { "delete" } else { "put" };
-        write!(f, "{verb} \"{}\"@{main}.{sub}", self.key().escape_ascii())
+        let action = if self.is_tombstone() { "delete" } else { "put" };
+        write!(f, "{action} \"{}\"@{main}.{sub}", self.key().escape_ascii())
     }
 }
 
-/// The numbers of a put, apart from its bytes.
+/// The numbers of a put.
 #[derive(Clone, Copy, Debug)]
 pub struct PutNumbers {
-    /// Where in history.
+    /// Mod revision and sub revision.
     pub position: Position,
     /// The revision that created the key.
     pub create_revision: i64,
-    /// 1 for a creation.
+    /// 1 if this put creates the key.
     pub version: i64,
     /// 0 for none.
     pub lease: i64,
 }
 
-/// Packs records; keeps one buffer so that a record costs exactly one allocation.
+/// Packs records. It reuses one buffer, so that a record costs exactly one allocation.
 #[derive(Clone, Debug, Default)]
 pub struct RecordPacker {
     buffer: Vec<u8>,
@@ -214,17 +214,14 @@ impl RecordPacker {
         buffer.extend_from_slice(&sub.to_le_bytes());
         buffer.extend_from_slice(&key_length.to_le_bytes());
         buffer.extend_from_slice(&[flags, 0]);
-        assert!(
-            buffer.len() == HEADER,
-            "the header is as long as the readers think"
-        );
+        assert!(buffer.len() == HEADER, "the header has its fixed length");
     }
 
     fn finish(&mut self, key: &[u8], value: &[u8]) -> Record {
         self.buffer.extend_from_slice(key);
         self.buffer.extend_from_slice(value);
         let record = Record(Arc::from(&self.buffer[..]));
-        // One large value must not hold its size for ever.
+        // Do not keep the memory of one large value forever.
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Vec::new();
         }
@@ -261,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_gives_back_what_was_packed() {
+    fn a_record_returns_what_was_packed() {
         for lease in [0, 9, -1, i64::MIN] {
             let record = RecordPacker::default().put(b"key", b"value", numbers(lease));
             assert_eq!(record.position(), (7, 3));
@@ -285,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_no_store_wrote_are_refused() {
+    fn bytes_that_no_store_could_write_are_rejected() {
         let good = RecordPacker::default()
             .put(b"k", b"v", numbers(4))
             .as_bytes()

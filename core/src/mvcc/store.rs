@@ -1,4 +1,4 @@
-//! Store: the one writer.
+//! Store: the only writer of the state.
 
 use std::sync::Arc;
 
@@ -10,44 +10,45 @@ use metastore_proto::etcdserverpb::{
 use super::hash::Compaction;
 use super::keyspace::Keyspace;
 use super::record::RecordPacker;
-use super::sweep::SweepCursor;
+use super::sweep::CompactionCursor;
 use super::view::NEVER_COMPACTED;
 use super::write::Write;
 use super::{Changes, View, header};
-use crate::kv_error::KvError;
-use crate::lease::{LeaseError, LeaseExpiry, LeaseTerms, Leases, RemainingTimes};
+use crate::api::error::{KvError, LeaseError};
+use crate::api::lease::{LeaseExpiry, LeaseTerms, RemainingTimes};
+use crate::mvcc::leases::Leases;
 
-/// The state and the right to change it.
+/// The state and everything needed to change it.
 ///
-/// Every verb either is refused and changes nothing, or takes effect as a whole under one new revision. Requests
-/// are taken as checked by [`crate::check`]; what depends on the state is checked here.
+/// Every method either returns an error and changes nothing, or takes effect as a whole in one new revision. Requests
+/// must have passed [`crate::api::validate`]. Only what depends on the state is checked here.
 #[derive(Debug)]
 pub struct Store {
     pub(crate) view: View,
     pub(crate) bytes_in_use: u64,
     pub(crate) packer: RecordPacker,
-    pub(super) cursor: SweepCursor,
+    pub(super) cursor: CompactionCursor,
     pub(crate) leases: Leases,
-    /// The last compactions since this store was made, oldest first; no part of the state.
+    /// The last compactions since this store was created, oldest first. Not part of the replicated state.
     pub(super) compactions: Arc<[Compaction]>,
 }
 
-/// Compactions that are remembered.
+/// Number of compactions kept in [`Store::compactions`].
 pub const COMPACTIONS_MAX: usize = 10;
 
-/// What a command can change before it is a revision, as it was, for one that does not come to its end.
-pub(crate) struct Saved {
+/// Everything a command can change before it commits, so that a failed command can be rolled back.
+pub(crate) struct Savepoint {
     keyspace: Keyspace,
     bytes_in_use: u64,
     leases: Leases,
 }
 
-/// Whether [`Store::sweep`] came to the end.
+/// The result of [`Store::remove_compacted`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sweep {
-    /// Nothing is left to remove.
+pub enum CompactionProgress {
+    /// All compacted records are removed.
     Done,
-    /// Call again.
+    /// More records have to be removed. Call again.
     More,
 }
 
@@ -58,7 +59,7 @@ impl Store {
     }
 
     pub(crate) fn from_view(view: View, bytes_in_use: u64) -> Self {
-        let cursor = SweepCursor::resting_at(view.compact_revision);
+        let cursor = CompactionCursor::finished_at(view.compact_revision);
         Store {
             view,
             bytes_in_use,
@@ -69,46 +70,46 @@ impl Store {
         }
     }
 
-    /// The revision of the last change; 1 when there was none.
+    /// The revision of the last change. 1 if there was none.
     pub fn revision(&self) -> i64 {
         self.view.revision
     }
 
-    /// The oldest readable revision; -1 if the store was never compacted.
+    /// The oldest readable revision. -1 if the store was never compacted.
     pub fn compact_revision(&self) -> i64 {
         self.view.compact_revision
     }
 
-    /// The last compactions since this store was made, oldest first, at most [`COMPACTIONS_MAX`].
+    /// The last compactions since this store was created, oldest first. At most [`COMPACTIONS_MAX`].
     pub fn compactions(&self) -> &Arc<[Compaction]> {
         &self.compactions
     }
 
-    /// The state as it is now, for readers.
+    /// The current state for readers.
     pub fn view(&self) -> View {
         self.view.clone()
     }
 
-    /// Bytes of all records still present on this member, swept or not; differs between members.
+    /// Bytes of all records on this member, including compacted ones that are not removed yet. Members can differ.
     pub fn bytes_in_use(&self) -> u64 {
         self.bytes_in_use
     }
 
-    /// Bytes of memory that all this takes, roughly: the records, and what finds them by key, by revision and by lease.
+    /// Approximate memory use in bytes: the records and the indexes by key, revision and lease.
     pub fn memory_bytes(&self) -> u64 {
         let revisions = self.view.log.next_revision() - self.view.log.first_revision();
-        let found_by = KEY_BYTES * self.view.keyspace.len() as u64
+        let index_bytes = KEY_BYTES * self.view.keyspace.len() as u64
             + REVISION_BYTES * revisions.unsigned_abs()
             + LEASE_BYTES * self.leases.len() as u64;
-        self.bytes_in_use + found_by
+        self.bytes_in_use + index_bytes
     }
 
-    /// The leases that puts may name, and the keys that hang on them.
+    /// All leases and the keys attached to them.
     pub fn leases(&self) -> &Leases {
         &self.leases
     }
 
-    /// Brings a lease into being; `index` is that of the entry that grants it.
+    /// Creates a lease. `index` is the log index of the entry that grants it.
     pub fn grant_lease(
         &mut self,
         index: u64,
@@ -123,7 +124,7 @@ impl Store {
         })
     }
 
-    /// Ends a lease and deletes its keys in byte order; the revision moves only if there were any.
+    /// Revokes a lease and deletes its keys in byte order. The revision changes only if it had keys.
     pub fn revoke_lease(
         &mut self,
         id: i64,
@@ -138,7 +139,7 @@ impl Store {
         })
     }
 
-    /// As [`Store::revoke_lease`], unless the id belongs to another lease by now.
+    /// Like [`Store::revoke_lease`], but fails if the id was reused for another lease.
     pub fn expire_lease(
         &mut self,
         expiry: &LeaseExpiry,
@@ -150,15 +151,15 @@ impl Store {
         self.revoke_lease(expiry.id, changes)
     }
 
-    /// Remembers what leases have left.
+    /// Records the remaining time of leases.
     pub fn record_remaining(&mut self, times: &RemainingTimes) {
         self.leases.record_remaining(&times.leases);
     }
 
-    /// Completes the leases of a decoded snapshot, which knows only the keys that hang on them.
+    /// Completes the leases of a decoded snapshot. Until then they have only their keys.
     ///
     /// # Errors
-    /// In words, when terms and keys do not fit together.
+    /// A description, if `terms` and keys do not match.
     pub fn restore_leases(&mut self, terms: &[LeaseTerms]) -> Result<(), &'static str> {
         self.leases.restore_terms(terms)
     }
@@ -176,7 +177,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Deletes a range of keys; the revision moves only if there were any.
+    /// Deletes a range of keys. The revision changes only if there were any.
     pub fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
@@ -188,7 +189,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Moves the compact revision, in O(1); [`Store::sweep`] then removes what became unreadable.
+    /// Sets the compact revision, in O(1). [`Store::remove_compacted`] then removes the compacted records.
     pub fn compact(&mut self, request: &CompactionRequest) -> Result<CompactionResponse, KvError> {
         if request.revision > self.view.revision {
             return Err(KvError::FutureRevision);
@@ -198,14 +199,14 @@ impl Store {
         }
         assert!(
             request.revision > NEVER_COMPACTED,
-            "the boundary only moves up"
+            "the compact revision only increases"
         );
         let compaction = Compaction {
             before: self.view.compact_revision,
             revision: request.revision,
         };
-        let known = self.compactions.len();
-        let kept = &self.compactions[known.saturating_sub(COMPACTIONS_MAX - 1)..];
+        let count = self.compactions.len();
+        let kept = &self.compactions[count.saturating_sub(COMPACTIONS_MAX - 1)..];
         self.compactions = kept.iter().copied().chain([compaction]).collect();
         self.view.compact_revision = request.revision;
         Ok(CompactionResponse {
@@ -213,25 +214,26 @@ impl Store {
         })
     }
 
-    /// Remembers the state before a command, in O(1).
-    pub(crate) fn save(&self) -> Saved {
-        Saved {
+    /// Saves the state before a command, in O(1).
+    pub(crate) fn savepoint(&self) -> Savepoint {
+        Savepoint {
             keyspace: self.view.keyspace.clone(),
             bytes_in_use: self.bytes_in_use,
             leases: self.leases.clone(),
         }
     }
 
-    /// Takes back what the command has changed since.
-    pub(crate) fn restore(&mut self, saved: Saved) {
-        self.view.keyspace = saved.keyspace;
-        self.bytes_in_use = saved.bytes_in_use;
-        self.leases = saved.leases;
+    /// Rolls back all changes since the savepoint.
+    pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
+        self.view.keyspace = savepoint.keyspace;
+        self.bytes_in_use = savepoint.bytes_in_use;
+        self.leases = savepoint.leases;
     }
 
-    /// What of a put depends on the state.
+    /// Checks a put against the state.
     pub(crate) fn check_put(&self, request: &PutRequest) -> Result<(), KvError> {
-        // Whoever proposes has to check its requests; but this one would be in every checkpoint, and no start could read it.
+        // [`crate::api::validate`] rejects this too. A record with an empty key would make every checkpoint unreadable, so
+        // check again.
         if request.key.is_empty() {
             return Err(KvError::EmptyKey);
         }
@@ -248,13 +250,13 @@ impl Store {
     }
 }
 
-/// What a key takes beside its records, in bytes, and what its deletion adds, which is never refused.
+/// Memory per key beside its records, in bytes. It includes the tombstone of a later delete, which is never rejected.
 const KEY_BYTES: u64 = 192;
 
-/// What a revision takes beside its records, in bytes.
+/// Memory per revision beside its records, in bytes.
 const REVISION_BYTES: u64 = 64;
 
-/// What a lease takes, in bytes.
+/// Memory per lease, in bytes.
 const LEASE_BYTES: u64 = 256;
 
 impl Default for Store {

@@ -1,59 +1,61 @@
-//! Sweep: the physical removal behind a compaction, a few keys at a time.
+//! Background compaction: removes compacted records, a few keys at a time.
 
 use super::history::Trim;
-use super::{Store, Sweep};
+use super::{CompactionProgress, Store};
 
-/// How far the sweep came: the next change to pass, and the boundary it last finished.
+/// The progress of background compaction: the next change to pass, and the compact revision it last finished.
 ///
-/// The sweep passes every change from the last finished boundary (inclusive: a tombstone at it outlives it) to the
-/// compact revision. When a key's last change at or below the boundary is passed, all that the compaction may
-/// remove is gone. A boundary that moves meanwhile makes the walk longer: a change passed under the old boundary was
-/// either its key's last and is done with, or has a later one still to be passed. Only the changes *at* the old
-/// boundary outlived it, so if the walk has come to them, it goes back and passes them again.
+/// It passes every change from the last finished compact revision to the current one. The first is included, because a
+/// tombstone at that revision was kept. Once the last change of a key at or below the compact revision is passed,
+/// everything removable of that key is gone.
+///
+/// The compact revision may move during the pass. If a change was passed before, either it was the last one of its key
+/// and the key is complete, or a later one is still to be passed. The exception are changes exactly at the old compact
+/// revision, which were kept. If the pass has reached them, it goes back and passes them again.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SweepCursor {
+pub(super) struct CompactionCursor {
     revision: i64,
     index: usize,
-    /// The boundary that the walk is for.
-    boundary: i64,
-    /// The boundary up to which nothing is left to remove.
+    /// The compact revision of the current pass.
+    target: i64,
+    /// The compact revision up to which everything is removed.
     finished: i64,
 }
 
-impl SweepCursor {
-    pub(super) fn resting_at(compact_revision: i64) -> Self {
-        SweepCursor {
+impl CompactionCursor {
+    pub(super) fn finished_at(compact_revision: i64) -> Self {
+        CompactionCursor {
             revision: compact_revision,
             index: 0,
-            boundary: compact_revision,
+            target: compact_revision,
             finished: compact_revision,
         }
     }
 
-    /// Takes the boundary that the walk is for from now on.
-    fn aim(&mut self, boundary: i64) {
-        if self.boundary != boundary && self.revision >= self.boundary {
-            (self.revision, self.index) = (self.boundary, 0);
+    /// Sets the compact revision of the current pass.
+    fn set_target(&mut self, target: i64) {
+        if self.target != target && self.revision >= self.target {
+            (self.revision, self.index) = (self.target, 0);
         }
-        self.boundary = boundary;
+        self.target = target;
     }
 }
 
 impl Store {
-    /// Whether all that compactions made unreadable is gone.
-    pub fn is_swept(&self) -> bool {
+    /// Whether all compacted records are removed.
+    pub fn is_compaction_finished(&self) -> bool {
         self.cursor.finished == self.view.compact_revision
     }
 
-    /// Removes what compactions made unreadable, looking at no more than `keys_max` changes.
+    /// Removes compacted records. Looks at no more than `keys_max` changes.
     ///
-    /// Views taken before are not affected. Local: when and how often it is called changes no answer.
-    pub fn sweep(&mut self, keys_max: usize) -> Sweep {
+    /// Existing views are not affected. Members may call this at different times, because no response depends on it.
+    pub fn remove_compacted(&mut self, keys_max: usize) -> CompactionProgress {
         let compact = self.view.compact_revision;
-        if self.is_swept() {
-            return Sweep::Done;
+        if self.is_compaction_finished() {
+            return CompactionProgress::Done;
         }
-        self.cursor.aim(compact);
+        self.cursor.set_target(compact);
         let mut left = keys_max.max(1);
         self.cursor.revision = self.cursor.revision.max(self.view.log.first_revision());
         while left > 0 && self.cursor.revision <= compact {
@@ -67,7 +69,7 @@ impl Store {
                 None => {
                     self.cursor.revision += 1;
                     self.cursor.index = 0;
-                    // Blocks of the log go as soon as both the walk and the boundary have left them behind.
+                    // A block of the log can go once it is below both this pass and the compact revision.
                     self.view
                         .log
                         .drop_block_below(self.cursor.revision.min(compact));
@@ -75,14 +77,14 @@ impl Store {
             }
         }
         if self.cursor.revision <= compact {
-            return Sweep::More;
+            return CompactionProgress::More;
         }
-        self.cursor = SweepCursor::resting_at(compact);
-        Sweep::Done
+        self.cursor = CompactionCursor::finished_at(compact);
+        CompactionProgress::Done
     }
 
     fn trim(&mut self, key: &[u8], compact: i64, passing: i64) {
-        // Editing copies the path to the key: look first whether there is anything to remove.
+        // An edit copies the path to the key, so first check whether there is anything to remove.
         if !self
             .view
             .keyspace
@@ -96,7 +98,7 @@ impl Store {
             .keyspace
             .edit(key, |history| match history.trim(compact, passing) {
                 Trim::Freed(bytes) => (true, bytes),
-                Trim::Gone(bytes) => (false, bytes),
+                Trim::AllRemovable(bytes) => (false, bytes),
             });
         self.bytes_in_use -= freed.expect("the history was just found");
     }

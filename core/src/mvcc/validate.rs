@@ -1,11 +1,11 @@
-//! The invariants of the store, executable.
+//! The invariants of the store as code.
 
 use super::view::{FIRST_REVISION, NEVER_COMPACTED};
 use super::{Record, Store};
-use crate::key::KeyRange;
+use crate::api::key::KeyRange;
 
 impl Store {
-    /// Panics in words if an invariant is broken. Reads everything: for tests and simulation.
+    /// Panics if an invariant is broken. Reads the whole store, so it is only for tests and simulation.
     pub fn validate(&self) {
         let view = &self.view;
         assert!(
@@ -14,11 +14,11 @@ impl Store {
         );
         assert!(
             view.compact_revision >= NEVER_COMPACTED,
-            "the boundary starts at {NEVER_COMPACTED}"
+            "the compact revision starts at {NEVER_COMPACTED}"
         );
         assert!(
             view.compact_revision <= view.revision,
-            "the compact revision never exceeds the current one"
+            "the compact revision is not above the current one"
         );
         view.keyspace.validate();
         self.validate_histories();
@@ -35,16 +35,16 @@ impl Store {
             }
             attached += 1;
             let lease = self.leases.get(newest.lease());
-            let lease = lease.unwrap_or_else(|| panic!("the lease of a value exists: {newest:?}"));
+            let lease = lease.unwrap_or_else(|| panic!("the lease of a key exists: {newest:?}"));
             assert!(
                 lease.keys.contains(newest.key()),
-                "a lease lists its keys: {newest:?}"
+                "a lease has all its keys: {newest:?}"
             );
         }
         let listed: usize = self.leases.iter().map(|(_, lease)| lease.keys.len()).sum();
         assert_eq!(
             listed, attached,
-            "a lease lists only keys whose newest record names it"
+            "a lease has only keys whose newest record names it"
         );
     }
 
@@ -54,7 +54,7 @@ impl Store {
         for history in view.keyspace.histories(KeyRange::ALL) {
             let mut previous: Option<&Record> = None;
             for record in history.iter() {
-                assert_eq!(record.key(), history.key(), "a history belongs to one key");
+                assert_eq!(record.key(), history.key(), "a history has one key");
                 assert!(
                     record.mod_revision() <= view.revision,
                     "no record is newer than the store: {record:?}"
@@ -62,7 +62,7 @@ impl Store {
                 if let Some(previous) = previous {
                     assert!(
                         previous.position() < record.position(),
-                        "a history ascends: {previous:?} {record:?}"
+                        "the positions of a history ascend: {previous:?} {record:?}"
                     );
                     assert!(
                         !(previous.is_tombstone() && record.is_tombstone()),
@@ -75,7 +75,7 @@ impl Store {
                     let follows = record.create_revision() == create && record.version() == version;
                     assert!(
                         record.is_tombstone() || follows,
-                        "a generation counts up from its creation: {record:?}"
+                        "the versions of a generation are consecutive: {record:?}"
                     );
                 }
                 if record.mod_revision() >= view.compact_revision {
@@ -84,7 +84,7 @@ impl Store {
                     assert_eq!(
                         event,
                         Some(record),
-                        "every record at or after the boundary has its event"
+                        "every record at or after the compact revision has an event"
                     );
                 }
                 previous = Some(record);
@@ -93,7 +93,7 @@ impl Store {
         }
         assert_eq!(
             bytes, self.bytes_in_use,
-            "the bytes in use are those of the records present"
+            "the bytes in use are the sizes of all records"
         );
     }
 
@@ -107,7 +107,7 @@ impl Store {
         let first = view.compact_revision.max(FIRST_REVISION + 1);
         assert!(
             view.log.first_revision() <= first,
-            "the log reaches back to the boundary"
+            "the log reaches back to the compact revision"
         );
         for revision in first..=view.revision {
             let records = view.log.records(revision);
@@ -116,7 +116,7 @@ impl Store {
                 assert_eq!(
                     record.position(),
                     (revision, sub),
-                    "events lie where their position says"
+                    "events are in order of position"
                 );
                 let history = view
                     .keyspace
@@ -125,7 +125,7 @@ impl Store {
                 let stored = history
                     .last_at(revision)
                     .filter(|stored| stored.position() >= record.position());
-                assert!(stored.is_some(), "every event has its record: {record:?}");
+                assert!(stored.is_some(), "every event has a record: {record:?}");
             }
         }
     }

@@ -8,11 +8,12 @@ use super::events::Events;
 use super::keyspace::Keyspace;
 use super::range_stream::RangeStream;
 use super::{header, range};
-use crate::kv_error::KvError;
+use crate::api::error::KvError;
 
-/// An immutable state; taking and cloning one is O(1), and it never sees a later write or compaction.
+/// An immutable state. Creating and cloning one is O(1). It never sees later writes or compactions.
 ///
-/// Old views keep alive what newer ones replaced, and dropping the last view of a state frees it on the spot.
+/// A view keeps replaced records alive. Dropping the last view of a state frees them immediately, on the dropping
+/// thread.
 #[derive(Clone, Debug)]
 pub struct View {
     pub(crate) keyspace: Keyspace,
@@ -31,20 +32,20 @@ impl View {
         }
     }
 
-    /// The revision of the last change; 1 when there was none.
+    /// The revision of the last change. 1 if there was none.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// The oldest readable revision; -1 if the store was never compacted.
+    /// The oldest readable revision. -1 if the store was never compacted.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
     }
 
-    /// Answers a range request at its revision.
+    /// Reads a range at the revision of the request.
     ///
-    /// The header tells the view's revision, not the requested one. The request is taken as checked by
-    /// [`crate::check::range`].
+    /// The header has the revision of the view, not the requested one. The request must have passed
+    /// [`crate::api::validate::range`].
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, KvError> {
         let at = self.readable(request.revision)?;
         let response = range::read(&self.keyspace, at, request);
@@ -54,10 +55,11 @@ impl View {
         })
     }
 
-    /// Answers a range request that asks for values: all but the entries, and those in pieces of about `piece_bytes`. They
-    /// keep alive what they are made of, and nothing else of this view.
+    /// Reads a range with values. Returns the response without its entries, and the entries in pieces of about
+    /// `piece_bytes`. The entries keep only their own records alive, not this view.
     ///
-    /// Put together in any order they are the answer of [`View::range`], with which the request has all else in common.
+    /// The two parts, encoded and joined in any order, are the response of [`View::range`]. The same rules apply to the
+    /// request.
     pub fn range_in_pieces(
         &self,
         request: &RangeRequest,
@@ -65,7 +67,7 @@ impl View {
     ) -> Result<(RangeResponse, Entries), KvError> {
         assert!(
             !request.keys_only && !request.count_only,
-            "entries have values"
+            "pieces are only for requests with values"
         );
         let at = self.readable(request.revision)?;
         let found = range::find(&self.keyspace, at, request);
@@ -73,15 +75,15 @@ impl View {
             header: header(self.revision),
             kvs: Vec::new(),
             more: found.more,
-            count: range::amount(found.count),
+            count: range::key_count(found.count),
         };
         let records = found.records.into_iter().cloned().collect();
         Ok((response, Entries::new(records, piece_bytes)))
     }
 
-    /// Answers a range request in chunks of about `chunk_bytes` that all read this view.
+    /// Reads a range in chunks of about `chunk_bytes`. All chunks read this view.
     ///
-    /// The request is taken as checked by [`crate::check::range_stream`].
+    /// The request must have passed [`crate::api::validate::range_stream`].
     pub fn range_stream(
         &self,
         request: &RangeRequest,
@@ -98,8 +100,8 @@ impl View {
 
     /// The changes of at most `revisions_max` revisions, from `from_revision` on, oldest first.
     ///
-    /// Refused below the compact revision; at the compact revision the events are complete. A start beyond the
-    /// newest revision yields nothing.
+    /// Fails below the compact revision. At the compact revision the events are complete. A start after the newest
+    /// revision returns nothing.
     pub fn events(&self, from_revision: i64, revisions_max: usize) -> Result<Events<'_>, KvError> {
         if from_revision < self.compact_revision {
             return Err(KvError::Compacted);
@@ -107,7 +109,7 @@ impl View {
         Ok(Events::new(self, from_revision, revisions_max))
     }
 
-    /// The revision a plain read of `revision` runs at.
+    /// The revision at which a request for `revision` is read.
     pub(crate) fn readable(&self, revision: i64) -> Result<i64, KvError> {
         match revision {
             ..=0 => Ok(self.revision),
@@ -118,7 +120,7 @@ impl View {
     }
 }
 
-/// The revision of a store without any change.
+/// The revision of an empty store.
 pub(crate) const FIRST_REVISION: i64 = 1;
-/// The boundary of a store that was never compacted.
+/// The compact revision of a store that was never compacted.
 pub(crate) const NEVER_COMPACTED: i64 = -1;

@@ -1,4 +1,4 @@
-//! Write: the changes of one command in the making, all under one revision.
+//! Write: the changes of one command that is being applied. They share one revision.
 
 use metastore_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -6,17 +6,17 @@ use metastore_proto::etcdserverpb::{
 
 use super::record::{Position, PutNumbers, Record};
 use super::{Change, Changes, Store, View, header, range};
-use crate::key::KeyRange;
-use crate::kv_error::KvError;
-use crate::work::Work;
+use crate::api::error::KvError;
+use crate::api::key::KeyRange;
+use crate::mvcc::work::Work;
 
-/// One command being applied. Everything that could refuse it was checked before it began.
+/// A command that is being applied. All checks that could reject it come before this.
 ///
-/// The keyspace changes at once, so later operations see earlier ones; the revision moves at [`Write::commit`].
+/// The keyspace changes immediately, so later operations see earlier ones. The revision changes at [`Write::commit`].
 pub(crate) struct Write<'a> {
     store: &'a mut Store,
     changes: &'a mut Changes,
-    /// Where this command's changes begin.
+    /// Index of the first change of this command.
     first: usize,
 }
 
@@ -30,12 +30,12 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// The state with the command's changes so far, but for the revision.
+    /// The state with the changes of this command so far. Only its revision is still the old one.
     pub(crate) fn view(&self) -> &View {
         &self.store.view
     }
 
-    /// The store's revision as a reader inside the command sees it.
+    /// The revision for readers inside the command.
     pub(crate) fn revision(&self) -> i64 {
         self.store.view.revision + i64::from(self.changes.len() > self.first)
     }
@@ -66,7 +66,7 @@ impl<'a> Write<'a> {
             .as_ref()
             .filter(|_| request.prev_kv)
             .map(Record::to_key_value);
-        self.note(record, previous);
+        self.record_change(record, previous);
         PutResponse {
             header: header(self.revision()),
             prev_kv,
@@ -74,7 +74,7 @@ impl<'a> Write<'a> {
     }
 
     pub(crate) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
-        let doomed: Vec<Record> = match KeyRange::new(&request.key, &request.range_end) {
+        let deleted_records: Vec<Record> = match KeyRange::new(&request.key, &request.range_end) {
             KeyRange::One(key) => self.live(key).into_iter().collect(),
             range => {
                 let histories = self.store.view.keyspace.histories(range);
@@ -84,13 +84,13 @@ impl<'a> Write<'a> {
                     .collect()
             }
         };
-        let deleted = range::amount(doomed.len());
+        let deleted = range::key_count(deleted_records.len());
         let prev_kvs = if request.prev_kv {
-            doomed.iter().map(Record::to_key_value).collect()
+            deleted_records.iter().map(Record::to_key_value).collect()
         } else {
             Vec::new()
         };
-        for previous in doomed {
+        for previous in deleted_records {
             self.delete(previous);
         }
         DeleteRangeResponse {
@@ -100,7 +100,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Deletes those of these keys that exist, in the order given.
+    /// Deletes the given keys in this order. Keys that do not exist are skipped.
     pub(crate) fn delete_keys<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
         for key in keys {
             if let Some(previous) = self.live(key) {
@@ -109,7 +109,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// A range inside the command; revision 0 sees the command's own changes.
+    /// Reads a range inside the command. Revision 0 includes the changes of the command.
     pub(crate) fn range(&self, request: &RangeRequest) -> RangeResponse {
         let at = range::at_revision(request);
         let response = range::read(&self.store.view.keyspace, at, request);
@@ -119,7 +119,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Makes the changes a revision, if there are any.
+    /// Makes the changes a new revision, if there are any.
     pub(crate) fn commit(self) {
         let changes = &self.changes.as_slice()[self.first..];
         match changes {
@@ -138,7 +138,7 @@ impl<'a> Write<'a> {
         let position = self.next_position();
         let record = self.store.packer.tombstone(previous.key(), position);
         self.store.view.keyspace.push(record.clone());
-        self.note(record, Some(previous));
+        self.record_change(record, Some(previous));
     }
 
     fn live(&self, key: &[u8]) -> Option<Record> {
@@ -158,8 +158,8 @@ impl<'a> Write<'a> {
         )
     }
 
-    /// Accounts for a record that is in the keyspace already.
-    fn note(&mut self, record: Record, previous: Option<Record>) {
+    /// Updates size, leases and changes for a record that is already in the keyspace.
+    fn record_change(&mut self, record: Record, previous: Option<Record>) {
         self.store.bytes_in_use += record.size();
         let from = previous.as_ref().map_or(0, Record::lease);
         self.store
@@ -169,33 +169,33 @@ impl<'a> Write<'a> {
     }
 }
 
-/// Counts what a put does.
+/// Adds the cost of a put to `work`.
 ///
 /// # Errors
-/// When it is too much.
+/// If the total exceeds the limit.
 pub(crate) fn count_put(view: &View, request: &PutRequest, work: &mut Work) -> Result<(), KvError> {
     let kept = request.ignore_value || request.prev_kv;
     let history = kept.then(|| view.keyspace.get(&request.key)).flatten();
     let record = history.and_then(|history| history.live_at(i64::MAX));
     let kept = record.map_or(0, Record::size);
     let bytes = (request.key.len() + request.value.len()) as u64 + kept;
-    work.add(Work::WRITE + Work::of_bytes(bytes))
+    work.add(Work::WRITE + Work::for_bytes(bytes))
 }
 
-/// Counts what a delete does.
+/// Adds the cost of a delete to `work`.
 ///
 /// # Errors
-/// When it is too much.
+/// If the total exceeds the limit.
 pub(crate) fn count_delete(
     view: &View,
     request: &DeleteRangeRequest,
     work: &mut Work,
 ) -> Result<(), KvError> {
     let range = KeyRange::new(&request.key, &request.range_end);
-    for record in view.passed(range) {
+    for record in view.newest_retained(range) {
         work.add(match record.is_tombstone() {
-            true => Work::LOOK,
-            false if request.prev_kv => Work::WRITE + Work::of_bytes(record.size()),
+            true => Work::SCAN,
+            false if request.prev_kv => Work::WRITE + Work::for_bytes(record.size()),
             false => Work::WRITE,
         })?;
     }

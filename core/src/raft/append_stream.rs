@@ -1,4 +1,4 @@
-//! Appends to one peer, several under way at once, bounded in bytes.
+//! Appends to one peer. Several are pending at the same time, and their size is limited.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -14,40 +14,40 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
 };
 
-use super::call::Call;
-use super::log_store::entry_bytes;
+use super::log_storage::entry_bytes;
 use super::network::{Reply, Request, mismatched, unreachable_peer};
 use super::outbox::SharedOutbox;
-use super::retention::SharedRetention;
+use super::retention::SharedLogRetention;
+use super::rpc::Call;
 use super::types::{LogId, TypeConfig};
 
-/// Requests that may wait for replies at once.
+/// The maximum number of pending requests.
 const REQUESTS_MAX: usize = 16;
 
-/// Bytes under way that give a peer as much time again.
-const BYTES_PER_PATIENCE: usize = 512 << 10;
+/// The timeout grows by its basic length for each of these pending bytes.
+const BYTES_PER_TIMEOUT: usize = 512 << 10;
 
 type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Sends requests as they come while there is room, and gives their results in their order.
+/// Sends requests while the limits allow it, and returns the results in the order of the requests.
 ///
-/// Nothing is sent after a result that stops the stream: an error, a conflict, a request that was taken in part.
+/// Nothing is sent after a result that ends the stream: an error, a conflict, or a partly accepted request.
 pub(super) struct AppendStream<S> {
     target: u64,
     outbox: SharedOutbox,
-    retention: SharedRetention,
-    patience: Duration,
-    /// What is to be sent; none once the stream is over.
+    retention: SharedLogRetention,
+    timeout: Duration,
+    /// The requests to send. None after the end of the stream.
     input: Option<S>,
-    under_way: VecDeque<Append>,
+    pending: VecDeque<PendingAppend>,
     bytes: usize,
-    /// Bytes under way that let no further request start. The last one started may go beyond.
+    /// No further request starts while this many bytes are pending. The last one may exceed it.
     bytes_max: usize,
-    /// The last entry that this stream saw acknowledged.
+    /// The last entry that the peer acknowledged on this stream.
     acknowledged: Option<LogId>,
 }
 
-struct Append {
+struct PendingAppend {
     call: Call,
     prev: Option<LogId>,
     last: Option<LogId>,
@@ -58,8 +58,8 @@ impl<S> AppendStream<S> {
     pub(super) fn new(
         target: u64,
         outbox: SharedOutbox,
-        retention: SharedRetention,
-        patience: Duration,
+        retention: SharedLogRetention,
+        timeout: Duration,
         bytes_max: usize,
         input: S,
     ) -> Self {
@@ -67,9 +67,9 @@ impl<S> AppendStream<S> {
             target,
             outbox,
             retention,
-            patience,
+            timeout,
             input: Some(input),
-            under_way: VecDeque::new(),
+            pending: VecDeque::new(),
             bytes: 0,
             bytes_max,
             acknowledged: None,
@@ -81,14 +81,14 @@ impl<S> AppendStream<S> {
         let last = request.entries.last().map(RaftEntry::log_id).or(prev);
         let bytes = request.entries.iter().map(entry_bytes).sum();
         self.bytes += bytes;
-        let shares = u32::try_from(self.bytes / BYTES_PER_PATIENCE).unwrap_or(u32::MAX);
-        let time = self.patience.saturating_mul(shares.saturating_add(1));
-        // Without entries it is a small letter, but one that the peer takes only after what is on its way.
-        let request = match self.under_way.is_empty() {
+        let shares = u32::try_from(self.bytes / BYTES_PER_TIMEOUT).unwrap_or(u32::MAX);
+        let time = self.timeout.saturating_mul(shares.saturating_add(1));
+        // A request without entries is small, but the peer must not handle it before the pending ones.
+        let request = match self.pending.is_empty() {
             true => Request::Append(request),
             false => Request::AppendInOrder(request),
         };
-        self.under_way.push_back(Append {
+        self.pending.push_back(PendingAppend {
             call: Call::start(&self.outbox, self.target, request, time),
             prev,
             last,
@@ -96,27 +96,31 @@ impl<S> AppendStream<S> {
         });
     }
 
-    /// What a reply means, and whether the stream goes on after it.
-    fn judge(&mut self, append: &Append, reply: Result<Reply, String>) -> (Appended, bool) {
+    /// Converts a reply into a result, and tells whether the stream continues after it.
+    fn handle_reply(
+        &mut self,
+        append: &PendingAppend,
+        reply: Result<Reply, String>,
+    ) -> (Appended, bool) {
         let response = match reply {
             Ok(Reply::Append(response)) => response,
             Ok(_) => return (Err(mismatched().into()), false),
             Err(reason) => return (Err(unreachable_peer(reason).into()), false),
         };
-        let whole = match &response {
+        let is_complete = match &response {
             AppendEntriesResponse::PartialSuccess(partial) => *partial == append.last,
             _ => true,
         };
         match response.into_stream_result(append.prev, append.last) {
-            // The peer has what it says it lacks: the request overtook the one before it on its way.
+            // The peer has the entry that it says is missing. So this request overtook the previous one.
             Err(StreamAppendError::Conflict(at)) if self.acknowledged >= Some(at) => {
                 let overtaken = AnyError::error("an append overtook the one before it");
                 (Err(NetworkError::new(&overtaken).into()), false)
             }
-            Err(refused) => (Ok(Err(refused)), false),
+            Err(error) => (Ok(Err(error)), false),
             Ok(matching) => {
                 self.acknowledged = self.acknowledged.max(matching);
-                (Ok(Ok(matching)), whole)
+                (Ok(Ok(matching)), is_complete)
             }
         }
     }
@@ -130,7 +134,7 @@ where
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Appended>> {
         let this = &mut *self;
-        while this.under_way.len() < REQUESTS_MAX && this.bytes < this.bytes_max {
+        while this.pending.len() < REQUESTS_MAX && this.bytes < this.bytes_max {
             let Some(input) = &mut this.input else { break };
             match input.poll_next_unpin(cx) {
                 Poll::Ready(Some(request)) => this.send(request),
@@ -138,29 +142,31 @@ where
                 Poll::Pending => break,
             }
         }
-        let Some(first) = this.under_way.front_mut() else {
+        let Some(first) = this.pending.front_mut() else {
             return match this.input {
                 Some(_) => Poll::Pending,
                 None => Poll::Ready(None),
             };
         };
-        let behind = first.last.is_some_and(|last| {
+        let needs_purged_entries = first.last.is_some_and(|last| {
             let retention = this.retention.borrow();
-            first.prev != Some(last) && retention.has_given_up(last.index())
+            first.prev != Some(last) && retention.is_released(last.index())
         });
         let reply = match Pin::new(&mut first.call).poll(cx) {
-            Poll::Ready(reply) => reply.map_err(|unanswered| unanswered.to_string()),
-            Poll::Pending if behind => Err("the peer is too far behind the log in memory".into()),
+            Poll::Ready(reply) => reply.map_err(|error| error.to_string()),
+            Poll::Pending if needs_purged_entries => {
+                Err("the peer is too far behind the log in memory".into())
+            }
             Poll::Pending => return Poll::Pending,
         };
-        let Some(append) = this.under_way.pop_front() else {
+        let Some(append) = this.pending.pop_front() else {
             return Poll::Ready(None);
         };
         this.bytes -= append.bytes;
-        let (appended, goes_on) = this.judge(&append, reply);
-        if !goes_on {
+        let (appended, continues) = this.handle_reply(&append, reply);
+        if !continues {
             this.input = None;
-            this.under_way.clear();
+            this.pending.clear();
             this.bytes = 0;
         }
         Poll::Ready(Some(appended))

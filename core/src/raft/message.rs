@@ -1,4 +1,4 @@
-//! What members say to each other, as a value: opaque outside consensus.
+//! Messages between members. Outside the core they are opaque.
 
 use std::fmt;
 
@@ -7,16 +7,16 @@ use openraft::raft::AppendEntriesResponse;
 use serde::{Deserialize, Serialize};
 
 use super::network::{Reply, Request};
-use super::sending::CHUNKS_MAX;
-use crate::command::Command;
-use crate::lease::{LeaseAnswer, LeaseQuery};
-use crate::membership::MembershipChange;
-use crate::output::Refusal;
+use super::snapshot_send::CHUNKS_MAX;
+use crate::api::command::Command;
+use crate::api::error::RequestError;
+use crate::api::lease::{LeaseRequest, LeaseResponse};
+use crate::api::membership::MembershipChange;
 
-/// Bytes of answers beyond which a message is too long to go before heartbeats, roughly.
+/// Larger lease responses are sent behind heartbeats. An approximate size in bytes.
 const URGENT_BYTES_MAX: usize = 256 << 10;
 
-/// A request to a peer or a reply to one, with the number that ties the two together.
+/// A request or its reply. The call number connects the two.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct PeerMessage {
     pub(crate) call: u64,
@@ -30,84 +30,84 @@ pub(crate) enum Body {
     Forwarded(Forwarded),
 }
 
-/// What a message is about, for whoever counts messages or follows one; its contents stay opaque.
+/// The kind of a message, for those who count or trace messages. The content stays opaque.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageKind {
-    /// Entries of the log, or a heartbeat.
+    /// Log entries or a heartbeat.
     Append,
-    /// A vote is asked for, or it is asked whether asking would succeed.
+    /// A vote request or a pre-vote request.
     Vote,
-    /// A piece of a snapshot.
+    /// A chunk of a snapshot.
     Chunk,
-    /// Clients' proposals on their way to the leader.
+    /// Client proposals for the leader.
     Proposals,
-    /// A question for a read index.
-    AskReadIndex,
-    /// Whoever was asked for a read index does not lead.
+    /// A request for a read index.
+    ReadIndexRequest,
+    /// The receiver of a read index request is not the leader.
     NoReadIndex,
-    /// A change of the membership on its way to the leader.
+    /// A membership change for the leader.
     Change,
-    /// The receiver was removed.
-    Farewell,
+    /// The receiver was removed from the cluster.
+    RemovalNotice,
     /// Anything else.
     Other,
 }
 
-/// What members ask of the leader for their clients, and what it says. Consensus knows nothing of these.
+/// Requests that members forward to the leader for their clients, and the responses. openraft does not see them.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Forwarded {
-    /// Clients' proposals under the sender's numbers, to be taken by the leader of this term alone.
+    /// Client proposals with the sender's numbers. Only the leader of this term may accept them.
     Proposals {
         term: u64,
         proposals: Vec<(u64, Command)>,
     },
-    /// What came of them.
-    Ended(Vec<ForwardedEnd>),
-    /// How far must a state have got, to hold every write acknowledged before now?
-    AskReadIndex,
-    /// So far, says the leader of this term.
+    /// The results of proposals.
+    ProposalResults(Vec<ForwardedResult>),
+    /// Asks for the index that a state must have reached to contain every write acknowledged before now.
+    ReadIndexRequest,
+    /// The read index from the leader of this term.
     ReadIndex { term: u64, index: u64 },
-    /// Whoever was asked for a read index does not lead.
+    /// The receiver of the request is not the leader.
     NoReadIndex,
-    /// Has the receiver voted in no later term than this, which the sender leads?
-    AskConfirmation { term: u64 },
-    /// It has not, when it says so.
-    Confirmation { term: u64 },
-    /// Questions to the lessor, under the sender's numbers as tokens.
-    AskLeases(Vec<LeaseQuery>),
-    /// What the lessor says.
-    LeaseAnswers(LeaseAnswers),
-    /// A change of the membership, to be made by the leader of this term alone.
+    /// Sent by the leader of this term. Asks whether the receiver has voted in a later term.
+    LeadershipCheck { term: u64 },
+    /// The receiver has not voted in a later term.
+    LeadershipConfirmed { term: u64 },
+    /// Requests for the lessor, with the sender's numbers as tokens.
+    LeaseRequests(Vec<LeaseRequest>),
+    /// The lessor's responses.
+    LeaseResponses(LeaseResponses),
+    /// A membership change. Only the leader of this term may make it.
     Change { term: u64, change: MembershipChange },
-    /// What came of the change that was asked for in the letter with this number, and how far the leader's state was
-    /// then. Where nobody leads, nothing was done.
-    Changed {
+    /// The result of the change that was requested in the message with this number, and the leader's applied index at
+    /// that time. If there is no leader, nothing was changed.
+    ChangeResult {
         index: u64,
-        result: Result<(), Refusal>,
+        result: Result<(), RequestError>,
     },
 }
 
-/// Answers to questions to the lessor, by the asking member's numbers.
-pub(crate) type LeaseAnswers = Vec<(u64, Result<LeaseAnswer, Refusal>)>;
+/// The lessor's responses, by the number of the request.
+pub(crate) type LeaseResponses = Vec<(u64, Result<LeaseResponse, RequestError>)>;
 
-/// How a forwarded proposal ended.
+/// The result of a forwarded proposal.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct ForwardedEnd {
-    /// The letter it came in: an answer to an earlier one says nothing about a later one.
-    pub(crate) letter: u64,
-    /// The number it was sent under.
+pub(crate) struct ForwardedResult {
+    /// The message that brought the proposal. A result for an earlier message says nothing about a later one.
+    pub(crate) request: u64,
+    /// The sender's number of the proposal.
     pub(crate) number: u64,
-    /// The entry it was applied as; 0 if it was not.
+    /// The index of the applied entry, or 0.
     pub(crate) index: u64,
-    /// Whether it was applied, with whatever outcome: the member that asked learns that from its own state. Where nobody
-    /// leads, nothing was appended.
-    pub(crate) result: Result<(), Refusal>,
+    /// Ok if it was applied, with any response: the sender learns the response from its own state. If there is no
+    /// leader, nothing was appended.
+    pub(crate) result: Result<(), RequestError>,
 }
 
-#[cfg(any(test, feature = "plant"))]
+#[cfg(any(test, feature = "failpoints"))]
 impl Body {
-    /// A heartbeat, a request for a vote and a refusal that tell of this vote.
-    pub(crate) fn telling(vote: super::types::Vote) -> [Self; 3] {
+    /// A heartbeat, a vote request and a rejection that carry this vote.
+    pub(crate) fn with_vote(vote: super::types::Vote) -> [Self; 3] {
         let append = openraft::raft::AppendEntriesRequest {
             vote,
             prev_log_id: None,
@@ -122,9 +122,9 @@ impl Body {
         ]
     }
 
-    /// Blank entries with these indexes, said to follow a position.
+    /// An append of blank entries with these indexes after this position.
     #[cfg(test)]
-    pub(crate) fn appending(
+    pub(crate) fn blank_append(
         vote: super::types::Vote,
         prev_log_id: Option<super::types::LogId>,
         indexes: &[u64],
@@ -140,17 +140,19 @@ impl Body {
     }
 }
 
-#[cfg(feature = "plant")]
+#[cfg(feature = "failpoints")]
 impl PeerMessage {
-    /// What somebody who is no member may say to harm one: that it was removed, and that the sender leads in this term.
-    pub fn of_a_stranger(from: u64, to: u64, term: u64) -> Vec<Self> {
+    /// Messages by which a non-member can harm a member: that it was removed, and that the sender leads this term.
+    pub fn from_non_member(from: u64, to: u64, term: u64) -> Vec<Self> {
         let members = vec![(from, Vec::new()), (to, Vec::new())];
         let mut said = vec![
-            Body::Request(Request::Farewell),
+            Body::Request(Request::RemovalNotice),
             Body::Reply(Reply::Removed),
             Body::Reply(Reply::Members(members)),
         ];
-        said.extend(Body::telling(super::types::Vote::new_committed(term, from)));
+        said.extend(Body::with_vote(super::types::Vote::new_committed(
+            term, from,
+        )));
         said.into_iter()
             .zip(1..)
             .map(|(body, call)| Self { call, body })
@@ -159,22 +161,24 @@ impl PeerMessage {
 }
 
 impl PeerMessage {
-    /// What it is about.
+    /// The kind of the message.
     pub fn kind(&self) -> MessageKind {
         match &self.body {
             Body::Request(Request::Append(_) | Request::AppendInOrder(_)) => MessageKind::Append,
             Body::Request(Request::Vote(_) | Request::PreVote(_)) => MessageKind::Vote,
             Body::Request(Request::Chunk(_)) => MessageKind::Chunk,
-            Body::Request(Request::Farewell) | Body::Reply(Reply::Removed) => MessageKind::Farewell,
+            Body::Request(Request::RemovalNotice) | Body::Reply(Reply::Removed) => {
+                MessageKind::RemovalNotice
+            }
             Body::Forwarded(Forwarded::Proposals { .. }) => MessageKind::Proposals,
-            Body::Forwarded(Forwarded::AskReadIndex) => MessageKind::AskReadIndex,
+            Body::Forwarded(Forwarded::ReadIndexRequest) => MessageKind::ReadIndexRequest,
             Body::Forwarded(Forwarded::NoReadIndex) => MessageKind::NoReadIndex,
             Body::Forwarded(Forwarded::Change { .. }) => MessageKind::Change,
             Body::Request(_) | Body::Reply(_) | Body::Forwarded(_) => MessageKind::Other,
         }
     }
 
-    /// The term of the vote that it tells, if it tells any.
+    /// The term of the vote in the message, if it has one.
     pub(crate) fn term(&self) -> Option<u64> {
         let vote = match &self.body {
             Body::Request(Request::Append(rpc) | Request::AppendInOrder(rpc)) => &rpc.vote,
@@ -189,9 +193,9 @@ impl PeerMessage {
         Some(vote.leader_id.term)
     }
 
-    /// Whether it has entries that do not follow what they are said to follow, or each other. No member writes such a
-    /// letter, and a log has no place for them.
-    pub(crate) fn leaves_gaps(&self) -> bool {
+    /// Whether its entries have gaps, also to the position that they should follow. No member sends such a message, and
+    /// a log cannot store the entries.
+    pub(crate) fn has_gaps(&self) -> bool {
         let Body::Request(Request::Append(rpc) | Request::AppendInOrder(rpc)) = &self.body else {
             return false;
         };
@@ -204,22 +208,22 @@ impl PeerMessage {
         })
     }
 
-    /// Whether it carries a piece of a snapshot that could go only when another one was acknowledged.
-    pub fn is_piece_that_waited(&self) -> bool {
+    /// Whether it carries a chunk that could be sent only after another one was acknowledged.
+    pub fn is_chunk_beyond_window(&self) -> bool {
         match &self.body {
             Body::Request(Request::Chunk(chunk)) => chunk.number >= CHUNKS_MAX as u64,
             _ => false,
         }
     }
 
-    /// Whether it carries entries, a piece of a snapshot or many answers, or has to stay behind entries. Such a message
-    /// must not hold up those that keep a leader in office: give it a way of its own on the wire.
+    /// Whether it carries entries, a chunk of a snapshot or many lease responses, or must stay behind entries. Such a
+    /// message must not delay heartbeats and votes, so send it on a separate connection.
     pub fn is_bulk(&self) -> bool {
         match &self.body {
             Body::Request(Request::Append(rpc)) => !rpc.entries.is_empty(),
             Body::Request(Request::AppendInOrder(_)) => true,
             Body::Request(Request::Chunk(_)) => true,
-            Body::Forwarded(Forwarded::LeaseAnswers(_)) => self.weight() > URGENT_BYTES_MAX,
+            Body::Forwarded(Forwarded::LeaseResponses(_)) => self.encoded_size() > URGENT_BYTES_MAX,
             _ => false,
         }
     }
@@ -239,9 +243,9 @@ impl fmt::Debug for PeerMessage {
                 let (transfer, number) = (chunk.transfer, chunk.number);
                 return write!(f, "#{} chunk {number} of snapshot {transfer}", self.call);
             }
-            Body::Request(Request::Farewell) => "farewell",
+            Body::Request(Request::RemovalNotice) => "farewell",
             Body::Request(Request::Compare(_)) => "comparison",
-            Body::Request(Request::AskMembers) => "who are the members",
+            Body::Request(Request::ListMembers) => "who are the members",
             Body::Request(Request::Transfer(_)) => "transfer",
             Body::Reply(Reply::Append(reply)) => {
                 return write!(f, "#{} append reply {reply}", self.call);
@@ -251,7 +255,7 @@ impl fmt::Debug for PeerMessage {
             }
             Body::Reply(Reply::Snapshot(_)) => "snapshot reply",
             Body::Reply(Reply::Transfer(_)) => "transfer reply",
-            Body::Reply(Reply::Taken) => "taken",
+            Body::Reply(Reply::Acknowledged) => "taken",
             Body::Reply(Reply::Removed) => "removed",
             Body::Reply(Reply::Failed(_)) => "failed",
             Body::Reply(Reply::Members(members)) => {
@@ -269,19 +273,21 @@ impl fmt::Display for Forwarded {
             Self::Proposals { term, proposals } => {
                 write!(f, "{} proposals in term {term}", proposals.len())
             }
-            Self::Ended(ends) => {
+            Self::ProposalResults(ends) => {
                 let at: Vec<u64> = ends.iter().map(|end| end.index).collect();
                 write!(f, "ends of proposals at {at:?}")
             }
-            Self::AskReadIndex => f.write_str("which read index"),
+            Self::ReadIndexRequest => f.write_str("which read index"),
             Self::ReadIndex { term, index } => write!(f, "read index {index} of term {term}"),
             Self::NoReadIndex => f.write_str("no read index"),
-            Self::AskConfirmation { term } => write!(f, "does term {term} last"),
-            Self::Confirmation { term } => write!(f, "no vote after term {term}"),
-            Self::AskLeases(queries) => write!(f, "{} questions about leases", queries.len()),
+            Self::LeadershipCheck { term } => write!(f, "does term {term} last"),
+            Self::LeadershipConfirmed { term } => write!(f, "no vote after term {term}"),
+            Self::LeaseRequests(queries) => write!(f, "{} questions about leases", queries.len()),
             Self::Change { term, change } => write!(f, "change in term {term}: {change:?}"),
-            Self::Changed { index, result } => write!(f, "end of a change at {index}: {result:?}"),
-            Self::LeaseAnswers(answers) => write!(f, "{} answers about leases", answers.len()),
+            Self::ChangeResult { index, result } => {
+                write!(f, "end of a change at {index}: {result:?}")
+            }
+            Self::LeaseResponses(answers) => write!(f, "{} answers about leases", answers.len()),
         }
     }
 }

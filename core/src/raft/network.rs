@@ -1,11 +1,10 @@
-//! Consensus' network: every call becomes a letter in the outbox, every reply ends a call.
+//! The network for openraft. Requests become messages in the outbox, and replies complete them.
 
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::Stream;
-use openraft::AsyncRuntime;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -18,127 +17,106 @@ use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
 use super::append_stream::AppendStream;
-use super::executor::Stepped;
-use super::machine::{Image, Mark};
 use super::outbox::SharedOutbox;
-use super::retention::{self, SharedRetention};
-use super::sending::{self, Chunk};
+use super::retention::{self, SharedLogRetention};
+use super::rpc::Call;
+use super::snapshot_send::{self, Chunk};
+use super::state_machine::{SnapshotData, StateDigest};
 use super::types::{Peer, Snapshot, TypeConfig, Vote};
-use crate::member::{Settings, Sizes};
+use crate::config::{MemberConfig, MemberLimits};
 
-/// The longest pause before a peer that cannot be reached is tried again: so late, at most, replication begins once it
-/// can.
+/// The longest pause before an unreachable peer is tried again. Replication to a peer that is reachable again starts at
+/// most this late.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// What one member asks of another.
+/// A request to another member.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
     Append(AppendEntriesRequest<TypeConfig>),
-    /// An append that must not overtake those before it, also if it has no entries.
+    /// An append that must stay behind the previous ones, even if it has no entries.
     AppendInOrder(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     Chunk(Chunk),
     Transfer(TransferLeaderRequest<TypeConfig>),
     /// The receiver was removed from the cluster.
-    Farewell,
-    /// Does the receiver's history differ from this?
-    Compare(Vec<Mark>),
-    /// Who are the members, and is the sender one?
-    AskMembers,
+    RemovalNotice,
+    /// Asks whether the receiver's history differs from these hashes.
+    Compare(Vec<StateDigest>),
+    /// Asks for the members, and whether the sender is one.
+    ListMembers,
 }
 
-/// What the other answers.
+/// A reply to a request.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Append(AppendEntriesResponse<TypeConfig>),
     Vote(VoteResponse<TypeConfig>),
     Snapshot(SnapshotResponse<TypeConfig>),
     Transfer(TransferLeaderResponse<TypeConfig>),
-    /// The peer has it.
-    Taken,
-    /// The peer serves no member that was removed.
+    /// The peer received the request.
+    Acknowledged,
+    /// The sender was removed from the cluster, so the peer does not serve it.
     Removed,
-    /// The peer could not serve the request at all.
+    /// The peer could not serve the request.
     Failed(String),
-    /// The members, as far as the peer knows, and their peer URLs.
+    /// The members that the peer knows, with their peer URLs.
     Members(Vec<(u64, Vec<String>)>),
 }
 
-/// Makes a link to each peer that consensus names.
+/// Makes a client for each peer.
 pub struct Network {
     outbox: SharedOutbox,
-    patience: Duration,
-    retention: SharedRetention,
-    sizes: Sizes,
+    timeout: Duration,
+    retention: SharedLogRetention,
+    limits: MemberLimits,
 }
 
-/// The way to one peer.
-pub struct Link {
+/// The client for one peer.
+pub struct PeerClient {
     target: u64,
     outbox: SharedOutbox,
-    patience: Duration,
-    retention: SharedRetention,
-    sizes: Sizes,
-}
-
-/// A call under way. However the wait for its reply ends, nothing of it is left behind.
-struct Call {
-    number: u64,
-    outbox: SharedOutbox,
+    timeout: Duration,
+    retention: SharedLogRetention,
+    limits: MemberLimits,
 }
 
 impl Network {
-    /// A peer may take an election timeout to reply before it counts as unreachable. That covers the peer's sync of what
-    /// it was sent, so it is longer than a heartbeat; a message that was lost without a word costs as much.
+    /// A peer without a reply counts as unreachable after an election timeout. That includes the time in which the peer
+    /// syncs what it received, so it is longer than a heartbeat interval. A lost message costs as much.
     pub(crate) fn new(
         outbox: SharedOutbox,
-        settings: &Settings,
-        retention: SharedRetention,
+        config: &MemberConfig,
+        retention: SharedLogRetention,
     ) -> Self {
         Self {
             outbox,
-            patience: settings.election_timeout,
+            timeout: config.election_timeout,
             retention,
-            sizes: settings.sizes,
+            limits: config.limits,
         }
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Link;
+    type Network = PeerClient;
 
-    async fn new_client(&mut self, target: u64, _node: &Peer) -> Link {
-        Link {
+    async fn new_client(&mut self, target: u64, _node: &Peer) -> PeerClient {
+        PeerClient {
             target,
             outbox: Rc::clone(&self.outbox),
-            patience: self.patience,
+            timeout: self.timeout,
             retention: Rc::clone(&self.retention),
-            sizes: self.sizes,
+            limits: self.limits,
         }
     }
 }
 
-impl Link {
+impl PeerClient {
     async fn call(&self, request: Request) -> Result<Reply, Unreachable<TypeConfig>> {
-        let patience = self.patience;
-        let (number, reply) = self.outbox.borrow_mut().call(self.target, request);
-        let _call = Call {
-            number,
-            outbox: Rc::clone(&self.outbox),
-        };
-        match Stepped::timeout(patience, reply).await {
-            Ok(Ok(Ok(Reply::Failed(reason)) | Err(reason))) => Err(unreachable_peer(reason)),
-            Ok(Ok(Ok(reply))) => Ok(reply),
-            Ok(Err(_)) => Err(unreachable_peer("the member is stopping".into())),
-            Err(_) => Err(unreachable_peer(format!("no reply within {patience:?}"))),
-        }
-    }
-}
-
-impl Drop for Call {
-    fn drop(&mut self) {
-        self.outbox.borrow_mut().forget_call(self.number);
+        let call = Call::start(&self.outbox, self.target, request, self.timeout);
+        call.await
+            .map_err(|error| unreachable_peer(error.to_string()))
     }
 }
 
@@ -147,14 +125,14 @@ pub(super) fn unreachable_peer(reason: String) -> Unreachable<TypeConfig> {
 }
 
 pub(super) fn mismatched() -> Unreachable<TypeConfig> {
-    unreachable_peer("the peer answered another question".into())
+    unreachable_peer("the reply does not match the request".into())
 }
 
-/// What comes of a stream of appends, in their order.
+/// The results of a stream of appends, in order.
 type Appended<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-impl RaftNetworkV2<TypeConfig> for Link {
-    type SnapshotData = Image;
+impl RaftNetworkV2<TypeConfig> for PeerClient {
+    type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
@@ -201,8 +179,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
             self.target,
             Rc::clone(&self.outbox),
             Rc::clone(&self.retention),
-            self.patience,
-            self.sizes.append_bytes,
+            self.timeout,
+            self.limits.append_bytes,
             input,
         );
         let stream: Appended<'s> = Box::pin(stream);
@@ -217,19 +195,19 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index());
-        let _held = retention::hold(&self.retention, self.target, index);
-        let way = sending::Way {
+        let _held = retention::retain(&self.retention, self.target, index);
+        let sender = snapshot_send::SnapshotSender {
             target: self.target,
             outbox: Rc::clone(&self.outbox),
-            patience: self.patience,
-            install_patience: option.hard_ttl(),
-            piece_bytes: self.sizes.piece_bytes,
+            timeout: self.timeout,
+            install_timeout: option.hard_ttl(),
+            chunk_bytes: self.limits.chunk_bytes,
         };
-        sending::send(&way, vote, snapshot, cancel).await
+        snapshot_send::send(&sender, vote, snapshot, cancel).await
     }
 
-    /// Consensus counts all failures since the last success, and pauses half a second once a series has ended: so this
-    /// one never does.
+    /// openraft counts all failures since the last success, and pauses for half a second after the end of the series.
+    /// So this series is endless.
     fn backoff(&self) -> Option<Backoff> {
         let first = PAUSE_MAX / 4;
         let pauses = [first, first * 2].into_iter();

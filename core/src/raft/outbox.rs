@@ -1,7 +1,7 @@
-//! Everything consensus asks of the world, collected in order until the member hands it out.
+//! What openraft asks of the disk, the peers and the clients, in order, until the member takes it.
 //!
-//! Consensus' storage, network and responders all write here. The member owns the other end: it drains
-//! the queues after every input, and brings back confirmations (a write is durable, a peer replied).
+//! openraft's storage, network and responders write here. The member takes everything out after every input, and brings
+//! back confirmations: a write is durable, or a peer replied.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,100 +17,105 @@ use openraft::type_config::async_runtime::OneshotSender;
 use super::message::{Body, PeerMessage};
 use super::network::{Reply, Request};
 use super::types::TypeConfig;
-use crate::apply_error::ApplyError;
-use crate::output::{Checkpoint, DiskOp, Outcome, Refusal};
-use crate::pending;
-use crate::wal::Record;
+use crate::api::error::{ApplyError, RequestError};
+use crate::api::response::CommandResponse;
+use crate::raft::disk_op::DiskOp;
+use crate::raft::request_id::first_request_id;
+use crate::state::checkpoint::Checkpoint;
+use crate::storage::wal::Record;
 
-/// The outbox, shared by consensus' adapters and the member, all on one thread.
+/// The outbox. openraft's adapters and the member share it on one thread.
 pub(crate) type SharedOutbox = Rc<RefCell<Outbox>>;
 
-/// A message and the member it is for.
-pub(crate) struct Letter {
+/// A message and its receiver.
+pub(crate) struct OutgoingMessage {
     pub(crate) to: u64,
     pub(crate) message: PeerMessage,
 }
 
-/// How a proposal ended.
-pub(crate) enum Ended {
-    /// Applied at this index, with this result.
-    Applied(u64, Result<Outcome, ApplyError>),
-    /// Consensus has no quorum's word yet for its fresh leadership, or is handing it over: propose again shortly.
-    TooEarly,
-    /// Refused for good.
-    Refused(Refusal),
+/// The result of a proposal.
+pub(crate) enum ProposalResult {
+    /// Applied at this index with this response.
+    Applied(u64, Result<CommandResponse, ApplyError>),
+    /// The leader is new and no quorum has confirmed it yet, or it is transferring its leadership. Propose again soon.
+    Retry,
+    /// Rejected for good.
+    Rejected(RequestError),
 }
 
-/// See the module.
+/// The queues to the disk, the peers and the clients, and what waits for confirmations.
 #[derive(Default)]
 pub(crate) struct Outbox {
     disk: VecDeque<DiskOp>,
-    /// Letters with entries or pieces of a snapshot, which may take a while on the wire.
-    bulk: VecDeque<Letter>,
-    /// All others: they go first.
-    letters: VecDeque<Letter>,
-    ended: VecDeque<(u64, Ended)>,
-    /// What apply returned for the entry whose responder is about to run.
-    outcome: Option<Result<Outcome, ApplyError>>,
+    /// Messages with entries or chunks of a snapshot. Sending them may take a while.
+    bulk: VecDeque<OutgoingMessage>,
+    /// All other messages. They go first.
+    urgent: VecDeque<OutgoingMessage>,
+    proposal_results: VecDeque<(u64, ProposalResult)>,
+    /// The response to the entry that was just applied. Its responder runs next.
+    response: Option<Result<CommandResponse, ApplyError>>,
     last_ticket: u64,
-    unconfirmed: VecDeque<(u64, Unconfirmed)>,
-    /// The index of the snapshot that is to be installed once it is durable, and where to tell that it is.
-    checkpoint: Option<(u64, Confirmation)>,
-    /// Who was asked, and who waits for the reply.
-    calls: BTreeMap<u64, (u64, Answered)>,
+    pending_writes: VecDeque<(u64, PendingWrite)>,
+    /// The index of the snapshot that is installed once it is durable, and the channel that waits for that.
+    checkpoint: Option<(u64, DurabilitySender)>,
+    /// Pending requests: the receiver and the channel that waits for the reply.
+    calls: BTreeMap<u64, (u64, ReplySender)>,
     next_call: u64,
 }
 
-/// Where consensus hears that something is durable, or why it is not.
-type Confirmation = OneshotSenderOf<TypeConfig, Result<(), io::Error>>;
+/// Tells openraft that something is durable, or why not.
+type DurabilitySender = OneshotSenderOf<TypeConfig, Result<(), io::Error>>;
 
-/// Where whoever asked a member hears what came of it.
-type Answered = OneshotSenderOf<TypeConfig, Result<Reply, String>>;
+/// Tells the sender of a request the reply, or why there is none.
+type ReplySender = OneshotSenderOf<TypeConfig, Result<Reply, String>>;
 
-enum Unconfirmed {
+enum PendingWrite {
     Flushed(IOFlushed<TypeConfig>),
-    Awaited(Confirmation),
+    Awaited(DurabilitySender),
 }
 
 impl Outbox {
-    /// `incarnation` keeps the numbers of calls apart from those of an earlier life of this member, whose
-    /// replies may still arrive.
+    /// `incarnation` keeps the numbers apart from those of earlier runs of this member, whose replies may still arrive.
     pub(crate) fn new(incarnation: u32) -> Self {
         Self {
-            next_call: pending::first_number(incarnation),
+            next_call: first_request_id(incarnation),
             ..Self::default()
         }
     }
 
-    // Towards the disk.
+    // The disk.
 
-    /// Writes records that need not be durable by any time: they go with the next write that must be.
-    pub(crate) fn write_lazily(&mut self, records: Vec<Record>) {
+    /// Writes records that need no sync of their own. They go with the next write that has one.
+    pub(crate) fn write_without_sync(&mut self, records: Vec<Record>) {
         self.write(records, false);
     }
 
-    /// Writes records and tells consensus when they are durable.
-    pub(crate) fn write_flushed(&mut self, records: Vec<Record>, callback: IOFlushed<TypeConfig>) {
+    /// Writes records and tells openraft when they are durable.
+    pub(crate) fn write_with_callback(
+        &mut self,
+        records: Vec<Record>,
+        callback: IOFlushed<TypeConfig>,
+    ) {
         let ticket = self.write(records, true);
-        self.unconfirmed
-            .push_back((ticket, Unconfirmed::Flushed(callback)));
+        self.pending_writes
+            .push_back((ticket, PendingWrite::Flushed(callback)));
     }
 
-    /// Writes records; the receiver resolves when they are durable.
-    pub(crate) fn write_awaited(
+    /// Writes records. The receiver resolves when they are durable.
+    pub(crate) fn write_synced(
         &mut self,
         records: Vec<Record>,
     ) -> OneshotReceiverOf<TypeConfig, Result<(), io::Error>> {
         let ticket = self.write(records, true);
         let (sender, receiver) = TypeConfig::oneshot();
-        self.unconfirmed
-            .push_back((ticket, Unconfirmed::Awaited(sender)));
+        self.pending_writes
+            .push_back((ticket, PendingWrite::Awaited(sender)));
         receiver
     }
 
-    /// Stores a snapshot that a leader sent; the receiver resolves when it is durable, with an error where another takes its
-    /// place first.
-    pub(crate) fn checkpoint_awaited(
+    /// Stores a snapshot from a leader. The receiver resolves when it is durable, or with an error if another snapshot
+    /// replaces it first.
+    pub(crate) fn write_checkpoint(
         &mut self,
         mut checkpoint: Checkpoint,
     ) -> OneshotReceiverOf<TypeConfig, Result<(), io::Error>> {
@@ -131,41 +136,41 @@ impl Outbox {
         self.last_ticket
     }
 
-    /// The disk confirms all writes up to and including this ticket, or says why it cannot.
+    /// The disk has completed all writes up to and including this ticket, or has failed.
     pub(crate) fn confirm_writes(&mut self, up_to: u64, result: &Result<(), String>) {
         while self
-            .unconfirmed
+            .pending_writes
             .front()
             .is_some_and(|(ticket, _)| *ticket <= up_to)
         {
-            let Some((_, waiter)) = self.unconfirmed.pop_front() else {
+            let Some((_, waiter)) = self.pending_writes.pop_front() else {
                 break;
             };
             let result = result.clone().map_err(io::Error::other);
             match waiter {
-                Unconfirmed::Flushed(callback) => callback.io_completed(result),
-                // A receiver that is gone belongs to a consensus that has stopped.
-                Unconfirmed::Awaited(sender) => drop(sender.send(result)),
+                PendingWrite::Flushed(callback) => callback.io_completed(result),
+                // If the receiver is gone, openraft has stopped.
+                PendingWrite::Awaited(sender) => drop(sender.send(result)),
             }
         }
     }
 
-    /// Whether a snapshot that a leader sent is being made durable.
-    pub(crate) fn awaits_checkpoint(&self) -> bool {
+    /// Whether a snapshot from a leader is being written to the disk.
+    pub(crate) fn is_checkpoint_pending(&self) -> bool {
         self.checkpoint.is_some()
     }
 
-    /// The checkpoint at this index is durable, or failed. It may be one that nobody waits for.
+    /// The checkpoint at this index is durable or has failed. There may be no waiter for it.
     pub(crate) fn confirm_checkpoint(&mut self, index: u64, result: &Result<(), String>) {
         if let Some((_, sender)) = self.checkpoint.take_if(|(awaited, _)| *awaited == index) {
             drop(sender.send(result.clone().map_err(io::Error::other)));
         }
     }
 
-    // Towards the peers.
+    // The peers.
 
-    /// Sends a request; the receiver resolves with the reply or with why there will be none. The number is for
-    /// [`Outbox::forget_call`].
+    /// Sends a request. The receiver resolves with the reply, or with the reason why there is none. The returned number
+    /// is for [`Outbox::forget_call`].
     pub(crate) fn call(
         &mut self,
         to: u64,
@@ -179,32 +184,32 @@ impl Outbox {
             call,
             body: Body::Request(request),
         };
-        let lane = match message.is_bulk() {
+        let queue = match message.is_bulk() {
             true => &mut self.bulk,
-            false => &mut self.letters,
+            false => &mut self.urgent,
         };
-        lane.push_back(Letter { to, message });
+        queue.push_back(OutgoingMessage { to, message });
         (call, receiver)
     }
 
-    /// A number greater than all before, also of earlier lives.
-    pub(crate) fn number(&mut self) -> u64 {
+    /// A number greater than all before, including those of earlier runs.
+    pub(crate) fn next_number(&mut self) -> u64 {
         self.next_call += 1;
         self.next_call - 1
     }
 
-    /// Nobody waits for the reply to this call any more.
+    /// Drops a request whose reply is not needed any more.
     pub(crate) fn forget_call(&mut self, call: u64) {
         self.calls.remove(&call);
     }
 
     #[cfg(test)]
-    pub(crate) fn calls_under_way(&self) -> usize {
+    pub(crate) fn pending_calls(&self) -> usize {
         self.calls.len()
     }
 
     pub(crate) fn reply(&mut self, to: u64, call: u64, reply: Reply) {
-        self.letters.push_back(Letter {
+        self.urgent.push_back(OutgoingMessage {
             to,
             message: PeerMessage {
                 call,
@@ -213,69 +218,73 @@ impl Outbox {
         });
     }
 
-    /// Whether this call to this member is under way. If not, its reply is late, for an earlier life, or not by who was
-    /// asked.
-    pub(crate) fn awaits(&self, from: u64, call: u64) -> bool {
+    /// Whether this request to this member is pending. If not, the reply is late, belongs to an earlier run, or comes
+    /// from another member.
+    pub(crate) fn is_pending(&self, from: u64, call: u64) -> bool {
         self.calls.get(&call).is_some_and(|(to, _)| *to == from)
     }
 
-    /// The end of a call; an unknown number is that of an earlier incarnation, or a late one.
+    /// Completes a request. An unknown number is late or belongs to an earlier incarnation.
     pub(crate) fn finish_call(&mut self, call: u64, result: Result<Reply, String>) {
         if let Some((_, sender)) = self.calls.remove(&call) {
             drop(sender.send(result));
         }
     }
 
-    // Towards the clients.
+    // The clients.
 
-    /// Leaves the outcome of an entry for the responder that consensus runs right after it.
-    pub(crate) fn set_outcome(&mut self, outcome: Result<Outcome, ApplyError>) {
-        assert!(self.outcome.is_none(), "one entry is applied at a time");
-        self.outcome = Some(outcome);
+    /// Keeps the response to an entry for the responder, which openraft runs next.
+    pub(crate) fn set_response(&mut self, response: Result<CommandResponse, ApplyError>) {
+        assert!(self.response.is_none(), "one entry is applied at a time");
+        self.response = Some(response);
     }
 
-    /// Drops the outcome of an entry that nobody here waits for.
-    pub(crate) fn clear_outcome(&mut self) {
-        self.outcome = None;
+    /// Drops the response to an entry that has no client here.
+    pub(crate) fn clear_response(&mut self) {
+        self.response = None;
     }
 
     pub(crate) fn finish_applied(&mut self, proposal: u64, index: u64) {
-        let outcome = self
-            .outcome
+        let response = self
+            .response
             .take()
-            .expect("apply leaves an outcome before it runs the responder");
-        self.ended
-            .push_back((proposal, Ended::Applied(index, outcome)));
+            .expect("apply sets the response before the responder runs");
+        self.proposal_results
+            .push_back((proposal, ProposalResult::Applied(index, response)));
     }
 
     pub(crate) fn finish_forward(&mut self, proposal: u64, forward: &ForwardToLeader<TypeConfig>) {
-        let ended = match forward.reason {
-            // While leadership is being handed over nobody takes proposals: they wait for the next leader.
-            ForwardReason::LeaseExpired | ForwardReason::LeadershipTransfer => Ended::TooEarly,
-            _ => Ended::Refused(Refusal::NotLeader {
+        let result = match forward.reason {
+            // During a leader transfer no member accepts proposals. They wait for the next leader.
+            ForwardReason::LeaseExpired | ForwardReason::LeadershipTransfer => {
+                ProposalResult::Retry
+            }
+            _ => ProposalResult::Rejected(RequestError::NotLeader {
                 leader: forward.leader_id,
             }),
         };
-        self.ended.push_back((proposal, ended));
+        self.proposal_results.push_back((proposal, result));
     }
 
-    /// The entry was appended here and then given up: it may still commit under another leader.
+    /// The entry was appended here and then given up. It may still be committed by another leader.
     pub(crate) fn finish_lost(&mut self, proposal: u64) {
-        self.ended
-            .push_back((proposal, Ended::Refused(Refusal::LeaderChanged)));
+        self.proposal_results.push_back((
+            proposal,
+            ProposalResult::Rejected(RequestError::LeaderChanged),
+        ));
     }
 
-    // The member's end.
+    // The member's side.
 
     pub(crate) fn next_disk(&mut self) -> Option<DiskOp> {
         self.disk.pop_front()
     }
 
-    pub(crate) fn next_letter(&mut self) -> Option<Letter> {
-        self.letters.pop_front().or_else(|| self.bulk.pop_front())
+    pub(crate) fn next_message(&mut self) -> Option<OutgoingMessage> {
+        self.urgent.pop_front().or_else(|| self.bulk.pop_front())
     }
 
-    pub(crate) fn next_ended(&mut self) -> Option<(u64, Ended)> {
-        self.ended.pop_front()
+    pub(crate) fn next_proposal_result(&mut self) -> Option<(u64, ProposalResult)> {
+        self.proposal_results.pop_front()
     }
 }

@@ -1,4 +1,4 @@
-//! The one task that hands commands to consensus: a queue in front of it instead of a task per proposal.
+//! A single task that hands commands to openraft. It reads them from a queue, so a proposal needs no task of its own.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -6,41 +6,41 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use super::executor::Executor;
 use super::outbox::SharedOutbox;
-use super::types::{Raft, Respond};
-use crate::command::Command;
+use super::runtime::Executor;
+use super::types::{ProposalResponder, Raft};
+use crate::api::command::Command;
 
-/// Numbered commands on their way into consensus, in order, each with the only term in which it may be appended.
+/// Numbered commands for openraft in order. Each may be appended only in its term.
 #[derive(Clone, Default)]
-pub(crate) struct Queue(Rc<RefCell<Waiting>>);
+pub(crate) struct ProposalQueue(Rc<RefCell<QueuedCommands>>);
 
 #[derive(Default)]
-struct Waiting {
+struct QueuedCommands {
     commands: VecDeque<(u64, u64, Command)>,
     waker: Option<Waker>,
 }
 
-impl Queue {
-    /// Adds a command; it goes in when the executor next runs.
+impl ProposalQueue {
+    /// Adds a command. It is proposed when the executor runs next.
     pub(crate) fn push(&self, term: u64, number: u64, command: Command) {
-        let mut waiting = self.0.borrow_mut();
-        waiting.commands.push_back((term, number, command));
-        if let Some(waker) = waiting.waker.take() {
+        let mut queued = self.0.borrow_mut();
+        queued.commands.push_back((term, number, command));
+        if let Some(waker) = queued.waker.take() {
             waker.wake();
         }
     }
 
-    /// Starts the task that empties the queue into consensus, until consensus stops.
+    /// Starts the task that proposes the commands in the queue until openraft stops.
     pub(crate) fn run(&self, executor: &Executor, raft: Raft, outbox: SharedOutbox) {
         let queue = self.clone();
         drop(executor.spawn(async move {
             loop {
                 let (term, number, command) = queue.next().await;
-                let responder = Respond::new(Rc::clone(&outbox), number);
+                let responder = ProposalResponder::new(Rc::clone(&outbox), number);
                 let write = raft.write(command).responder(responder);
                 if write.with_leader(term).await.is_err() {
-                    // Consensus has stopped for good; those that wait are answered by their deadline.
+                    // openraft has stopped for good. The waiting clients get an error at their deadline.
                     return;
                 }
             }
@@ -49,11 +49,11 @@ impl Queue {
 
     async fn next(&self) -> (u64, u64, Command) {
         poll_fn(|cx| {
-            let mut waiting = self.0.borrow_mut();
-            match waiting.commands.pop_front() {
+            let mut queued = self.0.borrow_mut();
+            match queued.commands.pop_front() {
                 Some(next) => Poll::Ready(next),
                 None => {
-                    waiting.waker = Some(cx.waker().clone());
+                    queued.waker = Some(cx.waker().clone());
                     Poll::Pending
                 }
             }

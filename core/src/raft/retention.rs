@@ -1,56 +1,56 @@
-//! What of the log in memory the peers still need, and when that is too much to ask.
+//! Which entries in memory the peers still need, and which are purged nevertheless.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Shared by the links to the peers and the trimmer, all on one thread.
-pub(crate) type SharedRetention = Rc<RefCell<Retention>>;
+/// The clients of the peers and the log compaction share it on one thread.
+pub(crate) type SharedLogRetention = Rc<RefCell<LogRetention>>;
 
-/// See the module.
+/// The entries that receivers of snapshots need, and the limit below which nothing is kept for them.
 #[derive(Debug, Default)]
-pub(crate) struct Retention {
-    /// By peer: the index of the snapshot it is being sent. It will need the entries after that.
+pub(crate) struct LogRetention {
+    /// By peer: the index of the snapshot that it receives. It will need the entries after that.
     snapshots: BTreeMap<u64, u64>,
-    /// Entries up to here go, whoever may need them.
-    given_up: Option<u64>,
+    /// Entries up to this index are purged, even if a peer needs them.
+    released: Option<u64>,
 }
 
-/// Keeps the log after a snapshot that is being sent, until it is dropped.
-pub(crate) struct Hold {
-    retention: SharedRetention,
+/// Keeps the entries after a snapshot until it is dropped.
+pub(crate) struct RetentionGuard {
+    retention: SharedLogRetention,
     target: u64,
 }
 
-/// Keeps the log after a snapshot.
-pub(crate) fn hold(retention: &SharedRetention, target: u64, index: u64) -> Hold {
+/// Keeps the entries after a snapshot while a peer receives it.
+pub(crate) fn retain(retention: &SharedLogRetention, target: u64, index: u64) -> RetentionGuard {
     retention.borrow_mut().snapshots.insert(target, index);
-    Hold {
+    RetentionGuard {
         retention: Rc::clone(retention),
         target,
     }
 }
 
-impl Drop for Hold {
+impl Drop for RetentionGuard {
     fn drop(&mut self) {
         self.retention.borrow_mut().snapshots.remove(&self.target);
     }
 }
 
-impl Retention {
-    /// The oldest snapshot under way.
+impl LogRetention {
+    /// The oldest snapshot that a peer receives.
     pub(crate) fn oldest_snapshot(&self) -> Option<u64> {
         self.snapshots.values().min().copied()
     }
 
-    /// From now on entries up to this index go.
-    pub(crate) fn give_up(&mut self, index: u64) {
-        self.given_up = self.given_up.max(Some(index));
+    /// Entries up to this index are not kept any more.
+    pub(crate) fn release(&mut self, index: u64) {
+        self.released = self.released.max(Some(index));
     }
 
-    /// Whether this entry goes although a peer may not have it yet.
-    pub(crate) fn has_given_up(&self, index: u64) -> bool {
-        Some(index) <= self.given_up
+    /// Whether this entry is purged even if a peer needs it.
+    pub(crate) fn is_released(&self, index: u64) -> bool {
+        Some(index) <= self.released
     }
 }
 
@@ -59,12 +59,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_given_up_at_first_not_even_the_first_entry() {
-        let mut retention = Retention::default();
-        assert!(!retention.has_given_up(0));
-        retention.give_up(1);
-        retention.give_up(0);
-        assert!([0, 1].iter().all(|index| retention.has_given_up(*index)));
-        assert!(!retention.has_given_up(2));
+    fn at_first_no_entry_is_released() {
+        let mut retention = LogRetention::default();
+        assert!(!retention.is_released(0));
+        retention.release(1);
+        retention.release(0);
+        assert!([0, 1].iter().all(|index| retention.is_released(*index)));
+        assert!(!retention.is_released(2));
     }
 }

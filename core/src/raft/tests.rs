@@ -1,4 +1,4 @@
-//! openraft's own conformance suite for log stores and state machines, run on ours.
+//! openraft's conformance suite for log storages and state machines.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -13,22 +13,22 @@ use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMach
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{LogState, OptionalSend, RaftLogReader, StorageError};
 
-use super::executor::Executor;
-use super::log_store::{LogStore, RecoveredLog};
-use super::machine::{Builder, Image, Machine, Replica};
+use super::log_storage::{LogStorage, RecoveredLog};
 use super::outbox::{Outbox, SharedOutbox};
+use super::runtime::Executor;
+use super::state_machine::{Builder, SnapshotData, StateMachine, StateMachineData};
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, Vote};
-use crate::member::Settings;
-use crate::output::DiskOp;
+use crate::config::MemberConfig;
+use crate::raft::disk_op::DiskOp;
 
-/// A log store with a disk that is ready at once.
+/// A log storage with a disk that confirms writes at once.
 struct WithDisk {
-    log: LogStore,
+    log: LogStorage,
     outbox: SharedOutbox,
 }
 
 impl WithDisk {
-    /// Confirms every write that waits.
+    /// Confirms all pending writes.
     fn spin(&self) {
         loop {
             let next = self.outbox.borrow_mut().next_disk();
@@ -62,13 +62,13 @@ impl RaftLogReader<TypeConfig> for WithDisk {
 }
 
 impl RaftLogStorage<TypeConfig> for WithDisk {
-    type LogReader = LogStore;
+    type LogReader = LogStorage;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         self.log.get_log_state().await
     }
 
-    async fn get_log_reader(&mut self) -> LogStore {
+    async fn get_log_reader(&mut self) -> LogStorage {
         self.log.get_log_reader().await
     }
 
@@ -76,7 +76,7 @@ impl RaftLogStorage<TypeConfig> for WithDisk {
         let mut log = self.log.clone();
         let mut saving = Box::pin(async move { log.save_vote(vote).await });
         let early = std::future::poll_fn(|cx| Poll::Ready(saving.poll_unpin(cx).is_ready())).await;
-        assert!(!early, "a vote is not saved before the disk says so");
+        assert!(!early, "a vote is not saved before it is durable");
         self.spin();
         saving.await
     }
@@ -112,14 +112,14 @@ impl RaftLogStorage<TypeConfig> for WithDisk {
     }
 }
 
-/// Our state machine insists on every index; the suite leaves some out. This fills them in.
+/// Our state machine needs every index, but the suite leaves some out. This adds them.
 struct Gapless {
-    machine: Machine,
-    replica: Rc<RefCell<Replica>>,
+    machine: StateMachine,
+    data: Rc<RefCell<StateMachineData>>,
 }
 
 impl RaftStateMachine<TypeConfig> for Gapless {
-    type SnapshotData = Image;
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
@@ -132,7 +132,7 @@ impl RaftStateMachine<TypeConfig> for Gapless {
     {
         while let Some(next) = entries.next().await {
             if let Ok((entry, _)) = &next {
-                let state = &mut self.replica.borrow_mut().state;
+                let state = &mut self.data.borrow_mut().state;
                 let first = state.applied().map_or(0, |applied| applied + 1);
                 (first..entry.index()).for_each(|index| state.skip(index));
             }
@@ -148,9 +148,9 @@ impl RaftStateMachine<TypeConfig> for Gapless {
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        image: Image,
+        data: SnapshotData,
     ) -> Result<(), io::Error> {
-        self.machine.install_snapshot(meta, image).await
+        self.machine.install_snapshot(meta, data).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
@@ -163,17 +163,17 @@ struct Fresh;
 impl StoreBuilder<TypeConfig, WithDisk, Gapless, ()> for Fresh {
     async fn build(&self) -> Result<((), WithDisk, Gapless), StorageError<TypeConfig>> {
         let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(0)));
-        let log = LogStore::new(RecoveredLog::default(), Rc::clone(&outbox), 1 << 20);
-        let replica = Rc::new(RefCell::new(Replica::new()));
-        let settings = Settings::usual(1);
-        let machine = Machine::new(&settings, Rc::clone(&replica), Rc::clone(&outbox));
-        let machine = Gapless { machine, replica };
+        let log = LogStorage::new(RecoveredLog::default(), Rc::clone(&outbox), 1 << 20);
+        let data = Rc::new(RefCell::new(StateMachineData::new()));
+        let config = MemberConfig::usual(1);
+        let machine = StateMachine::new(&config, Rc::clone(&data), Rc::clone(&outbox));
+        let machine = Gapless { machine, data };
         Ok(((), WithDisk { log, outbox }, machine))
     }
 }
 
 #[test]
-fn the_log_store_and_the_state_machine_conform() {
+fn log_storage_and_state_machine_pass_openrafts_suite() {
     let mut executor = Executor::new(0, std::time::Duration::ZERO);
     let run = executor.block_on(Suite::<TypeConfig, WithDisk, Gapless, Fresh, ()>::test_all(
         Fresh,

@@ -1,5 +1,5 @@
-//! What consensus is generic over, filled in: one leader per term, commands as payloads, the stepped
-//! executor as runtime, and responders that write straight to the outbox.
+//! The type parameters of openraft: one leader per term, commands as payloads, the stepped executor as runtime, and
+//! responders that write to the outbox.
 
 use openraft::entry::RaftEntry;
 use openraft::errors::ClientWriteError;
@@ -10,19 +10,19 @@ use openraft::type_config::alias;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
-use super::executor::Stepped;
 use super::outbox::SharedOutbox;
-use crate::command::Command;
+use super::runtime::Stepped;
+use crate::api::command::Command;
 
-/// The marker that carries every type choice of consensus.
+/// The type that names all type parameters of openraft.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
-// By hand and not by openraft's macro, which cannot name a responder of our own.
+// Written by hand, because openraft's macro cannot name our own responder.
 impl RaftTypeConfig for TypeConfig {
     type D = Command;
-    // The outcome of a command travels through the outbox, beside openraft: its response type would have
-    // to be serialisable, and an outcome never leaves this process.
+    // The response to a command goes through the outbox and not through openraft. openraft's response type must be
+    // serialisable, and a response never leaves this process.
     type R = ();
     type NodeId = u64;
     type Node = Peer;
@@ -33,7 +33,7 @@ impl RaftTypeConfig for TypeConfig {
     type Entry = openraft::Entry<alias::CommittedLeaderIdOf<Self>, Self::Payload>;
     type AsyncRuntime = Stepped;
     type Responder<T>
-        = Respond<T>
+        = ProposalResponder<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -43,40 +43,40 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// What the membership, which the log agrees on, says of a member beside its id.
+/// What the membership in the log says about a member, besides its id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// Where the others reach it: the advertised peer URLs, as given.
+    /// The advertised peer URLs, as given. The other members connect to them.
     pub urls: Vec<String>,
-    /// Whether it was added to vote. It is a learner until it has caught up, so that a member that is not even
-    /// started yet does not count in the quorum; then the leader makes it a voter.
-    pub joins: bool,
+    /// Whether the member was added as a voter. It is a learner until it has caught up, so that a member that has not
+    /// even started does not count in the quorum. Then the leader promotes it.
+    pub auto_promote: bool,
 }
 
-/// The position of an entry: the term of its leader and its index.
+/// The position of an entry: the term of its leader, and its index.
 pub type LogId = alias::LogIdOf<TypeConfig>;
 /// One log entry.
 pub type Entry = alias::EntryOf<TypeConfig>;
-/// What a leader has its followers append.
+/// An append from a leader to a follower.
 pub(crate) type Append = openraft::raft::AppendEntriesRequest<TypeConfig>;
-/// A member's vote: the term and the candidate it follows.
+/// The vote of a member: a term and a candidate.
 pub type Vote = alias::VoteOf<TypeConfig>;
 /// A membership and the entry that set it.
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
-/// The position and membership that a snapshot stands for.
+/// The position and the membership of a snapshot.
 pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-/// A snapshot in consensus' own frame.
-pub type Snapshot = alias::SnapshotOf<TypeConfig, super::machine::Image>;
-/// The consensus node of one member.
-pub type Raft = openraft::Raft<TypeConfig, super::machine::Machine>;
+/// A snapshot as openraft handles it.
+pub type Snapshot = alias::SnapshotOf<TypeConfig, super::state_machine::SnapshotData>;
+/// The raft node of one member.
+pub type Raft = openraft::Raft<TypeConfig, super::state_machine::StateMachine>;
 
-/// The places that an append shows to be in its leader's log, the earliest first.
-pub(crate) fn places(append: &Append) -> impl Iterator<Item = LogId> {
+/// The positions that an append proves to be in the leader's log, the earliest first.
+pub(crate) fn log_ids(append: &Append) -> impl Iterator<Item = LogId> {
     let entries = append.entries.iter().map(RaftEntry::log_id);
     append.prev_log_id.into_iter().chain(entries)
 }
 
-/// What a client wrote with an entry.
+/// The command in an entry.
 #[cfg(test)]
 pub(crate) fn command_in(entry: &mut Entry) -> Option<&mut Command> {
     match &mut entry.payload {
@@ -85,14 +85,14 @@ pub(crate) fn command_in(entry: &mut Entry) -> Option<&mut Command> {
     }
 }
 
-/// Answers one proposal by writing to the outbox: no task and no channel per proposal.
-pub struct Respond<T> {
+/// Responds to a proposal by writing to the outbox. A proposal needs no task and no channel.
+pub struct ProposalResponder<T> {
     outbox: SharedOutbox,
     proposal: u64,
     finish: fn(&SharedOutbox, u64, T),
 }
 
-impl Respond<ClientWriteResult<TypeConfig>> {
+impl ProposalResponder<ClientWriteResult<TypeConfig>> {
     /// The responder of the proposal with this number.
     pub(crate) fn new(outbox: SharedOutbox, proposal: u64) -> Self {
         Self {
@@ -103,7 +103,7 @@ impl Respond<ClientWriteResult<TypeConfig>> {
     }
 }
 
-impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for Respond<T> {
+impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T> {
     fn on_complete(self, result: T) {
         (self.finish)(&self.outbox, self.proposal, result);
     }

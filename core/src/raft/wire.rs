@@ -1,34 +1,33 @@
-//! Peer messages as bytes and back. What goes wrong on the way is a transport's matter; hostile bytes are refused
-//! here.
+//! The encoding of peer messages. The transport handles transmission errors. Hostile bytes are rejected here.
 
-use super::log_store::entry_bytes;
+use super::log_storage::entry_bytes;
 use super::message::{Body, Forwarded, PeerMessage};
 use super::network::Request;
-use crate::codec::{self, DecodeError};
-use crate::lease::LeaseAnswer;
+use crate::api::lease::LeaseResponse;
+use crate::storage::codec::{self, DecodeError};
 
-/// The version of the encoding. Members of different versions do not understand each other.
+/// The version of the encoding. Members with different versions cannot communicate.
 pub const PEER_PROTOCOL: u32 = 2;
 
-/// What a message takes beside what clients put in, roughly.
+/// The approximate size of a message without the content from clients.
 const OVERHEAD_BYTES: usize = 96;
 
 impl PeerMessage {
-    /// Appends the message to `bytes`.
+    /// Appends the encoded message to `bytes`.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         codec::encode_into(self, bytes);
     }
 
-    /// The message that these bytes are, all of them.
+    /// Decodes a message that takes up all of `bytes`.
     ///
     /// # Errors
-    /// When they are none; nothing was allocated then beyond a small multiple of their length.
+    /// If the bytes are not a message. At most a small multiple of their length is allocated.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes)
     }
 
-    /// The bytes that the message takes on the wire, roughly and without encoding it.
-    pub fn weight(&self) -> usize {
+    /// The approximate size of the encoded message in bytes, computed without encoding it.
+    pub fn encoded_size(&self) -> usize {
         let content: usize = match &self.body {
             Body::Request(Request::Append(rpc) | Request::AppendInOrder(rpc)) => {
                 rpc.entries.iter().map(entry_bytes).sum()
@@ -38,12 +37,12 @@ impl PeerMessage {
                 let commands = proposals.iter().map(|(_, command)| command);
                 commands.map(|command| command.encoded_len() + 8).sum()
             }
-            Body::Forwarded(Forwarded::Ended(ends)) => ends.len() * 32,
-            Body::Forwarded(Forwarded::LeaseAnswers(answers)) => {
-                let told = answers
+            Body::Forwarded(Forwarded::ProposalResults(ends)) => ends.len() * 32,
+            Body::Forwarded(Forwarded::LeaseResponses(responses)) => {
+                let successful = responses
                     .iter()
-                    .filter_map(|(_, answer)| answer.as_ref().ok());
-                answers.len() * 16 + told.map(LeaseAnswer::weight).sum::<usize>()
+                    .filter_map(|(_, response)| response.as_ref().ok());
+                responses.len() * 16 + successful.map(LeaseResponse::encoded_size).sum::<usize>()
             }
             _ => 0,
         };

@@ -1,67 +1,73 @@
-//! Digest: a running checksum of what every entry did, so that members compare histories without reading states.
+//! Digest: a running checksum of the effects of all entries. Members compare histories with it, without reading states.
 
 use metastore_proto::etcdserverpb::TxnResponse;
 
-use crate::apply_error::ApplyError;
+use crate::api::error::ApplyError;
+use crate::api::response::CommandResponse;
 use crate::mvcc::{Changes, Record, Store};
-use crate::output::Outcome;
 
-/// Equal on two members as long as every entry so far had the same effects on both; it costs what the effects weigh.
+/// Equal on two members if every entry had the same effects on both. The cost depends on the size of the effects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest(u32);
 
 impl Digest {
-    /// The digest with this value.
     pub(crate) fn from_value(value: u32) -> Self {
         Self(value)
     }
 
-    /// Its value.
+    /// The checksum.
     pub fn value(self) -> u32 {
         self.0
     }
 
-    /// Takes in what an entry did: the records it wrote, where it left the revisions, how it ended.
-    pub(super) fn absorb_effects(
+    /// Adds the effects of an entry: its records, the revisions after it and its result.
+    pub(super) fn add_entry(
         &mut self,
         store: &Store,
         changes: &Changes,
-        outcome: &Result<Outcome, ApplyError>,
+        outcome: &Result<CommandResponse, ApplyError>,
     ) {
         for change in changes {
-            self.absorb_record(&change.record);
+            self.add_record(&change.record);
         }
-        self.absorb_end(store, outcome);
+        self.add_outcome(store, outcome);
     }
 
-    /// Takes in one record that an entry wrote.
-    pub(super) fn absorb_record(&mut self, record: &Record) {
-        self.absorb(record.as_bytes());
+    /// Adds one record written by an entry.
+    pub(super) fn add_record(&mut self, record: &Record) {
+        self.update(record.as_bytes());
     }
 
-    /// Takes in the rest, after all records.
-    pub(super) fn absorb_end(&mut self, store: &Store, outcome: &Result<Outcome, ApplyError>) {
-        self.absorb(&store.revision().to_le_bytes());
-        self.absorb(&store.compact_revision().to_le_bytes());
+    /// Adds the revisions and the result of an entry, after all its records.
+    pub(super) fn add_outcome(
+        &mut self,
+        store: &Store,
+        outcome: &Result<CommandResponse, ApplyError>,
+    ) {
+        self.update(&store.revision().to_le_bytes());
+        self.update(&store.compact_revision().to_le_bytes());
         match outcome {
-            Ok(Outcome::LeaseGranted(response)) => {
-                self.absorb(&response.id.to_le_bytes());
-                self.absorb(&response.ttl.to_le_bytes());
+            Ok(CommandResponse::LeaseGranted(response)) => {
+                self.update(&response.id.to_le_bytes());
+                self.update(&response.ttl.to_le_bytes());
             }
-            Ok(Outcome::Txn(TxnResponse { succeeded, .. }) | Outcome::TxnUntold { succeeded }) => {
-                self.absorb(&[u8::from(*succeeded)]);
+            Ok(
+                CommandResponse::Txn(TxnResponse { succeeded, .. })
+                | CommandResponse::TxnWithoutResponse { succeeded },
+            ) => {
+                self.update(&[u8::from(*succeeded)]);
             }
             Ok(_) => {}
-            Err(error) => self.absorb(error.to_string().as_bytes()),
+            Err(error) => self.update(error.to_string().as_bytes()),
         }
     }
 
-    /// Takes in a member that left.
-    pub(super) fn absorb_removal(&mut self, id: u64) {
-        self.absorb(&id.to_le_bytes());
+    /// Adds the id of a removed member.
+    pub(super) fn add_removed_member(&mut self, id: u64) {
+        self.update(&id.to_le_bytes());
     }
 
-    fn absorb(&mut self, bytes: &[u8]) {
+    fn update(&mut self, bytes: &[u8]) {
         self.0 = crc32c::crc32c_append(self.0, bytes);
     }
 }

@@ -1,32 +1,34 @@
-//! Entries that delete so many keys that they are applied bit by bit: other entries wait, and nothing else does.
+//! Entries that delete many keys. They are applied in small steps, so that only other entries wait meanwhile.
 //!
-//! The state shows nothing of such an entry before it is applied as a whole. So a checkpoint, a snapshot or a crash
-//! meanwhile finds the state before it.
+//! A delete of a range and the end of a lease are never rejected for their size, unlike a transaction. The steps work
+//! on a copy, which replaces the state when the entry is complete. So a checkpoint, a snapshot or a crash during the
+//! delete has the state before it. Between two steps the member does everything else, such as heartbeats and reads of
+//! the published view. Only later entries wait, and reads that must see the delete.
 
 use super::{Digest, State};
-use crate::apply_error::ApplyError;
-use crate::command::{Command, Request};
-use crate::mvcc::{BulkDelete, BulkDeleted};
-use crate::output::Outcome;
+use crate::api::command::{Command, Request};
+use crate::api::error::ApplyError;
+use crate::api::response::CommandResponse;
+use crate::mvcc::{BulkDelete, BulkDeleteResponse};
 
-/// An entry under way.
+/// A large delete in progress.
 pub(crate) struct LargeDelete {
     delete: BulkDelete,
     digest: Digest,
 }
 
 impl State {
-    /// Begins to apply an entry, if all that it does is to delete more than `keys_max` keys. No other is applied, and
-    /// nothing is swept, before [`State::finish_large`].
-    pub(crate) fn begin_large(
+    /// Starts applying an entry, if it only deletes keys, and more than `keys_max` of them. Until
+    /// [`State::finish_large_delete`], no other entry is applied and no compacted record is removed.
+    pub(crate) fn begin_large_delete(
         &self,
         command: &Command,
-        is_awaited: bool,
+        with_response: bool,
         keys_max: usize,
     ) -> Option<LargeDelete> {
         let delete = match command.request() {
             Request::DeleteRange(request) => {
-                self.kv.begin_delete_range(request, is_awaited, keys_max)
+                self.kv.begin_delete_range(request, with_response, keys_max)
             }
             Request::LeaseRevoke(revoke) => self.kv.begin_revoke(revoke.id, keys_max),
             Request::LeaseExpire(expiry) if self.kv.leases().is_current(expiry) => {
@@ -40,36 +42,36 @@ impl State {
         })
     }
 
-    /// Shows what is deleted so far, for a fault on purpose.
-    pub(crate) fn show_half(&mut self, large: &LargeDelete) {
+    /// Makes the unfinished delete visible. An injected fault.
+    pub(crate) fn expose_partial_delete(&mut self, large: &LargeDelete) {
         self.kv.view.keyspace = large.delete.keyspace().clone();
     }
 
-    /// Applies the entry at `index`, of which nothing is left to do. The state is that after [`State::apply`].
+    /// Applies a complete delete as the entry at `index`. The resulting state is the same as after [`State::apply`].
     ///
     /// # Panics
-    /// As [`State::apply`], and if something is left to do.
-    pub(crate) fn finish_large(
+    /// See [`State::apply`]. Also if the delete is not complete.
+    pub(crate) fn finish_large_delete(
         &mut self,
         index: u64,
         large: LargeDelete,
-    ) -> Result<Outcome, ApplyError> {
+    ) -> Result<CommandResponse, ApplyError> {
         self.skip(index);
         let outcome = Ok(match self.kv.finish_delete(large.delete) {
-            BulkDeleted::Range(response) => Outcome::DeleteRange(response),
-            BulkDeleted::Lease(response) => Outcome::LeaseRevoked(response),
+            BulkDeleteResponse::Range(response) => CommandResponse::DeleteRange(response),
+            BulkDeleteResponse::Lease(response) => CommandResponse::LeaseRevoked(response),
         });
         self.digest = large.digest;
-        self.digest.absorb_end(&self.kv, &outcome);
+        self.digest.add_outcome(&self.kv, &outcome);
         outcome
     }
 }
 
 impl LargeDelete {
-    /// Deletes about `keys_max` more keys; answers whether something is left to do.
-    pub(crate) fn go_on(&mut self, keys_max: usize) -> bool {
-        for record in self.delete.go_on(keys_max) {
-            self.digest.absorb_record(record);
+    /// Deletes about `keys_max` more keys. Returns whether there are more.
+    pub(crate) fn delete_some(&mut self, keys_max: usize) -> bool {
+        for record in self.delete.delete_some(keys_max) {
+            self.digest.add_record(record);
         }
         !self.delete.is_done()
     }
@@ -83,10 +85,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::lease::LeaseExpiry;
+    use crate::api::lease::LeaseExpiry;
     use crate::mvcc::generate::{self, LEASE};
 
-    /// A state with the lease that keys may hang on, some keys beside each other, and what these requests made of them.
+    /// A state with a lease, 100 adjacent keys and the effects of `requests`.
     fn state(requests: &[Request]) -> State {
         let mut state = State::new();
         let grant = Request::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 });
@@ -100,7 +102,7 @@ mod tests {
         });
         let all = [grant].into_iter().chain(puts).chain(requests.to_vec());
         for (request, index) in all.zip(0..) {
-            // What is refused is refused.
+            // Some requests are rejected.
             let _ = state.apply(index, &request.into());
         }
         state
@@ -135,30 +137,30 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-        /// However many keys go at a time, the state, its digest and the answer are those of a delete in one piece.
+        /// A delete in steps gives the same state, digest and response as one in a single step.
         #[test]
-        fn a_delete_bit_by_bit_is_one_delete(
+        fn a_delete_in_steps_equals_a_single_delete(
             requests in prop::collection::vec(request(), 0..30),
             last in large(),
             keys in 1usize..40,
         ) {
-            let [mut at_once, mut in_pieces] = [state(&requests), state(&requests)];
+            let [mut at_once, mut in_steps] = [state(&requests), state(&requests)];
             let index = at_once.applied().map_or(0, |applied| applied + 1);
             let command = Command::from(last);
-            let before = in_pieces.hash();
+            let before = in_steps.hash();
             let outcome = at_once.apply(index, &command);
-            match in_pieces.begin_large(&command, true, keys) {
+            match in_steps.begin_large_delete(&command, true, keys) {
                 Some(mut large) => {
-                    while large.go_on(keys) {}
-                    prop_assert_eq!(in_pieces.hash(), before, "nothing is seen of it yet");
-                    prop_assert_eq!(in_pieces.finish_large(index, large), outcome);
+                    while large.delete_some(keys) {}
+                    prop_assert_eq!(in_steps.hash(), before, "an unfinished delete is not visible");
+                    prop_assert_eq!(in_steps.finish_large_delete(index, large), outcome);
                 }
-                None => prop_assert_eq!(in_pieces.apply(index, &command), outcome),
+                None => prop_assert_eq!(in_steps.apply(index, &command), outcome),
             }
-            in_pieces.validate();
-            prop_assert_eq!(in_pieces.hash(), at_once.hash());
-            prop_assert_eq!(in_pieces.digest(), at_once.digest());
-            prop_assert_eq!(in_pieces.kv().bytes_in_use(), at_once.kv().bytes_in_use());
+            in_steps.validate();
+            prop_assert_eq!(in_steps.hash(), at_once.hash());
+            prop_assert_eq!(in_steps.digest(), at_once.digest());
+            prop_assert_eq!(in_steps.kv().bytes_in_use(), at_once.kv().bytes_in_use());
         }
     }
 }

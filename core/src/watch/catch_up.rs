@@ -1,46 +1,46 @@
-//! Catch-up: one step of a lagging watcher through the history of a view.
+//! Catch-up: reads the history for an unsynced watcher, one step at a time.
 
 use super::event::{Event, previous_of};
-use super::hub::Settings;
+use super::hub::HubConfig;
 use super::response::Parts;
 use super::watcher::Watcher;
+use crate::failpoint::Failpoint;
 use crate::mvcc::{Record, View};
-use crate::plant::Plant;
 
-/// What one step found, and where the next one begins.
-pub(super) struct Slice {
+/// The result of one step.
+pub(super) struct CatchUp {
     pub(super) events: Option<Parts>,
-    /// The first revision that was not looked at.
+    /// The first revision that was not read.
     pub(super) next: i64,
 }
 
-/// Reads on from the watcher's next revision, in whole revisions: until a response is full, a number of revisions is
-/// looked at, or the view ends.
-pub(super) fn read(view: &View, watcher: &Watcher, settings: &Settings) -> Slice {
+/// Reads whole revisions from the next revision of the watcher on. Stops when a response is full, the maximum number of
+/// changes is reached, or the view ends.
+pub(super) fn read(view: &View, watcher: &Watcher, settings: &HubConfig) -> CatchUp {
     assert!(
         watcher.next >= view.compact_revision(),
-        "what is compacted is not read"
+        "compacted revisions are not read"
     );
     let mut batch = Batch {
         bytes_max: settings.stream_bytes_max,
-        newest_as_previous: settings.planted().is(Plant::NewestAsPrevious),
-        forgets_previous: settings.planted().is(Plant::ForgetsPrevious),
+        newest_as_previous: settings.failpoints().is(Failpoint::NewestAsPrevious),
+        forgets_previous: settings.failpoints().is(Failpoint::OmitsPrevious),
         ..Batch::default()
     };
     let changes_max = i64::from(settings.changes_per_step.max(1));
-    let next = match &watcher.span.end {
+    let next = match &watcher.range.end {
         None => read_key(view, watcher, &mut batch, changes_max),
         Some(_) => read_range(view, watcher, &mut batch, changes_max),
     };
-    Slice {
+    CatchUp {
         events: batch.into_parts(),
         next,
     }
 }
 
-/// The changes of one key are found in its history, however many others changed in between.
+/// Reads the history of a single key. The cost does not depend on changes of other keys.
 fn read_key(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: i64) -> i64 {
-    let history = view.keyspace.get(watcher.span.start.as_bytes());
+    let history = view.keyspace.get(watcher.range.start.as_bytes());
     let records = history.into_iter().flat_map(|it| it.since(watcher.next));
     let mut last = 0;
     for (looked_at, record) in (0..).zip(records) {
@@ -66,11 +66,11 @@ fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: i6
         let records = view.log.records(revision);
         assert!(
             revision <= 1 || !records.is_empty(),
-            "revision {revision} lies between the boundary and the newest, so it has events"
+            "revision {revision} is not compacted, so it has events"
         );
         let before = batch.ends.len();
         for record in records {
-            if watcher.span.contains(record.key()) {
+            if watcher.range.contains(record.key()) {
                 batch.add(view, watcher, record);
             }
         }
@@ -79,14 +79,14 @@ fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: i6
     end + 1
 }
 
-/// The events of one response in the making.
+/// The events of one response.
 #[derive(Default)]
 struct Batch {
     bytes: Vec<u8>,
     ends: Vec<usize>,
     revisions: i64,
     bytes_max: usize,
-    /// Faults on purpose.
+    /// Injected faults.
     newest_as_previous: bool,
     forgets_previous: bool,
 }
@@ -97,11 +97,11 @@ impl Batch {
     }
 
     fn add(&mut self, view: &View, watcher: &Watcher, record: &Record) {
-        if !watcher.wants.takes(record) {
+        if !watcher.options.matches(record) {
             return;
         }
         let previous = watcher
-            .wants
+            .options
             .previous
             .then(|| previous_of(view, record))
             .flatten();
@@ -121,5 +121,5 @@ impl Batch {
     }
 }
 
-/// Revisions that one response bundles at most, as clients know it.
+/// Maximum number of revisions in one response, as in etcd.
 const BATCH_REVISIONS: i64 = 1000;

@@ -1,22 +1,21 @@
-//! Events as bytes: encoded once, shared by all who hear of them.
+//! Encodes events. The bytes of an event are shared by all its watchers.
 
 use std::sync::Arc;
 
 use metastore_proto::mvccpb::event::EventType;
-use prost::encoding::{
-    WireType, encode_key, encode_varint, encoded_len_varint, int32, int64, key_len,
-};
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, key_len};
 
+use crate::mvcc::encoding::{encode_record, field_len, record_len};
 use crate::mvcc::{Record, View};
 
-/// One event, as one entry of a response's list of events: tag, length, message.
+/// An encoded event as an entry of `WatchResponse.events`: tag, length and message.
 pub(super) type EncodedEvent = Arc<[u8]>;
 
-/// What an event says, before it is encoded.
+/// An event to encode.
 #[derive(Clone, Copy)]
 pub(super) struct Event<'a> {
     pub(super) record: &'a Record,
-    /// The value before, if it is asked for and there is one to show.
+    /// The previous value, if requested and available.
     pub(super) previous: Option<&'a Record>,
 }
 
@@ -27,7 +26,7 @@ impl Event<'_> {
         bytes.into()
     }
 
-    /// Appends the entry.
+    /// Appends the encoded entry.
     pub(super) fn encode(self, bytes: &mut Vec<u8>) {
         encode_key(TAG_EVENTS, WireType::LengthDelimited, bytes);
         encode_varint(self.len() as u64, bytes);
@@ -55,9 +54,10 @@ impl Event<'_> {
     }
 }
 
-/// The value that `record` replaced, as watchers are told: what the key was one revision before.
+/// The value of the key one revision before `record`.
 ///
-/// None for a creation, and where a compaction has taken that revision away: whether it is swept yet does not matter.
+/// `None` if `record` created the key, or if that revision was compacted. It does not matter whether the compacted
+/// record is already removed.
 pub(super) fn previous_of<'a>(view: &'a View, record: &Record) -> Option<&'a Record> {
     let revision = record.mod_revision();
     if revision <= view.compact_revision || record.create_revision() == revision {
@@ -68,75 +68,9 @@ pub(super) fn previous_of<'a>(view: &'a View, record: &Record) -> Option<&'a Rec
     (!before.is_tombstone()).then_some(before)
 }
 
-/// Appends a key and its value as a field of another message.
-pub(crate) fn encode_record(tag: u32, record: &Record, bytes: &mut Vec<u8>) {
-    encode_key(tag, WireType::LengthDelimited, bytes);
-    encode_varint(record_len(record) as u64, bytes);
-    encode_bytes(TAG_KEY, record.key(), bytes);
-    for (tag, number) in numbers(record) {
-        if number != 0 {
-            int64::encode(tag, &number, bytes);
-        }
-    }
-    encode_bytes(TAG_VALUE, record.value(), bytes);
-    if record.lease() != 0 {
-        int64::encode(TAG_LEASE, &record.lease(), bytes);
-    }
-}
-
-/// Bytes that [`encode_record`] appends.
-pub(crate) fn entry_len(tag: u32, record: &Record) -> usize {
-    let len = record_len(record);
-    key_len(tag) + encoded_len_varint(len as u64) + len
-}
-
-fn record_len(record: &Record) -> usize {
-    let numbers = numbers(record)
-        .into_iter()
-        .chain([(TAG_LEASE, record.lease())])
-        .filter(|(_, number)| *number != 0)
-        .map(|(tag, number)| int64::encoded_len(tag, &number));
-    bytes_len(record.key()) + numbers.sum::<usize>() + bytes_len(record.value())
-}
-
-fn numbers(record: &Record) -> [(u32, i64); 3] {
-    [
-        (TAG_CREATE_REVISION, record.create_revision()),
-        (TAG_MOD_REVISION, record.mod_revision()),
-        (TAG_VERSION, record.version()),
-    ]
-}
-
-fn encode_bytes(tag: u32, content: &[u8], bytes: &mut Vec<u8>) {
-    if !content.is_empty() {
-        encode_key(tag, WireType::LengthDelimited, bytes);
-        encode_varint(content.len() as u64, bytes);
-        bytes.extend_from_slice(content);
-    }
-}
-
-fn bytes_len(content: &[u8]) -> usize {
-    match content {
-        [] => 0,
-        content => field_len(content.len()),
-    }
-}
-
-/// A field whose tag takes one byte.
-fn field_len(len: usize) -> usize {
-    1 + encoded_len_varint(len as u64) + len
-}
-
-// Of a watch response.
+// Fields of `WatchResponse`.
 const TAG_EVENTS: u32 = 11;
-// Of an event.
+// Fields of `Event`.
 const TAG_TYPE: u32 = 1;
 const TAG_KV: u32 = 2;
 const TAG_PREV_KV: u32 = 3;
-// Of a key and its value.
-const TAG_KEY: u32 = 1;
-const TAG_CREATE_REVISION: u32 = 2;
-const TAG_MOD_REVISION: u32 = 3;
-const TAG_VERSION: u32 = 4;
-const TAG_VALUE: u32 = 5;
-const TAG_LEASE: u32 = 6;

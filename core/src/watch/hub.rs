@@ -1,4 +1,4 @@
-//! Hub: all watchers of one thread of connections, and what each stream is to be told next.
+//! Hub: all watchers of one connection thread, and the responses for each stream.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,68 +6,70 @@ use std::time::Duration;
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 use slab::Slab;
 
-use super::catch_up::{self, Slice};
+use super::catch_up::{self, CatchUp};
 use super::event::{EncodedEvent, Event, previous_of};
 use super::index::Index;
-use super::intervals::scrambled;
+use super::intervals::split_mix;
 use super::response::{Content, Events, Parts, Response};
 use super::stream::Stream;
-use super::watcher::{Wants, Watcher, span_of};
+use super::watcher::{WatchOptions, Watcher, range_of};
+use crate::failpoint::{Failpoint, Failpoints};
 use crate::mvcc::{Record, View};
-use crate::plant::{Plant, Planted};
 
-/// Serves watch streams from the published views, and from nothing else.
+/// Serves watch streams from published views.
 ///
 /// The contract:
-/// 1. Every verb that takes a [`View`] takes the newest one that is published; a view older than one before changes
-///    nothing. Views may be left out, but not the first one with each compact revision: it alone still has what lies
-///    before that boundary, and a synced watcher that misses it may be cancelled as compacted.
-/// 2. [`Hub::next`] is called for a stream when its reader has room, until it answers [`Next::Idle`]. From then on the
-///    stream appears in [`Hub::take_ready`] once as soon as there is something to say again.
-/// 3. [`Hub::poll_timeout`] tells when to call [`Hub::handle_timeout`].
+/// 1. Every method with a [`View`] argument takes the newest published view. A view older than a previous one changes
+///    nothing. Views may be skipped, except the first one with each compact revision. Only that one still has the
+///    events before the compact revision. If it is skipped, a synced watcher may be cancelled as compacted.
+/// 2. Call [`Hub::next`] for a stream when its reader has room, until it returns [`Next::Idle`]. When there is
+///    something to send again, [`Hub::take_ready`] returns the stream once.
+/// 3. Call [`Hub::handle_timeout`] at [`Hub::poll_timeout`].
 ///
-/// A revision reaches every synced watcher in the moment its view is taken; a watcher whose stream has no room then
-/// reads it from the history later. So a reader that does not read holds a bounded number of bytes, loses nothing,
-/// and costs the others nothing.
+/// The hub queues the events of a revision for all synced watchers as soon as it gets the view. If a stream has no
+/// room, its watchers read the events from the history later. So a slow reader uses a limited number of bytes, misses
+/// nothing, and does not delay others.
+///
+/// A progress notification takes the same queue, behind all events that it covers.
 #[derive(Debug)]
 pub struct Hub {
-    settings: Settings,
+    settings: HubConfig,
     streams: Slab<Stream>,
     watchers: Slab<Watcher>,
     index: Index,
-    /// The last revision that synced watchers were given.
+    /// The newest revision that was sent to synced watchers.
     tail: i64,
     ready: Vec<StreamKey>,
-    /// Streams with watchers that want regular progress, by when it is due.
+    /// Streams with progress notifications, ordered by the time of the next one.
     progress: BTreeSet<(Duration, usize)>,
-    /// Watchers created so far.
+    /// Number of watchers created so far.
     serial: u64,
-    /// Room kept from one dispatch to the next.
+    /// Buffer that is reused for each revision.
     found: Vec<u32>,
 }
 
-/// What a hub is told at its start.
+/// The configuration of a hub.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    /// The time between two progress responses to a watcher that asked for them and hears nothing else.
+pub struct HubConfig {
+    /// The interval of progress notifications. Only watchers without events in between get them.
     pub progress_interval: Duration,
-    /// Events of a response that may be cut are cut at this many bytes.
+    /// Responses are fragmented at this size, if the watcher allows it.
     pub fragment_bytes: usize,
-    /// Bytes of responses that may wait for the reader of one stream. Live events beyond that are not kept: their
-    /// watchers fall back to the history. One response may exceed it, so that no revision is ever torn.
+    /// Maximum size of queued responses for one stream, in bytes. Above it, live events are not queued and their
+    /// watchers read the history. One response may exceed it, because a revision is never split.
     pub stream_bytes_max: usize,
-    /// Revisions of the log, or changes of a key, that one step through the history looks at.
+    /// Number of log revisions, or changes of a key, that one step through the history reads.
     pub changes_per_step: u32,
-    /// Events that one revision may bring to all watchers together, before they are queued. Where it brings more, all read it
-    /// from the history: many changes times many watchers is more than any memory holds.
+    /// Maximum number of events of one revision, summed over all watchers, that are queued. Above it, all watchers read
+    /// the revision from the history. Many changes for many watchers would need too much memory.
     pub events_per_revision_max: usize,
-    /// A fault on purpose.
-    #[cfg(feature = "plant")]
-    pub planted: Planted,
+    /// The injected fault.
+    #[cfg(feature = "failpoints")]
+    pub failpoints: Failpoints,
 }
 
-impl Settings {
-    /// Settings with bounds that suit a server: a step through the history takes a few hundred microseconds at most.
+impl HubConfig {
+    /// A configuration with limits for a server. A step through the history takes a few hundred microseconds at most.
     pub fn new(progress_interval: Duration, fragment_bytes: usize) -> Self {
         Self {
             progress_interval,
@@ -75,49 +77,49 @@ impl Settings {
             stream_bytes_max: 256 << 10,
             changes_per_step: 4096,
             events_per_revision_max: 1 << 18,
-            #[cfg(feature = "plant")]
-            planted: Planted::default(),
+            #[cfg(feature = "failpoints")]
+            failpoints: Failpoints::default(),
         }
     }
 
-    /// What is planted in this hub.
-    #[cfg(feature = "plant")]
-    pub(super) fn planted(&self) -> Planted {
-        self.planted
+    /// The failpoints of this hub.
+    #[cfg(feature = "failpoints")]
+    pub(super) fn failpoints(&self) -> Failpoints {
+        self.failpoints
     }
 
-    /// What is planted in this hub.
-    #[cfg(not(feature = "plant"))]
-    pub(super) fn planted(&self) -> Planted {
-        Planted::default()
+    /// The failpoints of this hub.
+    #[cfg(not(feature = "failpoints"))]
+    pub(super) fn failpoints(&self) -> Failpoints {
+        Failpoints::default()
     }
 }
 
-/// Names an open stream of one hub.
+/// Identifies an open stream of a hub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamKey(usize);
 
-/// What [`Hub::next`] found.
+/// The result of [`Hub::next`].
 #[derive(Debug)]
 pub enum Next {
-    /// To be sent.
+    /// A response to send.
     Response(Response),
-    /// Nothing yet, but there is more history to look through: call again after others had their turn.
+    /// Nothing yet. Call again after serving other streams, because there is more history to read.
     Again,
     /// Nothing until the stream is ready again.
     Idle,
 }
 
 impl StreamKey {
-    /// The number behind it; small, and reused after the stream is closed.
+    /// The number of the stream. It is small and is reused after the stream is closed.
     pub fn index(self) -> usize {
         self.0
     }
 }
 
 impl Hub {
-    /// A hub that serves what comes after `view`.
-    pub fn new(settings: Settings, view: &View) -> Self {
+    /// A hub that sends the changes after `view`.
+    pub fn new(settings: HubConfig, view: &View) -> Self {
         Self {
             settings,
             streams: Slab::new(),
@@ -131,17 +133,17 @@ impl Hub {
         }
     }
 
-    /// How many streams are open.
+    /// Number of open streams.
     pub fn streams(&self) -> usize {
         self.streams.len()
     }
 
-    /// How many watchers there are.
+    /// Number of watchers.
     pub fn watchers(&self) -> usize {
         self.watchers.len()
     }
 
-    /// Bytes that wait for the reader of a stream, shared ones counted in full.
+    /// Size of the queued responses of a stream, in bytes. Shared events count in full.
     pub fn waiting_bytes(&self, stream: StreamKey) -> usize {
         self.streams[stream.0].waiting_bytes()
     }
@@ -151,18 +153,18 @@ impl Hub {
         StreamKey(self.streams.insert(Stream::new()))
     }
 
-    /// Closes a stream and forgets its watchers.
+    /// Closes a stream and removes its watchers.
     pub fn close(&mut self, stream: StreamKey) {
         let closed = self.streams.remove(stream.0);
         for watcher in closed.watchers.into_values() {
             let watcher = self.watchers.remove(watcher as usize);
-            self.unfile(&watcher);
+            self.remove_from_index(&watcher);
         }
         self.progress.remove(&(closed.progress_at, stream.0));
         self.ready.retain(|ready| *ready != stream);
     }
 
-    /// Creates a watcher, or says why not; either is the next thing the stream is told of it.
+    /// Creates a watcher. The next response for it confirms that or has the error.
     pub fn create(
         &mut self,
         view: &View,
@@ -171,47 +173,48 @@ impl Hub {
         request: &WatchCreateRequest,
     ) {
         self.advance(view);
-        match self.admit(now, stream, request) {
-            Err(reason) => self.say(stream, OF_THE_STREAM, Content::Refused(reason)),
+        match self.add_watcher(now, stream, request) {
+            Err(reason) => self.respond(stream, INVALID_WATCH_ID, Content::Refused(reason)),
             Ok(watcher) => {
                 let Watcher {
                     id,
-                    lagging,
+                    unsynced,
                     serial,
                     ..
                 } = self.watchers[watcher as usize];
-                self.say(stream, id, Content::Created);
-                if lagging {
-                    self.streams[stream.0].begin_lagging(watcher, serial);
+                self.respond(stream, id, Content::Created);
+                if unsynced {
+                    self.streams[stream.0].add_unsynced(watcher, serial);
                 }
             }
         }
     }
 
-    /// Cancels a watcher; the stream is told, if there is such a watcher.
+    /// Cancels a watcher and confirms it. Does nothing if the stream has no such watcher.
     pub fn cancel(&mut self, view: &View, stream: StreamKey, watch_id: i64) {
         self.advance(view);
         let open = &mut self.streams[stream.0];
         if let Some(&watcher) = open.watchers.get(&watch_id) {
             self.remove(watcher);
-        } else if !open.ended.remove(&watch_id) {
+        } else if !open.compacted_ids.remove(&watch_id) {
             return;
         }
-        self.say(stream, watch_id, Content::Canceled);
+        self.respond(stream, watch_id, Content::Canceled);
     }
 
-    /// Tells the stream how far its watchers are, if all of them have everything.
+    /// Sends a progress notification for the stream, if all its watchers are synced and have reached their start.
     pub fn request_progress(&mut self, view: &View, stream: StreamKey) {
         self.advance(view);
         let open = &self.streams[stream.0];
-        let waits = |watcher: &u32| self.watchers[*watcher as usize].start > self.tail;
-        let any_waits = open.latest_start > self.tail && open.watchers.values().any(waits);
-        if !open.watchers.is_empty() && open.lagging == 0 && !any_waits {
-            self.say(stream, OF_THE_STREAM, Content::Progress);
+        let is_before_start = |watcher: &u32| self.watchers[*watcher as usize].start > self.tail;
+        let any_before_start =
+            open.latest_start > self.tail && open.watchers.values().any(is_before_start);
+        if !open.watchers.is_empty() && open.unsynced == 0 && !any_before_start {
+            self.respond(stream, INVALID_WATCH_ID, Content::Progress);
         }
     }
 
-    /// Gives every synced watcher what `view` has beyond the views before.
+    /// Queues the events that `view` adds, for all synced watchers.
     pub fn advance(&mut self, view: &View) {
         if self.watchers.is_empty() {
             self.tail = self.tail.max(view.revision());
@@ -220,7 +223,7 @@ impl Hub {
             let revision = self.tail + 1;
             match view.log.records(revision) {
                 [] => {
-                    self.fall_back(view);
+                    self.handle_missing_log(view);
                     self.tail = view.revision();
                     return;
                 }
@@ -231,37 +234,34 @@ impl Hub {
         }
     }
 
-    /// What the stream's reader gets next.
+    /// Returns the next response for the reader of a stream.
     ///
     /// # Panics
-    /// If `view` is older than one before.
+    /// If `view` is older than a previous one.
     pub fn next(&mut self, view: &View, stream: StreamKey) -> Next {
         self.advance(view);
-        assert!(
-            self.tail == view.revision(),
-            "a reader is served from the newest view"
-        );
+        assert!(self.tail == view.revision(), "the view is the newest one");
         loop {
             if let Some(response) = self.streams[stream.0].take() {
                 return Next::Response(self.cut_to_fit(stream, response));
             }
-            let Some(lagging) = self.streams[stream.0].next_lagging() else {
-                self.streams[stream.0].announced = false;
+            let Some(unsynced) = self.streams[stream.0].next_unsynced() else {
+                self.streams[stream.0].notified = false;
                 return Next::Idle;
             };
-            if let Some(next) = self.read_history(view, stream, lagging) {
+            if let Some(next) = self.read_history(view, stream, unsynced) {
                 return next;
             }
         }
     }
 
-    /// The streams that have something to say since they were last idle.
+    /// The streams that became ready since they were last idle.
     pub fn take_ready(&mut self) -> impl Iterator<Item = StreamKey> + '_ {
         let streams = &self.streams;
-        // A stream that was read to its end in the meantime needs no waking.
+        // Skip streams that were read to the end in the meantime.
         self.ready
             .drain(..)
-            .filter(|ready| streams[ready.0].announced)
+            .filter(|ready| streams[ready.0].notified)
     }
 
     /// When to call [`Hub::handle_timeout`].
@@ -269,7 +269,7 @@ impl Hub {
         self.progress.first().map(|(at, _)| *at)
     }
 
-    /// Sends the regular progress that is due.
+    /// Sends the progress notifications that are due.
     pub fn handle_timeout(&mut self, view: &View, now: Duration) {
         self.advance(view);
         while let Some(&(at, key)) = self.progress.first()
@@ -279,33 +279,33 @@ impl Hub {
             self.progress.remove(&(at, key));
             self.progress.insert((next, key));
             self.streams[key].progress_at = next;
-            self.tell_progress(StreamKey(key));
+            self.send_progress(StreamKey(key));
         }
     }
 
-    fn tell_progress(&mut self, stream: StreamKey) {
-        let too_early = self.settings.planted().is(Plant::ProgressTooEarly);
-        let mut told = Vec::new();
+    fn send_progress(&mut self, stream: StreamKey) {
+        let too_early = self.settings.failpoints().is(Failpoint::ProgressTooEarly);
+        let mut notified_ids = Vec::new();
         for &watcher in self.streams[stream.0].watchers.values() {
             let watcher = &mut self.watchers[watcher as usize];
-            if !watcher.wants.progress {
+            if !watcher.options.progress {
                 continue;
             }
-            let caught_up = !watcher.lagging && watcher.start <= self.tail || too_early;
+            let caught_up = !watcher.unsynced && watcher.start <= self.tail || too_early;
             if std::mem::replace(&mut watcher.quiet, true) && caught_up {
-                told.push(watcher.id);
+                notified_ids.push(watcher.id);
             }
         }
-        for id in told {
-            // A reader that has not read what waits for it has no use for more of the same.
+        for id in notified_ids {
+            // If the reader is behind, another progress notification is useless.
             if self.streams[stream.0].has_room(self.settings.stream_bytes_max) {
-                self.say(stream, id, Content::Progress);
+                self.respond(stream, id, Content::Progress);
             }
         }
     }
 
-    /// Files a new watcher.
-    fn admit(
+    /// Adds a new watcher.
+    fn add_watcher(
         &mut self,
         now: Duration,
         stream: StreamKey,
@@ -314,38 +314,38 @@ impl Hub {
         if request.start_revision < 0 {
             return Err(COMPACTED);
         }
-        let span = span_of(request).ok_or(EMPTY_RANGE)?;
+        let range = range_of(request).ok_or(EMPTY_RANGE)?;
         let open = &mut self.streams[stream.0];
         let id = match request.watch_id {
             0 => open.choose_id(),
             id if open.uses(id) => return Err(DUPLICATE_ID),
             id => id,
         };
-        let early = self.settings.planted().is(Plant::StartsEarly);
+        let early = self.settings.failpoints().is(Failpoint::StartsEarly);
         let start = match request.start_revision {
             ahead if ahead > self.tail && early => 0,
             start => start,
         };
-        let wants = Wants::of(request);
+        let options = WatchOptions::of(request);
         self.serial += 1;
         let entry = self.watchers.vacant_entry();
         let key = key_of(entry.key());
-        let place = self.index.insert(&span, key);
+        let position = self.index.insert(&range, key);
         entry.insert(Watcher {
             stream,
             id,
             serial: self.serial,
-            span,
-            place,
+            range,
+            position,
             start,
             next: if start == 0 { self.tail + 1 } else { start },
-            lagging: (1..=self.tail).contains(&start),
+            unsynced: (1..=self.tail).contains(&start),
             quiet: true,
-            wants,
+            options,
         });
         open.watchers.insert(id, key);
         open.latest_start = open.latest_start.max(start);
-        if wants.progress {
+        if options.progress {
             open.progress_watchers += 1;
             if open.progress_watchers == 1 {
                 let at = now + self.interval_of(stream.0);
@@ -357,135 +357,137 @@ impl Hub {
     }
 
     fn remove(&mut self, watcher: u32) {
-        let gone = self.watchers.remove(watcher as usize);
-        let open = &mut self.streams[gone.stream.0];
-        open.watchers.remove(&gone.id);
-        open.lagging -= usize::from(gone.lagging);
-        if gone.wants.progress {
+        let removed = self.watchers.remove(watcher as usize);
+        let open = &mut self.streams[removed.stream.0];
+        open.watchers.remove(&removed.id);
+        open.unsynced -= usize::from(removed.unsynced);
+        if removed.options.progress {
             open.progress_watchers -= 1;
             if open.progress_watchers == 0 {
-                self.progress.remove(&(open.progress_at, gone.stream.0));
+                self.progress.remove(&(open.progress_at, removed.stream.0));
             }
         }
-        self.unfile(&gone);
+        self.remove_from_index(&removed);
     }
 
-    fn unfile(&mut self, gone: &Watcher) {
-        if let Some(moved) = self.index.remove(&gone.span, gone.place) {
-            self.watchers[moved as usize].place = gone.place;
+    fn remove_from_index(&mut self, removed: &Watcher) {
+        if let Some(moved) = self.index.remove(&removed.range, removed.position) {
+            self.watchers[moved as usize].position = removed.position;
         }
     }
 
-    fn say(&mut self, stream: StreamKey, watch_id: i64, content: Content) {
+    fn respond(&mut self, stream: StreamKey, watch_id: i64, content: Content) {
         let response = Response::new(watch_id, self.tail, content);
         self.streams[stream.0].put(response);
-        self.announce(stream);
+        self.notify(stream);
     }
 
-    fn announce(&mut self, stream: StreamKey) {
-        if !std::mem::replace(&mut self.streams[stream.0].announced, true) {
+    fn notify(&mut self, stream: StreamKey) {
+        if !std::mem::replace(&mut self.streams[stream.0].notified, true) {
             self.ready.push(stream);
         }
     }
 
-    /// A revision of one change, the usual case: no sorting, and its event is encoded at most twice.
+    /// Queues the events of a revision with a single change. This is the usual case. It needs no sorting and encodes
+    /// the event at most twice.
     fn dispatch_one(&mut self, view: &View, record: &Record) {
         let mut found = std::mem::take(&mut self.found);
-        self.index.watching(record.key(), &mut found);
-        let mut encoded = EventOnce::new(view, record);
+        self.index.watchers_of(record.key(), &mut found);
+        let mut encoded = LazyEvent::new(view, record);
         for watcher in found.drain(..) {
-            let hears = self.watchers[watcher as usize].hears(record);
-            if hears {
-                let event = encoded.get(self.watchers[watcher as usize].wants.previous);
-                self.give(watcher, record.mod_revision(), Parts::One(event));
+            let matches = self.watchers[watcher as usize].matches(record);
+            if matches {
+                let event = encoded.get(self.watchers[watcher as usize].options.previous);
+                self.queue_events(watcher, record.mod_revision(), Parts::One(event));
             }
         }
         self.found = found;
     }
 
     fn dispatch_many(&mut self, view: &View, records: &[Record]) {
-        let mut heard: Vec<(u32, usize)> = Vec::new();
+        let mut matched: Vec<(u32, usize)> = Vec::new();
         let mut found = std::mem::take(&mut self.found);
         for (index, record) in records.iter().enumerate() {
-            self.index.watching(record.key(), &mut found);
-            let hears = |watcher: &u32| self.watchers[*watcher as usize].hears(record);
-            heard.extend(found.drain(..).filter(hears).map(|it| (it, index)));
-            if heard.len() > self.settings.events_per_revision_max {
+            self.index.watchers_of(record.key(), &mut found);
+            let matches = |watcher: &u32| self.watchers[*watcher as usize].matches(record);
+            matched.extend(found.drain(..).filter(matches).map(|it| (it, index)));
+            if matched.len() > self.settings.events_per_revision_max {
                 self.found = found;
                 let revision = record.mod_revision();
-                return self.read_from_history(revision, revision);
+                return self.mark_unsynced(revision, revision);
             }
         }
         self.found = found;
-        heard.sort_unstable();
-        let mut encoded: Vec<EventOnce> = records
+        matched.sort_unstable();
+        let mut encoded: Vec<LazyEvent> = records
             .iter()
-            .map(|record| EventOnce::new(view, record))
+            .map(|record| LazyEvent::new(view, record))
             .collect();
-        for of_one in heard.chunk_by(|a, b| a.0 == b.0) {
-            let watcher = of_one[0].0;
-            let previous = self.watchers[watcher as usize].wants.previous;
-            let events = of_one
+        for events_of_watcher in matched.chunk_by(|a, b| a.0 == b.0) {
+            let watcher = events_of_watcher[0].0;
+            let previous = self.watchers[watcher as usize].options.previous;
+            let events = events_of_watcher
                 .iter()
                 .map(|&(_, index)| encoded[index].get(previous));
             let parts = Parts::Many(events.collect());
-            self.give(watcher, records[0].mod_revision(), parts);
+            self.queue_events(watcher, records[0].mod_revision(), parts);
         }
     }
 
-    /// Queues the events of one revision for a synced watcher, or lets it read them from the history later.
-    fn give(&mut self, key: u32, revision: i64, parts: Parts) {
+    /// Queues the events of one revision for a synced watcher. If the stream has no room, the watcher becomes unsynced.
+    fn queue_events(&mut self, key: u32, revision: i64, parts: Parts) {
         let watcher = &mut self.watchers[key as usize];
         watcher.quiet = false;
         let stream = watcher.stream;
         let open = &mut self.streams[stream.0];
         if open.has_room(self.settings.stream_bytes_max) {
-            let events = Events::new(parts, watcher.wants.fragments);
+            let events = Events::new(parts, watcher.options.fragments);
             open.put(Response::new(watcher.id, revision, Content::Events(events)));
         } else {
-            watcher.lagging = true;
+            watcher.unsynced = true;
             watcher.next = revision;
-            open.begin_lagging(key, watcher.serial);
+            open.add_unsynced(key, watcher.serial);
         }
-        self.announce(stream);
+        self.notify(stream);
     }
 
-    /// The view does not hold what follows the tail: whoever wanted it reads what there is of the history.
-    fn fall_back(&mut self, view: &View) {
-        let boundary = view.compact_revision();
+    /// Handles a view whose log does not reach back to the tail. The watchers read what is left of the history.
+    fn handle_missing_log(&mut self, view: &View) {
+        let compact_revision = view.compact_revision();
         assert!(
-            self.tail + 1 < boundary,
-            "revision {} is not compacted at {boundary}, so the view has it",
+            self.tail + 1 < compact_revision,
+            "revision {} is not compacted at {compact_revision}, so the view has it",
             self.tail + 1
         );
-        self.read_from_history(self.tail + 1, view.revision());
+        self.mark_unsynced(self.tail + 1, view.revision());
     }
 
-    /// How many watchers read the history.
+    /// Number of unsynced watchers.
     #[cfg(test)]
-    pub(super) fn lagging(&self) -> usize {
+    pub(super) fn unsynced(&self) -> usize {
         let all = self.watchers.iter();
-        all.filter(|(_, watcher)| watcher.lagging).count()
+        all.filter(|(_, watcher)| watcher.unsynced).count()
     }
 
-    /// Whoever waits for a revision between these reads it from the history.
-    fn read_from_history(&mut self, first: i64, last: i64) {
-        let mut fallen = Vec::new();
-        let synced = self.watchers.iter_mut().filter(|(_, it)| !it.lagging);
+    /// Makes all synced watchers that wait for one of these revisions unsynced.
+    fn mark_unsynced(&mut self, first: i64, last: i64) {
+        let mut streams = Vec::new();
+        let synced = self.watchers.iter_mut().filter(|(_, it)| !it.unsynced);
         for (key, watcher) in synced {
             watcher.next = watcher.next.max(first);
             if watcher.next <= last {
-                watcher.lagging = true;
-                self.streams[watcher.stream.0].begin_lagging(key_of(key), watcher.serial);
-                fallen.push(watcher.stream);
+                watcher.unsynced = true;
+                self.streams[watcher.stream.0].add_unsynced(key_of(key), watcher.serial);
+                streams.push(watcher.stream);
             }
         }
-        for stream in fallen {
-            self.announce(stream);
+        for stream in streams {
+            self.notify(stream);
         }
     }
 
-    /// One step of a watcher through the history; nothing if the watcher is gone, or has caught up without an event.
+    /// Reads the next part of the history for a watcher. `None` if the watcher was removed, or became synced without an
+    /// event.
     fn read_history(
         &mut self,
         view: &View,
@@ -496,35 +498,35 @@ impl Hub {
         let watcher = watcher.filter(|it| it.serial == serial)?;
         let id = watcher.id;
         let compact_revision = view.compact_revision();
-        if self.settings.planted().is(Plant::SkipsCompacted) {
+        if self.settings.failpoints().is(Failpoint::SkipsCompacted) {
             watcher.next = watcher.next.max(compact_revision);
         }
         if watcher.next < compact_revision {
             self.remove(key);
-            // Clients know the id to be taken until they cancel it themselves.
-            self.streams[stream.0].ended.insert(id);
+            // For clients the id is in use until they cancel the watcher.
+            self.streams[stream.0].compacted_ids.insert(id);
             let content = Content::Compacted { compact_revision };
             return Some(Next::Response(Response::new(id, 0, content)));
         }
-        let Slice { events, next } = catch_up::read(view, watcher, &self.settings);
+        let CatchUp { events, next } = catch_up::read(view, watcher, &self.settings);
         watcher.next = next;
-        watcher.lagging = next <= self.tail;
+        watcher.unsynced = next <= self.tail;
         let open = &mut self.streams[stream.0];
-        if watcher.lagging {
-            open.lag_on(key, serial);
+        if watcher.unsynced {
+            open.requeue_unsynced(key, serial);
         } else {
-            open.lagging -= 1;
+            open.unsynced -= 1;
         }
         let Some(parts) = events else {
-            return watcher.lagging.then_some(Next::Again);
+            return watcher.unsynced.then_some(Next::Again);
         };
         watcher.quiet = false;
-        let events = Events::new(parts, watcher.wants.fragments);
+        let events = Events::new(parts, watcher.options.fragments);
         let response = Response::new(id, self.tail, Content::Events(events));
         Some(Next::Response(self.cut_to_fit(stream, response)))
     }
 
-    /// Leaves of a response what may go in one message, and puts the rest back.
+    /// Splits a response that is too large for one message, and puts the rest back into the queue.
     fn cut_to_fit(&mut self, stream: StreamKey, mut response: Response) -> Response {
         if let Content::Events(events) = &mut response.content
             && let Some(rest) = events.cut(self.settings.fragment_bytes)
@@ -535,9 +537,9 @@ impl Hub {
         response
     }
 
-    /// The interval of a stream's regular progress: streams do not all speak up at once.
+    /// The progress interval of a stream. It varies, so that not all streams send at the same time.
     fn interval_of(&self, stream: usize) -> Duration {
-        let jitter = u32::try_from(scrambled(stream as u64) % 1024).expect("it is below 1,024");
+        let jitter = u32::try_from(split_mix(stream as u64) % 1024).expect("a number below 1,024");
         self.settings.progress_interval + self.settings.progress_interval / 10 * jitter / 1024
     }
 }
@@ -546,15 +548,15 @@ fn key_of(index: usize) -> u32 {
     u32::try_from(index).expect("memory holds fewer than 2^32 watchers")
 }
 
-/// One event in its two forms, each encoded when it is first wanted.
-struct EventOnce<'a> {
+/// An event with and without its previous value. Each form is encoded on first use.
+struct LazyEvent<'a> {
     view: &'a View,
     record: &'a Record,
     plain: Option<EncodedEvent>,
     with_previous: Option<EncodedEvent>,
 }
 
-impl<'a> EventOnce<'a> {
+impl<'a> LazyEvent<'a> {
     fn new(view: &'a View, record: &'a Record) -> Self {
         Self {
             view,
@@ -580,8 +582,8 @@ impl<'a> EventOnce<'a> {
     }
 }
 
-/// The id in responses that are of no watcher.
-const OF_THE_STREAM: i64 = -1;
+/// The watch id in responses that belong to no watcher.
+const INVALID_WATCH_ID: i64 = -1;
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";

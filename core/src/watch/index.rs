@@ -1,19 +1,19 @@
-//! Index: from a changed key to the watchers that want to know.
+//! Index: finds the watchers of a changed key.
 
 use std::collections::BTreeMap;
 
 use super::intervals::{End, Intervals};
-use crate::key::Key;
+use crate::api::key::Key;
 
-/// The keys a watcher watches.
+/// The keys of a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct WatchRange {
     pub(super) start: Key,
-    /// None for exactly the start.
+    /// `None` for a single key.
     pub(super) end: Option<End>,
 }
 
-impl Span {
+impl WatchRange {
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             None => self.start.as_bytes() == key,
@@ -22,7 +22,7 @@ impl Span {
     }
 }
 
-/// All watchers by what they watch: those of one key apart from those of a range.
+/// All watchers by their keys. Watchers of a single key are separate from those of a range.
 #[derive(Debug)]
 pub(super) struct Index {
     keys: BTreeMap<Key, Vec<u32>>,
@@ -37,39 +37,39 @@ impl Index {
         }
     }
 
-    /// Files a watcher; the place it gets is needed to take it out again, and changes as [`Index::remove`] says.
-    pub(super) fn insert(&mut self, span: &Span, watcher: u32) -> usize {
-        let Some(end) = &span.end else {
-            let watchers = self.keys.entry(span.start.clone()).or_default();
+    /// Adds a watcher and returns its position, which [`Index::remove`] needs. Removing another watcher may change it.
+    pub(super) fn insert(&mut self, range: &WatchRange, watcher: u32) -> usize {
+        let Some(end) = &range.end else {
+            let watchers = self.keys.entry(range.start.clone()).or_default();
             watchers.push(watcher);
             return watchers.len() - 1;
         };
-        self.ranges.insert(&span.start, end, watcher)
+        self.ranges.insert(&range.start, end, watcher)
     }
 
-    /// Takes a watcher out; answers the watcher that has its place from now on, if there is one.
-    pub(super) fn remove(&mut self, span: &Span, place: usize) -> Option<u32> {
-        let Some(end) = &span.end else {
+    /// Removes a watcher. Returns the watcher that has its position now, if there is one.
+    pub(super) fn remove(&mut self, range: &WatchRange, position: usize) -> Option<u32> {
+        let Some(end) = &range.end else {
             let watchers = self
                 .keys
-                .get_mut(&span.start)
-                .expect("a watcher is filed under its key");
-            watchers.swap_remove(place);
-            let moved = watchers.get(place).copied();
+                .get_mut(&range.start)
+                .expect("the watcher is in the index");
+            watchers.swap_remove(position);
+            let moved = watchers.get(position).copied();
             if watchers.is_empty() {
-                self.keys.remove(&span.start);
+                self.keys.remove(&range.start);
             }
             return moved;
         };
-        self.ranges.remove(&span.start, end, place)
+        self.ranges.remove(&range.start, end, position)
     }
 
-    /// Appends every watcher of `key` to `found`, in an order that depends only on the history of the index.
-    pub(super) fn watching(&self, key: &[u8], found: &mut Vec<u32>) {
+    /// Appends all watchers of `key` to `found`. The order depends only on the calls so far, so it is deterministic.
+    pub(super) fn watchers_of(&self, key: &[u8], found: &mut Vec<u32>) {
         if let Some(watchers) = self.keys.get(key) {
             found.extend_from_slice(watchers);
         }
         self.ranges
-            .holding(key, &mut |watchers| found.extend_from_slice(watchers));
+            .containing(key, &mut |watchers| found.extend_from_slice(watchers));
     }
 }

@@ -1,22 +1,22 @@
-//! Intervals: which watched ranges hold a key, in logarithmic time.
+//! Intervals: finds all watched ranges that contain a key, in logarithmic time.
 
 use std::cmp::Ordering;
 
 use slab::Slab;
 
-use crate::key::Key;
+use crate::api::key::Key;
 
-/// Where a range ends.
+/// The end of a range.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum End {
-    /// Before this key.
+    /// The range ends before this key.
     Before(Key),
-    /// Nowhere.
+    /// The range has no end.
     Open,
 }
 
 impl End {
-    /// Whether `key` lies before the end.
+    /// Whether the end is after `key`.
     pub(super) fn is_beyond(&self, key: &[u8]) -> bool {
         match self {
             End::Before(end) => key < end.as_bytes(),
@@ -25,28 +25,29 @@ impl End {
     }
 }
 
-/// Sets of members filed under ranges; equal ranges share one set.
+/// Maps key ranges to sets of watchers. Equal ranges share one set.
 ///
-/// A treap ordered by start and end, in which every node knows the farthest end below it (an interval tree: Cormen et
-/// al., Introduction to Algorithms, 14.3). Its priorities come from a counter, so equal histories give equal trees.
+/// This is an interval tree (Cormen et al., Introduction to Algorithms, 14.3): a treap ordered by start and end, in
+/// which each node has the greatest end in its subtree. The priorities are computed from a counter, so equal operations
+/// give equal trees.
 #[derive(Debug)]
 pub(super) struct Intervals {
     nodes: Slab<Node>,
     root: Link,
-    /// Drawn priorities so far.
-    drawn: u64,
+    /// Number of priorities used so far.
+    priorities_used: u64,
 }
 
 #[derive(Debug)]
 struct Node {
     start: Key,
     end: End,
-    /// The farthest end of this node and all below it.
-    farthest: End,
+    /// The greatest end in the subtree of this node.
+    max_end: End,
     priority: u64,
     left: Link,
     right: Link,
-    members: Vec<u32>,
+    watchers: Vec<u32>,
 }
 
 type Link = Option<usize>;
@@ -56,38 +57,36 @@ impl Intervals {
         Intervals {
             nodes: Slab::new(),
             root: None,
-            drawn: 0,
+            priorities_used: 0,
         }
     }
 
-    /// Files `member` under [start, end); answers its place among the members of that range.
-    pub(super) fn insert(&mut self, start: &Key, end: &End, member: u32) -> usize {
+    /// Adds a watcher to the range [start, end). Returns its position among the watchers of that range.
+    pub(super) fn insert(&mut self, start: &Key, end: &End, watcher: u32) -> usize {
         let node = match self.find(start, end) {
             Some(node) => node,
             None => self.add(start, end),
         };
-        let members = &mut self.nodes[node].members;
-        members.push(member);
-        members.len() - 1
+        let watchers = &mut self.nodes[node].watchers;
+        watchers.push(watcher);
+        watchers.len() - 1
     }
 
-    /// Takes out the member at `place`; answers the member that has that place now, if another moved there.
-    pub(super) fn remove(&mut self, start: &Key, end: &End, place: usize) -> Option<u32> {
-        let node = self
-            .find(start, end)
-            .expect("a member is filed under its range");
-        let members = &mut self.nodes[node].members;
-        members.swap_remove(place);
-        let moved = members.get(place).copied();
-        if members.is_empty() {
-            self.root = self.without(self.root, start, end);
+    /// Removes the watcher at `position`. Returns the watcher that has this position now, if there is one.
+    pub(super) fn remove(&mut self, start: &Key, end: &End, position: usize) -> Option<u32> {
+        let node = self.find(start, end).expect("the watcher has this range");
+        let watchers = &mut self.nodes[node].watchers;
+        watchers.swap_remove(position);
+        let moved = watchers.get(position).copied();
+        if watchers.is_empty() {
+            self.root = self.remove_node(self.root, start, end);
             self.nodes.remove(node);
         }
         moved
     }
 
-    /// Calls `visit` with the members of every range that holds `key`.
-    pub(super) fn holding(&self, key: &[u8], visit: &mut dyn FnMut(&[u32])) {
+    /// Calls `visit` with the watchers of every range that contains `key`.
+    pub(super) fn containing(&self, key: &[u8], visit: &mut dyn FnMut(&[u32])) {
         self.visit(self.root, key, visit);
     }
 
@@ -95,13 +94,13 @@ impl Intervals {
         let Some(node) = link.map(|index| &self.nodes[index]) else {
             return;
         };
-        if !node.farthest.is_beyond(key) {
+        if !node.max_end.is_beyond(key) {
             return;
         }
         self.visit(node.left, key, visit);
         if node.start.as_bytes() <= key {
             if node.end.is_beyond(key) {
-                visit(&node.members);
+                visit(&node.watchers);
             }
             self.visit(node.right, key, visit);
         }
@@ -120,15 +119,15 @@ impl Intervals {
     }
 
     fn add(&mut self, start: &Key, end: &End) -> usize {
-        self.drawn += 1;
+        self.priorities_used += 1;
         let node = self.nodes.insert(Node {
             start: start.clone(),
             end: end.clone(),
-            farthest: end.clone(),
-            priority: scrambled(self.drawn),
+            max_end: end.clone(),
+            priority: split_mix(self.priorities_used),
             left: None,
             right: None,
-            members: Vec::new(),
+            watchers: Vec::new(),
         });
         let (before, after) = self.split(self.root, start, end);
         let left = self.join(before, Some(node));
@@ -136,23 +135,23 @@ impl Intervals {
         node
     }
 
-    /// The tree below `link` without the node of this range.
-    fn without(&mut self, link: Link, start: &Key, end: &End) -> Link {
-        let index = link.expect("the range to remove is in the tree");
+    /// Removes the node of this range from the subtree `link`.
+    fn remove_node(&mut self, link: Link, start: &Key, end: &End) -> Link {
+        let index = link.expect("the tree contains the range");
         match self.order(start, end, index) {
             Ordering::Equal => return self.join(self.nodes[index].left, self.nodes[index].right),
             Ordering::Less => {
-                self.nodes[index].left = self.without(self.nodes[index].left, start, end);
+                self.nodes[index].left = self.remove_node(self.nodes[index].left, start, end);
             }
             Ordering::Greater => {
-                self.nodes[index].right = self.without(self.nodes[index].right, start, end);
+                self.nodes[index].right = self.remove_node(self.nodes[index].right, start, end);
             }
         }
-        self.measure(index);
+        self.update_max_end(index);
         link
     }
 
-    /// Cuts a tree into what lies before a range and what lies after it.
+    /// Splits a tree into the ranges before and after the given one.
     fn split(&mut self, link: Link, start: &Key, end: &End) -> (Link, Link) {
         let Some(index) = link else {
             return (None, None);
@@ -160,42 +159,42 @@ impl Intervals {
         if self.order(start, end, index).is_lt() {
             let (before, after) = self.split(self.nodes[index].left, start, end);
             self.nodes[index].left = after;
-            self.measure(index);
+            self.update_max_end(index);
             (before, link)
         } else {
             let (before, after) = self.split(self.nodes[index].right, start, end);
             self.nodes[index].right = before;
-            self.measure(index);
+            self.update_max_end(index);
             (link, after)
         }
     }
 
-    /// Joins two trees of which the first lies before the second.
+    /// Joins two trees. All ranges of the first must be before those of the second.
     fn join(&mut self, before: Link, after: Link) -> Link {
         let (Some(left), Some(right)) = (before, after) else {
             return before.or(after);
         };
         if self.nodes[left].priority >= self.nodes[right].priority {
             self.nodes[left].right = self.join(self.nodes[left].right, after);
-            self.measure(left);
+            self.update_max_end(left);
             before
         } else {
             self.nodes[right].left = self.join(before, self.nodes[right].left);
-            self.measure(right);
+            self.update_max_end(right);
             after
         }
     }
 
-    fn measure(&mut self, index: usize) {
+    fn update_max_end(&mut self, index: usize) {
         let node = &self.nodes[index];
         let below = [node.left, node.right];
-        let farthest = below
+        let max_end = below
             .into_iter()
             .flatten()
-            .map(|child| &self.nodes[child].farthest)
+            .map(|child| &self.nodes[child].max_end)
             .fold(&node.end, Ord::max)
             .clone();
-        self.nodes[index].farthest = farthest;
+        self.nodes[index].max_end = max_end;
     }
 
     fn order(&self, start: &Key, end: &End, index: usize) -> Ordering {
@@ -204,8 +203,8 @@ impl Intervals {
     }
 }
 
-/// Spreads consecutive numbers evenly (the finalizer of SplitMix64).
-pub(super) fn scrambled(number: u64) -> u64 {
+/// Maps consecutive numbers to evenly distributed ones (the finalizer of SplitMix64).
+pub(super) fn split_mix(number: u64) -> u64 {
     let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -229,26 +228,26 @@ mod tests {
         }
     }
 
-    fn holding(intervals: &Intervals, at: u8) -> Vec<u32> {
+    fn containing(intervals: &Intervals, at: u8) -> Vec<u32> {
         let mut found = Vec::new();
-        intervals.holding(&[at], &mut |members| found.extend_from_slice(members));
+        intervals.containing(&[at], &mut |watchers| found.extend_from_slice(watchers));
         found.sort_unstable();
         found
     }
 
     #[test]
-    fn a_range_holds_its_start_but_not_its_end() {
+    fn a_range_contains_its_start_but_not_its_end() {
         let mut intervals = Intervals::new();
         intervals.insert(&key(3), &end(5), 7);
         intervals.insert(&key(4), &End::Open, 8);
         assert_eq!(
-            [2, 3, 4, 5, 200].map(|at| holding(&intervals, at)),
+            [2, 3, 4, 5, 200].map(|at| containing(&intervals, at)),
             [vec![], vec![7], vec![7, 8], vec![8], vec![8]]
         );
     }
 
     #[test]
-    fn many_ranges_make_a_shallow_tree() {
+    fn the_tree_is_shallow() {
         let mut intervals = Intervals::new();
         for number in 0..4096_u32 {
             let start = Key::from(&number.to_be_bytes()[..]);
@@ -267,23 +266,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_ranges_found_are_those_a_plain_list_finds(
+        fn the_tree_finds_the_same_ranges_as_a_list(
             steps in prop::collection::vec((0u8..20, 1u8..24, any::<bool>(), 0usize..64), 1..200)
         ) {
             let mut intervals = Intervals::new();
-            // Range, member, and its place, which moves when others leave.
+            // Range, watcher and its position. Removing other watchers may change the position.
             let mut listed: Vec<(u8, u8, u32, usize)> = Vec::new();
-            for (member, (from, width, remove, which)) in (0u32..).zip(steps) {
+            for (watcher, (from, width, remove, which)) in (0u32..).zip(steps) {
                 if remove && !listed.is_empty() {
-                    let (from, to, _, place) = listed.swap_remove(which % listed.len());
-                    if let Some(moved) = intervals.remove(&key(from), &end(to), place) {
-                        let it = listed.iter_mut().find(|it| it.2 == moved).expect("it is listed");
-                        it.3 = place;
+                    let (from, to, _, position) = listed.swap_remove(which % listed.len());
+                    if let Some(moved) = intervals.remove(&key(from), &end(to), position) {
+                        let it = listed.iter_mut().find(|it| it.2 == moved).expect("a listed watcher");
+                        it.3 = position;
                     }
                 } else {
                     let to = from + width;
-                    let place = intervals.insert(&key(from), &end(to), member);
-                    listed.push((from, to, member, place));
+                    let position = intervals.insert(&key(from), &end(to), watcher);
+                    listed.push((from, to, watcher, position));
                 }
                 for at in 0..24 {
                     let mut expected: Vec<u32> = listed
@@ -292,7 +291,7 @@ mod tests {
                         .map(|it| it.2)
                         .collect();
                     expected.sort_unstable();
-                    prop_assert_eq!(holding(&intervals, at), expected);
+                    prop_assert_eq!(containing(&intervals, at), expected);
                 }
             }
             prop_assert_eq!(intervals.nodes.len(), {

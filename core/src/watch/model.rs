@@ -1,7 +1,7 @@
-//! A naive watch hub for tests: a list of watchers, and the whole history scanned for every question.
+//! A simple watch hub for tests. It has a list of watchers and searches the whole history every time.
 //!
-//! It delivers nothing. It says what each watcher must receive in total, and what it may be told. How far the real
-//! hub has come is its own affair, as long as it tells the model: [`WatchModel::delivered`].
+//! It sends nothing. It knows which events each watcher must receive and which responses are allowed. The real hub may
+//! be at any point, as long as the test reports it with [`WatchModel::delivered`].
 
 use std::collections::BTreeMap;
 
@@ -10,18 +10,18 @@ use metastore_proto::etcdserverpb::watch_create_request::FilterType;
 use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::mvccpb::{Event, KeyValue};
 
-use crate::key::KeyRange;
+use crate::api::key::KeyRange;
 use crate::mvcc::Change;
 
-/// A watcher's place in the list of all that were ever created.
+/// The index of a watcher among all watchers ever created.
 pub(crate) type Handle = usize;
 
 pub(crate) struct WatchModel {
-    /// By revision; 0 and 1 have no events. Without previous records.
+    /// Events by revision, without previous values. Revisions 0 and 1 have none.
     revisions: Vec<Vec<Event>>,
     compactions: Vec<i64>,
     watchers: Vec<ModelWatcher>,
-    /// The id the server would choose next, by stream.
+    /// The next watch id that the server chooses, by stream.
     next_ids: BTreeMap<u64, i64>,
 }
 
@@ -29,32 +29,32 @@ struct ModelWatcher {
     stream: u64,
     watch_id: i64,
     create: WatchCreateRequest,
-    /// The first revision it wants.
+    /// The first revision to receive.
     start: i64,
-    /// The first revision that is not known to be delivered.
+    /// The first revision that may not be delivered yet.
     needed: i64,
-    /// Its start was compacted before it was created.
-    too_late: bool,
-    /// The revision when it was cancelled.
+    /// Whether its start was compacted before it was created.
+    starts_compacted: bool,
+    /// The revision at which it was cancelled.
     ended: Option<i64>,
-    /// The client has cancelled it, so that its id is free.
-    forgotten: bool,
+    /// Whether the client has cancelled it. Then its id is free.
+    cancelled_by_client: bool,
 }
 
-/// A watcher came to be.
+/// A new watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Created {
     pub(crate) handle: Handle,
     pub(crate) watch_id: i64,
-    /// For the header.
+    /// The revision in the header.
     pub(crate) revision: i64,
 }
 
-/// Whether something is due.
+/// Whether a response is expected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Due<T> {
     Never,
-    /// If the watcher, or one of the stream, lags behind.
+    /// Depends on whether a watcher of the stream is still unsynced.
     Perhaps(T),
     Certainly(T),
 }
@@ -77,7 +77,7 @@ impl WatchModel {
         self.compactions.last().copied().unwrap_or(-1)
     }
 
-    /// The changes of one command; none make no revision.
+    /// Adds the changes of one command. Without changes there is no new revision.
     pub(crate) fn apply(&mut self, changes: &[Change]) {
         if changes.is_empty() {
             return;
@@ -96,13 +96,13 @@ impl WatchModel {
         self.revisions.push(events.collect());
     }
 
-    /// A compaction that the store accepted.
+    /// Adds a compaction that the store accepted.
     pub(crate) fn compact(&mut self, revision: i64) {
         assert!(self.compact_revision() < revision && revision <= self.revision());
         self.compactions.push(revision);
     }
 
-    /// Creates a watcher, or tells the reasons to refuse it: of several, any may be given.
+    /// Creates a watcher, or returns all errors that apply. The hub may respond with any of them.
     pub(crate) fn create(
         &mut self,
         stream: u64,
@@ -112,18 +112,18 @@ impl WatchModel {
         if create.key.is_empty() {
             create.key = vec![0];
         }
-        let reasons = self.refusals(stream, &create);
+        let reasons = self.create_errors(stream, &create);
         if !reasons.is_empty() {
             return Err(reasons);
         }
         let revision = self.revision();
         let start = match create.start_revision {
             0 => revision + 1,
-            asked => asked,
+            requested => requested,
         };
         let watch_id = match create.watch_id {
             0 => self.choose_id(stream),
-            asked => asked,
+            requested => requested,
         };
         self.watchers.push(ModelWatcher {
             stream,
@@ -131,9 +131,9 @@ impl WatchModel {
             create,
             start,
             needed: start,
-            too_late: start < self.compact_revision(),
+            starts_compacted: start < self.compact_revision(),
             ended: None,
-            forgotten: false,
+            cancelled_by_client: false,
         });
         Ok(Created {
             handle: self.watchers.len() - 1,
@@ -142,49 +142,55 @@ impl WatchModel {
         })
     }
 
-    /// A client's wish to cancel; `None`, and no response, if the stream has no such watcher.
+    /// Cancels a watcher. `None` if the stream has no such watcher; then there is no response.
     pub(crate) fn cancel(&mut self, stream: u64, watch_id: i64) -> Option<Handle> {
-        let handle = self.holder(stream, watch_id)?;
+        let handle = self.find(stream, watch_id)?;
         let revision = self.revision();
         let watcher = &mut self.watchers[handle];
         watcher.ended.get_or_insert(revision);
-        watcher.forgotten = true;
+        watcher.cancelled_by_client = true;
         Some(handle)
     }
 
-    /// The client was handed everything up to `revision`.
+    /// Records that the client has received everything up to `revision`.
     pub(crate) fn delivered(&mut self, handle: Handle, revision: i64) {
         assert!(revision <= self.revision());
         let watcher = &mut self.watchers[handle];
         watcher.needed = watcher.needed.max(revision + 1);
     }
 
-    /// Whether a watcher is cancelled by compaction, and which boundaries may then be named.
+    /// Whether a watcher is cancelled as compacted, and the compact revisions that the response may have.
     pub(crate) fn compacted(&self, handle: Handle) -> Due<Vec<i64>> {
         let watcher = &self.watchers[handle];
-        let passed = |boundary: &i64| *boundary > watcher.needed;
-        let boundaries: Vec<i64> = self.compactions.iter().copied().filter(passed).collect();
-        match (watcher.ended, watcher.too_late, boundaries.is_empty()) {
+        let is_above = |revision: &i64| *revision > watcher.needed;
+        let revisions: Vec<i64> = self.compactions.iter().copied().filter(is_above).collect();
+        match (
+            watcher.ended,
+            watcher.starts_compacted,
+            revisions.is_empty(),
+        ) {
             (Some(_), ..) | (None, false, true) => Due::Never,
-            (None, true, _) => Due::Certainly(boundaries),
-            (None, false, false) => Due::Perhaps(boundaries),
+            (None, true, _) => Due::Certainly(revisions),
+            (None, false, false) => Due::Perhaps(revisions),
         }
     }
 
-    /// The real hub cancelled a watcher and named `boundary`; it keeps its id until the client cancels it.
-    pub(crate) fn cancel_compacted(&mut self, handle: Handle, boundary: i64) -> Result<(), String> {
+    /// Records that the hub cancelled a watcher as compacted at this revision. The id stays in use until the client
+    /// cancels it.
+    pub(crate) fn cancel_compacted(&mut self, handle: Handle, revision: i64) -> Result<(), String> {
         match self.compacted(handle) {
-            Due::Perhaps(allowed) | Due::Certainly(allowed) if allowed.contains(&boundary) => {
+            Due::Perhaps(allowed) | Due::Certainly(allowed) if allowed.contains(&revision) => {
                 self.watchers[handle].ended = Some(self.revision());
                 Ok(())
             }
             due => Err(format!(
-                "watcher {handle} was cancelled at {boundary}, due was {due:?}"
+                "watcher {handle} was cancelled at {revision}, expected {due:?}"
             )),
         }
     }
 
-    /// The answer to a progress request. Never on a stream without watchers, or with one that has not begun.
+    /// The response to a progress request. There is none for a stream without watchers, or if one has not reached its
+    /// start.
     pub(crate) fn progress(&self, stream: u64) -> Due<i64> {
         let revision = self.revision();
         let running = self.watchers.iter();
@@ -193,7 +199,7 @@ impl WatchModel {
         let mut caught_up = true;
         for watcher in running {
             count += 1;
-            if watcher.create.start_revision > revision || watcher.too_late {
+            if watcher.create.start_revision > revision || watcher.starts_compacted {
                 return Due::Never;
             }
             caught_up &= watcher.needed > revision;
@@ -205,7 +211,7 @@ impl WatchModel {
         }
     }
 
-    /// Everything a watcher must receive by now, or until its end, with the previous record if it asked for it.
+    /// All events that a watcher must receive up to now, or until it was cancelled.
     pub(crate) fn must_receive(&self, handle: Handle) -> Vec<Event> {
         let watcher = &self.watchers[handle];
         let mut events = Vec::new();
@@ -213,14 +219,15 @@ impl WatchModel {
         for event in self.revisions.iter().flatten() {
             let kv = event.kv.as_ref().expect("every event has a record");
             let revision = kv.mod_revision;
-            let timely = watcher.start <= revision && revision <= last && !watcher.too_late;
-            if !timely || !wants(&watcher.create, event) {
+            let is_in_time =
+                watcher.start <= revision && revision <= last && !watcher.starts_compacted;
+            if !is_in_time || !matches(&watcher.create, event) {
                 continue;
             }
             let created = kv.create_revision == revision;
-            let asked = watcher.create.prev_kv && !created;
+            let requested = watcher.create.prev_kv && !created;
             events.push(Event {
-                prev_kv: asked
+                prev_kv: requested
                     .then(|| self.record_before(revision, &kv.key))
                     .flatten(),
                 ..event.clone()
@@ -229,10 +236,9 @@ impl WatchModel {
         events
     }
 
-    /// Judges all that one watcher received. `drained`: the real hub says that nothing is left to hand out.
+    /// Checks all events that a watcher received. `drained` means that the hub has nothing more to send.
     ///
-    /// A cancelled watcher may miss whole revisions at the end that were not yet delivered. A previous record may
-    /// be missing where it was compacted.
+    /// A cancelled watcher may miss whole revisions at the end. Previous values may be missing if they were compacted.
     pub(crate) fn check(
         &self,
         handle: Handle,
@@ -242,37 +248,37 @@ impl WatchModel {
         let watcher = &self.watchers[handle];
         let due = self.must_receive(handle);
         for (index, event) in received.iter().enumerate() {
-            let wanted = due.get(index);
-            let bare = wanted.map(|wanted| Event {
+            let expected = due.get(index);
+            let without_previous = expected.map(|expected| Event {
                 prev_kv: None,
-                ..wanted.clone()
+                ..expected.clone()
             });
             let compacted =
-                wanted.is_some_and(|wanted| revision_of(wanted) <= self.compact_revision());
-            if wanted != Some(event) && !(compacted && bare.as_ref() == Some(event)) {
+                expected.is_some_and(|expected| revision_of(expected) <= self.compact_revision());
+            if expected != Some(event) && !(compacted && without_previous.as_ref() == Some(event)) {
                 return Err(format!(
-                    "watcher {handle}, event {index}: {event:?}, due was {wanted:?}"
+                    "watcher {handle}, event {index}: {event:?}, expected {expected:?}"
                 ));
             }
         }
         let Some(missing) = due.get(received.len()) else {
             return Ok(());
         };
-        let excused = !drained || watcher.ended.is_some();
-        let halved = received.last().map(revision_of) == Some(revision_of(missing));
-        match excused && !halved && revision_of(missing) >= watcher.needed {
+        let may_miss_events = !drained || watcher.ended.is_some();
+        let is_split = received.last().map(revision_of) == Some(revision_of(missing));
+        match may_miss_events && !is_split && revision_of(missing) >= watcher.needed {
             true => Ok(()),
             false => Err(format!("watcher {handle} misses {missing:?}")),
         }
     }
 
-    fn refusals(&self, stream: u64, create: &WatchCreateRequest) -> Vec<&'static str> {
+    fn create_errors(&self, stream: u64, create: &WatchCreateRequest) -> Vec<&'static str> {
         let mut reasons = Vec::new();
         let end = &create.range_end;
         if !end.is_empty() && *end != [0] && *end <= create.key {
             reasons.push("mvcc: watcher range is empty");
         }
-        if create.watch_id != 0 && self.holder(stream, create.watch_id).is_some() {
+        if create.watch_id != 0 && self.find(stream, create.watch_id).is_some() {
             reasons.push("mvcc: duplicate watch ID provided on the WatchStream");
         }
         if create.start_revision < 0 {
@@ -283,20 +289,20 @@ impl WatchModel {
 
     fn choose_id(&mut self, stream: u64) -> i64 {
         let mut id = self.next_ids.get(&stream).copied().unwrap_or(0);
-        while self.holder(stream, id).is_some() {
+        while self.find(stream, id).is_some() {
             id += 1;
         }
         self.next_ids.insert(stream, id + 1);
         id
     }
 
-    fn holder(&self, stream: u64, watch_id: i64) -> Option<Handle> {
+    fn find(&self, stream: u64, watch_id: i64) -> Option<Handle> {
         self.watchers.iter().position(|watcher| {
-            watcher.stream == stream && watcher.watch_id == watch_id && !watcher.forgotten
+            watcher.stream == stream && watcher.watch_id == watch_id && !watcher.cancelled_by_client
         })
     }
 
-    /// The record of a key before a revision, all its own changes left out.
+    /// The value of a key before a revision.
     fn record_before(&self, revision: i64, key: &[u8]) -> Option<KeyValue> {
         let mut of_key = self.revisions.iter().flatten().filter(|event| {
             let same_key = event.kv.as_ref().is_some_and(|kv| kv.key == key);
@@ -309,7 +315,7 @@ impl WatchModel {
     }
 }
 
-fn wants(create: &WatchCreateRequest, event: &Event) -> bool {
+fn matches(create: &WatchCreateRequest, event: &Event) -> bool {
     let filter = match event.r#type == EventType::Put as i32 {
         true => FilterType::Noput,
         false => FilterType::Nodelete,

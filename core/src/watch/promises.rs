@@ -1,16 +1,16 @@
 //! The promises a watcher was given, judged from what it received against what really happened.
 //!
-//! A test or simulation keeps the committed [`History`], records what one watcher received, and calls [`judge`].
+//! A test or simulation keeps the committed [`History`], records what one watcher received, and calls [`check_watcher`].
 //! A run that was cut off anywhere is judged by the same promises; what must have arrived by then is said with
 //! [`Watched::complete_to`].
 //!
 //! ```
-//! use metastore_core::watch::promises::{History, Watched, judge};
+//! use metastore_core::watch::promises::{History, Watched, check_watcher};
 //! # use metastore_proto::etcdserverpb::WatchCreateRequest;
 //! let history = History::new();
 //! let create = WatchCreateRequest::default();
 //! let nothing_yet = Watched::of(&create, &[]);
-//! assert_eq!(judge(&history, &nothing_yet), Ok(()));
+//! assert_eq!(check_watcher(&history, &nothing_yet), Ok(()));
 //! ```
 
 mod delivery;
@@ -124,10 +124,10 @@ impl<'a> Watched<'a> {
     }
 }
 
-/// Judges one watcher; the first promise found broken is told.
+/// Checks one watcher; the first promise found broken is told.
 ///
 /// The history must be at least as new as anything the watcher received.
-pub fn judge(history: &History, watched: &Watched<'_>) -> Result<(), Broken> {
+pub fn check_watcher(history: &History, watched: &Watched<'_>) -> Result<(), Broken> {
     let Some(start) = opening::start_of(history, watched)? else {
         return Ok(());
     };

@@ -1,4 +1,4 @@
-//! Responses: what a watch stream says, with the events as bytes that many responses may share.
+//! The responses of a watch stream. Encoded events can be shared by many responses.
 
 use bytes::BufMut;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
@@ -6,53 +6,53 @@ use prost::Message as _;
 
 use super::event::EncodedEvent;
 
-/// One message of a watch stream.
+/// A response of a watch stream.
 #[derive(Clone, Debug)]
 pub struct Response {
-    /// The watcher it is of; -1 for a refused one, and where it is of the whole stream.
+    /// The id of the watcher. -1 if the response belongs to no watcher.
     pub watch_id: i64,
     /// The revision in its header.
     pub revision: i64,
-    /// What it says.
+    /// The content.
     pub content: Content,
 }
 
-/// What a response says.
+/// The content of a response.
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// The watcher exists from now on.
+    /// The watcher was created.
     Created,
-    /// The watcher was not created; why, in the words that clients know.
+    /// The watcher was not created. Has the exact text of etcd.
     Refused(&'static str),
     /// The watcher was cancelled on request.
     Canceled,
-    /// The watcher was cancelled because what it needs next has been compacted.
+    /// The watcher was cancelled because its next revision was compacted.
     Compacted {
-        /// The oldest revision that can still be watched.
+        /// The oldest revision that can be watched.
         compact_revision: i64,
     },
     /// All events up to the header's revision have been sent.
     Progress,
-    /// Something happened.
+    /// Events of the watcher.
     Events(Events),
 }
 
-/// The events of one response, whole revisions unless cut into fragments.
+/// The events of one response. Revisions are complete, except in fragments.
 #[derive(Clone, Debug)]
 pub struct Events {
     pub(super) parts: Parts,
-    /// Whether its reader takes it in several parts.
+    /// Whether the response may be fragmented.
     may_cut: bool,
-    /// Whether more of the same response follows in another one.
+    /// Whether another fragment follows.
     more: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Parts {
-    /// The usual case, without an allocation of its own.
+    /// The usual case. Needs no allocation.
     One(EncodedEvent),
     Many(Vec<EncodedEvent>),
-    /// Encoded for one watcher alone: the bytes, and where each event ends.
+    /// Events encoded for a single watcher: the bytes and the end offset of each event.
     Packed {
         bytes: Vec<u8>,
         ends: Vec<usize>,
@@ -68,18 +68,16 @@ impl Response {
         }
     }
 
-    /// Appends the message as the API has it. `stamp` is a header of the member; its revision is replaced.
+    /// Appends the encoded `WatchResponse`. `stamp` has the other fields of the header.
     pub fn encode(&self, stamp: &ResponseHeader, bytes: &mut impl BufMut) {
         let envelope = self.envelope(stamp);
-        envelope
-            .encode(bytes)
-            .expect("the buffers of responses grow");
+        envelope.encode(bytes).expect("the buffer grows");
         if let Content::Events(events) = &self.content {
             events.encode(bytes);
         }
     }
 
-    /// The length of what [`Response::encode`] appends.
+    /// The size of what [`Response::encode`] appends, in bytes.
     pub fn encoded_len(&self, stamp: &ResponseHeader) -> usize {
         let events = match &self.content {
             Content::Events(events) => events.bytes(),
@@ -88,7 +86,7 @@ impl Response {
         self.envelope(stamp).encoded_len() + events
     }
 
-    /// Everything but the events, which come last on the wire.
+    /// The message without its events. They are encoded last.
     fn envelope(&self, stamp: &ResponseHeader) -> WatchResponse {
         let header = ResponseHeader {
             revision: self.revision,
@@ -127,8 +125,8 @@ impl Response {
         }
     }
 
-    /// What the response holds in memory at most, shared bytes counted in full.
-    pub(super) fn weight(&self) -> usize {
+    /// The maximum size in memory, in bytes. Shared events count in full.
+    pub(super) fn memory_bytes(&self) -> usize {
         let events = match &self.content {
             Content::Events(events) => events.bytes(),
             _ => 0,
@@ -154,7 +152,8 @@ impl Events {
         }
     }
 
-    /// Cuts off what goes beyond `bytes_max`, but never the first event; what is cut off follows in another response.
+    /// Splits the events at `bytes_max` bytes, but after the first event at the earliest. Returns the rest for another
+    /// response.
     pub(super) fn cut(&mut self, bytes_max: usize) -> Option<Events> {
         if !self.may_cut || self.bytes() < bytes_max {
             return None;

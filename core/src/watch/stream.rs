@@ -1,63 +1,63 @@
-//! Stream: what one watch stream has to say next, within a number of bytes.
+//! Stream: the queued responses of one watch stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::response::Response;
 
-/// The watchers of one stream and the responses that wait to be read.
+/// The watchers of a stream and its queued responses.
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, u32>,
-    /// The ids of watchers that a compaction ended and that the client has not cancelled yet.
-    pub(super) ended: BTreeSet<i64>,
-    /// How many of them read the history.
-    pub(super) lagging: usize,
-    /// Watchers that asked for regular progress.
+    /// Ids of watchers that were cancelled as compacted. The client has not cancelled them yet.
+    pub(super) compacted_ids: BTreeSet<i64>,
+    /// Number of unsynced watchers.
+    pub(super) unsynced: usize,
+    /// Number of watchers with progress notifications.
     pub(super) progress_watchers: usize,
-    /// When the next regular progress is due, while any asked for it.
+    /// The time of the next progress notification. Valid if any watcher requested them.
     pub(super) progress_at: Duration,
-    /// No watcher of this stream was asked to start later than here.
+    /// An upper bound of the start revisions of all watchers.
     pub(super) latest_start: i64,
-    /// Whether the reader knows that there is something to read.
-    pub(super) announced: bool,
+    /// Whether the reader was notified of new responses.
+    pub(super) notified: bool,
     queue: VecDeque<Response>,
-    /// The watchers that read the history, in turn: key and serial, and how many responses must have been taken before.
-    /// It may name watchers that are gone.
+    /// The queue of unsynced watchers: key, serial, and the number of responses that must be taken before this watcher
+    /// reads the history. It may contain removed watchers.
     history: VecDeque<(u32, u64, u64)>,
     queued_bytes: usize,
-    /// Responses taken so far, and put so far.
+    /// Number of responses taken from the queue and put into it so far.
     taken: u64,
     put: u64,
     next_id: i64,
-    /// Whether the next turn is the history's, where both have something.
-    history_turn: bool,
-    /// Whether the first response of the queue continues the one taken last.
-    in_parts: bool,
+    /// Whether the history comes next, if there are queued responses too.
+    history_is_next: bool,
+    /// Whether the next response continues the last one.
+    continues_last: bool,
 }
 
 impl Stream {
     pub(super) fn new() -> Self {
         Self {
             watchers: BTreeMap::new(),
-            ended: BTreeSet::new(),
-            lagging: 0,
+            compacted_ids: BTreeSet::new(),
+            unsynced: 0,
             progress_watchers: 0,
             progress_at: Duration::ZERO,
             latest_start: 0,
-            announced: false,
+            notified: false,
             queue: VecDeque::new(),
             history: VecDeque::new(),
             queued_bytes: 0,
             taken: 0,
             put: 0,
             next_id: 0,
-            history_turn: false,
-            in_parts: false,
+            history_is_next: false,
+            continues_last: false,
         }
     }
 
-    /// Whether live events may be kept for the reader.
+    /// Whether live events may be queued.
     pub(super) fn has_room(&self, bytes_max: usize) -> bool {
         self.queued_bytes < bytes_max
     }
@@ -67,31 +67,31 @@ impl Stream {
     }
 
     pub(super) fn put(&mut self, response: Response) {
-        self.queued_bytes += response.weight();
+        self.queued_bytes += response.memory_bytes();
         self.put += 1;
         self.queue.push_back(response);
     }
 
-    /// Puts back what is left of a response that was cut; it comes next, as readers expect the parts in a row.
+    /// Puts the rest of a fragmented response back. It comes next, because clients expect fragments in a row.
     pub(super) fn put_back(&mut self, response: Response) {
-        self.queued_bytes += response.weight();
+        self.queued_bytes += response.memory_bytes();
         self.taken = self
             .taken
             .checked_sub(1)
-            .expect("at least its creation was taken before a watcher says anything");
-        self.in_parts = true;
+            .expect("the response to the creation was taken before");
+        self.continues_last = true;
         self.queue.push_front(response);
     }
 
-    /// Takes the next response, unless it is the turn of a watcher that reads the history.
+    /// Takes the next response. `None` if an unsynced watcher comes next.
     pub(super) fn take(&mut self) -> Option<Response> {
-        if self.history_turn && !self.in_parts && self.may_read_history() {
+        if self.history_is_next && !self.continues_last && self.may_read_history() {
             return None;
         }
-        self.history_turn = true;
-        self.in_parts = false;
+        self.history_is_next = true;
+        self.continues_last = false;
         let response = self.queue.pop_front()?;
-        self.queued_bytes -= response.weight();
+        self.queued_bytes -= response.memory_bytes();
         self.taken += 1;
         if self.queue.is_empty() {
             self.queue.shrink_to(IDLE_ENTRIES);
@@ -99,18 +99,18 @@ impl Stream {
         Some(response)
     }
 
-    /// A watcher reads the history from now on, after the responses that wait already.
-    pub(super) fn begin_lagging(&mut self, watcher: u32, serial: u64) {
-        self.lagging += 1;
+    /// Queues a watcher that became unsynced, behind all queued responses.
+    pub(super) fn add_unsynced(&mut self, watcher: u32, serial: u64) {
+        self.unsynced += 1;
         self.history.push_back((watcher, serial, self.put));
     }
 
-    /// The watcher whose turn it is to read the history, by key and serial. It may be gone.
-    pub(super) fn next_lagging(&mut self) -> Option<(u32, u64)> {
+    /// The next watcher that reads the history, by key and serial. It may have been removed.
+    pub(super) fn next_unsynced(&mut self) -> Option<(u32, u64)> {
         if !self.may_read_history() {
             return None;
         }
-        self.history_turn = false;
+        self.history_is_next = false;
         let (watcher, serial, _) = self.history.pop_front()?;
         if self.history.is_empty() {
             self.history.shrink_to(IDLE_ENTRIES);
@@ -118,17 +118,17 @@ impl Stream {
         Some((watcher, serial))
     }
 
-    /// The watcher has more history to read.
-    pub(super) fn lag_on(&mut self, watcher: u32, serial: u64) {
+    /// Queues a watcher that is still unsynced.
+    pub(super) fn requeue_unsynced(&mut self, watcher: u32, serial: u64) {
         self.history.push_back((watcher, serial, self.taken));
     }
 
-    /// Whether an id is taken.
+    /// Whether a watch id is in use.
     pub(super) fn uses(&self, watch_id: i64) -> bool {
-        self.watchers.contains_key(&watch_id) || self.ended.contains(&watch_id)
+        self.watchers.contains_key(&watch_id) || self.compacted_ids.contains(&watch_id)
     }
 
-    /// The next free id of the server's choice; it never goes back to a freed one.
+    /// Chooses a free watch id. Freed ids are not reused.
     pub(super) fn choose_id(&mut self) -> i64 {
         while self.uses(self.next_id) {
             self.next_id += 1;
@@ -143,5 +143,5 @@ impl Stream {
     }
 }
 
-/// Entries that an idle stream keeps room for in each queue.
+/// Capacity that the queues of an idle stream keep.
 const IDLE_ENTRIES: usize = 4;

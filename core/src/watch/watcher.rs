@@ -1,41 +1,40 @@
-//! Watcher: what one client wants to hear, and how far it has heard it.
+//! Watcher: the options of a watch, and how far it has received events.
 
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 use metastore_proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::hub::StreamKey;
-use super::index::Span;
+use super::index::WatchRange;
 use super::intervals::End;
-use crate::key::{Key, KeyRange};
+use crate::api::key::{Key, KeyRange};
 use crate::mvcc::Record;
 
-/// One watcher of one stream.
+/// A watcher of a stream.
 ///
-/// It is *synced* while every event it has not got lies in the future, and *lagging* while it reads the history from
-/// `next` on. Live events reach synced watchers only.
+/// It is *synced* if all its events so far were sent or queued. Only synced watchers get live events. An *unsynced*
+/// watcher reads the history from `next` on.
 #[derive(Debug)]
 pub(super) struct Watcher {
-    /// The stream it belongs to.
     pub(super) stream: StreamKey,
     pub(super) id: i64,
-    /// Unique among all watchers the hub ever had.
+    /// Unique among all watchers of the hub, including removed ones.
     pub(super) serial: u64,
-    pub(super) span: Span,
-    /// Its place in the index.
-    pub(super) place: usize,
-    /// The first revision it wants: as asked for, or 0.
+    pub(super) range: WatchRange,
+    /// Its position in the index.
+    pub(super) position: usize,
+    /// The requested start revision. 0 if none was requested.
     pub(super) start: i64,
-    /// The first revision it has not been given. While it is synced, that may be behind the live tail.
+    /// The first revision that it has not received. While it is synced, this may be below the newest revision.
     pub(super) next: i64,
-    pub(super) lagging: bool,
-    /// Whether it had no event since the last regular progress.
+    pub(super) unsynced: bool,
+    /// Whether it had no event since the last progress notification.
     pub(super) quiet: bool,
-    pub(super) wants: Wants,
+    pub(super) options: WatchOptions,
 }
 
-/// What a watcher wants beside the plain events.
+/// The options of a watch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wants {
+pub(super) struct WatchOptions {
     pub(super) puts: bool,
     pub(super) deletes: bool,
     pub(super) previous: bool,
@@ -44,13 +43,13 @@ pub(super) struct Wants {
 }
 
 impl Watcher {
-    /// Whether this change is for it, as it happens.
-    pub(super) fn hears(&self, record: &Record) -> bool {
-        !self.lagging && self.next <= record.mod_revision() && self.wants.takes(record)
+    /// Whether this live event must be sent to the watcher.
+    pub(super) fn matches(&self, record: &Record) -> bool {
+        !self.unsynced && self.next <= record.mod_revision() && self.options.matches(record)
     }
 }
 
-impl Wants {
+impl WatchOptions {
     pub(super) fn of(request: &WatchCreateRequest) -> Self {
         let filtered = |kind: FilterType| request.filters.contains(&(kind as i32));
         Self {
@@ -62,7 +61,7 @@ impl Wants {
         }
     }
 
-    pub(super) fn takes(self, record: &Record) -> bool {
+    pub(super) fn matches(self, record: &Record) -> bool {
         match record.is_tombstone() {
             true => self.deletes,
             false => self.puts,
@@ -70,8 +69,8 @@ impl Wants {
     }
 }
 
-/// The keys a request names; none if its end does not lie behind its start. An empty key stands for the least one.
-pub(super) fn span_of(request: &WatchCreateRequest) -> Option<Span> {
+/// The key range of a request. `None` if its end is not after its start. An empty key means the smallest key.
+pub(super) fn range_of(request: &WatchCreateRequest) -> Option<WatchRange> {
     let key: &[u8] = match request.key.as_slice() {
         [] => &[0],
         key => key,
@@ -82,7 +81,7 @@ pub(super) fn span_of(request: &WatchCreateRequest) -> Option<Span> {
         KeyRange::Between(start, end) if start < end => Some(End::Before(Key::from(end))),
         KeyRange::Between(..) => return None,
     };
-    Some(Span {
+    Some(WatchRange {
         start: Key::from(key),
         end,
     })

@@ -39,7 +39,7 @@ fn compact(back: u8) -> Op {
     Op::Compact { revision: 5 + back }
 }
 
-const SWEEP: Op = Op::Sweep { changes: 255 };
+const SWEEP: Op = Op::RemoveCompacted { changes: 255 };
 
 #[test]
 fn leaves_split_and_join() {
@@ -55,7 +55,7 @@ fn leaves_split_and_join() {
     // Of the deleted keys nothing is left once the boundary has passed them.
     ops.extend([again(33, 2), compact(0), SWEEP, SWEEP, read(5, 3)]);
     let joined = world(&ops);
-    assert!(joined.store().is_swept());
+    assert!(joined.store().is_compaction_finished());
     assert!(joined.model().newest().len() <= LEAF_KEYS / 2);
     ops.extend([fill(10, 20), Op::Reload, delete(2, End::Open), compact(0)]);
     ops.extend([
@@ -104,7 +104,7 @@ fn leaves_split_and_join() {
 fn a_boundary_moves_through_the_chunks_of_a_history() {
     let mut ops = vec![fill(0, 20), again(3, 27)];
     for back in [26, 19, 18, 17, 11, 10, 9, 2, 1, 0] {
-        ops.extend([compact(back), Op::Sweep { changes: 2 }, read(5 + back, 0)]);
+        ops.extend([compact(back), Op::RemoveCompacted { changes: 2 }, read(5 + back, 0)]);
         ops.extend([Op::Reload, SWEEP]);
     }
     let world = world(&ops);
@@ -121,25 +121,25 @@ fn a_boundary_moves_through_the_chunks_of_a_history() {
 }
 
 #[test]
-fn a_boundary_moves_while_the_sweep_is_on_its_way() {
+fn a_boundary_moves_while_the_remove_compacted_is_on_its_way() {
     let mut ops = vec![fill(0, 30), again(7, 20), delete(5, End::Before(Key(12)))];
     ops.extend([
         again(7, 12),
         compact(13),
-        Op::Sweep { changes: 9 },
+        Op::RemoveCompacted { changes: 9 },
         compact(12),
     ]);
     ops.extend([
-        Op::Sweep { changes: 40 },
+        Op::RemoveCompacted { changes: 40 },
         delete(7, End::OneKey),
         compact(5),
     ]);
-    assert!(!world(&ops).store().is_swept());
+    assert!(!world(&ops).store().is_compaction_finished());
     ops.extend([
-        Op::Sweep { changes: 0 },
+        Op::RemoveCompacted { changes: 0 },
         read(8, 0),
         compact(0),
-        Op::Sweep { changes: 50 },
+        Op::RemoveCompacted { changes: 50 },
     ]);
     ops.extend([
         Op::Reload,
@@ -153,14 +153,14 @@ fn a_boundary_moves_while_the_sweep_is_on_its_way() {
     seed("a-boundary-moves-while-the-sweep-is-on-its-way", ops);
 }
 
-/// Deletes at the boundary outlive it. If the boundary moves when the sweep has passed some of them, it has to go back.
+/// Deletes at the boundary outlive it. If the boundary moves when the background compaction has passed some of them, it has to go back.
 #[test]
-fn a_boundary_moves_while_the_sweep_is_at_it() {
+fn a_boundary_moves_while_the_remove_compacted_is_at_it() {
     let mut ops = vec![fill(0, 30), delete(5, End::Before(Key(25))), compact(0)];
     assert_eq!(world(&ops).model().changes(32).len(), 20);
     // Two steps for each of the thirty puts, and ten for half of the deletes.
-    ops.extend([Op::Sweep { changes: 69 }, again(0, 2), compact(0), SWEEP]);
-    assert!(world(&ops).store().is_swept());
+    ops.extend([Op::RemoveCompacted { changes: 69 }, again(0, 2), compact(0), SWEEP]);
+    assert!(world(&ops).store().is_compaction_finished());
     ops.extend([Op::Reload, read(0, 0)]);
     seed("a-boundary-moves-while-the-sweep-is-at-it", ops);
 }

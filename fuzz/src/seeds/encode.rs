@@ -129,13 +129,13 @@ variants!(Given: Nothing, Version(it), Create(it), Mod(it), Value(it), Lease(it)
 variants!(Step: Put(it), Delete(it), Range(it), Txn(it), Unset);
 variants!(ApplyOp:
     Put { key value }, Fill { first keys value }, Again { key times }, Delete { key end },
-    Read { key end revision limit chunk_bytes }, Compact { revision }, Sweep { changes }, Reload);
+    Read { key end revision limit chunk_bytes }, Compact { revision }, RemoveCompacted { changes }, Reload);
 variants!(TxnOp:
     Put(it), Delete(it), Read(it bytes), Txn(it), Fill { first keys value together },
-    Again { key times }, Twice { key turn }, Compact(it), Sweep(it), Reload, Grant, Revoke);
+    Again { key times }, Twice { key turn }, Compact(it), RemoveCompacted(it), Reload, Grant, Revoke);
 variants!(SnapshotOp:
     Put(it), Long { key bytes }, Fill { first keys value together }, Again { key times },
-    Twice { key turn }, Delete(it), Compact(it), Sweep(it), Grant(it), Revoke(it));
+    Twice { key turn }, Delete(it), Compact(it), RemoveCompacted(it), Grant(it), Revoke(it));
 variants!(Edit:
     Header { field add }, Number { record field add }, Flip { record at flip }, Resize { record add },
     Drop { record }, Repeat { record }, Swap { record }, Rename { record }, Count { add },

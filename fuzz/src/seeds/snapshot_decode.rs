@@ -56,7 +56,7 @@ fn varied() -> Vec<Op> {
         end: End::Before(Key(3)),
         prev_kv: false,
     }));
-    ops.extend([again(6, 3), Op::Compact(14), leased(7), Op::Sweep(9)]);
+    ops.extend([again(6, 3), Op::Compact(14), leased(7), Op::RemoveCompacted(9)]);
     ops
 }
 

@@ -93,13 +93,13 @@ fn a_key_changed_twice_in_a_revision() {
             let changes = model.model().changes(boundary);
             assert!(changes.len() >= 2, "{turn:?} at the boundary");
             assert!(changes.iter().all(|it| it.kv.key == changes[0].kv.key));
-            ops.extend([Op::Sweep(255), Op::Read(range(16), 9), Op::Reload]);
+            ops.extend([Op::RemoveCompacted(255), Op::Read(range(16), 9), Op::Reload]);
             ops.extend([
                 delete_all(key),
                 compact(0),
                 again(0, 1),
                 compact(0),
-                Op::Sweep(255),
+                Op::RemoveCompacted(255),
             ]);
         }
     }
@@ -110,10 +110,10 @@ fn delete_all(key: u8) -> Op {
     Op::Delete(delete(key, End::Open))
 }
 
-/// Snapshots cut histories into chunks of their own: the same once more, reloaded before anything is swept, and gone on
+/// Snapshots cut histories into chunks of their own: the same once more, reloaded before anything is compacted, and gone on
 /// with afterwards.
 #[test]
-fn a_key_changed_twice_is_reloaded_before_the_sweep() {
+fn a_key_changed_twice_is_reloaded_before_the_remove_compacted() {
     let mut ops = Vec::new();
     for (key, turn) in [
         (20, Turn::PutAndDelete),
@@ -129,10 +129,10 @@ fn a_key_changed_twice_is_reloaded_before_the_sweep() {
             ]);
             ops.extend([twice(key, turn), again(key, 2), compact(12), Op::Reload]);
             ops.extend([
-                Op::Sweep(5),
+                Op::RemoveCompacted(5),
                 again(key, 1),
                 compact(3),
-                Op::Sweep(255),
+                Op::RemoveCompacted(255),
                 Op::Reload,
             ]);
         }
@@ -170,7 +170,7 @@ fn a_lease_ends_after_a_reload() {
     ops.extend([
         Op::Grant,
         compact(1),
-        Op::Sweep(200),
+        Op::RemoveCompacted(200),
         Op::Reload,
         fill,
         Op::Reload,

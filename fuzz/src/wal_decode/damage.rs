@@ -1,9 +1,7 @@
 //! What befalls a segment, and what a reader has to make of it.
 
 use arbitrary::Arbitrary;
-use metastore_core::wal::{
-    BATCH_HEADER_BYTES, Record, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
-};
+use metastore_core::storage::wal::{BATCH_HEADER_BYTES, Record, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::log::Segment;
 

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use arbitrary::Arbitrary;
-use metastore_core::wal::{
-    Encoder, Record, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
-};
+use metastore_core::storage::wal::{Encoder, Record, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use super::{FIRST_BATCH, header};
 

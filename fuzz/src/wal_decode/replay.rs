@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metastore_core::wal::{Record, ReplayError, Replayed};
+use metastore_core::storage::wal::{Record, ReplayError, Replayed};
 
 /// What stands after the records so far.
 #[derive(Default)]

@@ -1,21 +1,20 @@
-//! Assembles a configuration from the settings that were given, and checks what concerns several of them.
+//! Makes the configuration from the values of the flags, and checks flags that depend on each other.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::duration;
 use super::error::ConfigError;
-use super::support;
-use super::value::{Settings, Value};
+use super::value::{FlagValues, Value};
 use super::{
-    Auth, AuthToken, AutoCompaction, ClusterState, Compaction, Config, Keepalive, LogConfig,
-    LogFormat, LogLevel, MetricsLevel, Security, SocketOptions, Tls, TlsVersion, Url,
+    AuthConfig, AuthToken, AutoCompaction, ClusterState, CompactionConfig, Config, KeepaliveConfig,
+    LogConfig, LogFormat, LogLevel, MetricsLevel, SecurityConfig, SocketOptions, TlsConfig,
+    TlsVersion, Url, duration, support,
 };
 
-/// The configuration these settings make, or the first thing wrong with it.
+/// The configuration, or its first error.
 pub(super) fn assemble(
-    settings: &Settings,
+    settings: &FlagValues,
     config_file: Option<PathBuf>,
     warnings: &mut Vec<String>,
 ) -> Result<Config, ConfigError> {
@@ -85,12 +84,12 @@ pub(super) fn assemble(
     Ok(config)
 }
 
-fn data_dir(settings: &Settings, name: &str) -> PathBuf {
+fn data_dir(settings: &FlagValues, name: &str) -> PathBuf {
     let given = settings.path("data-dir");
     given.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")))
 }
 
-fn check_bootstraps(settings: &Settings) -> Result<(), ConfigError> {
+fn check_bootstraps(settings: &FlagValues) -> Result<(), ConfigError> {
     let ways = ["initial-cluster", "discovery-srv", "discovery-endpoints"];
     if ways.iter().filter(|name| settings.is_given(name)).count() > 1 {
         return Err(ConfigError::SeveralBootstraps);
@@ -142,7 +141,7 @@ fn warn(config: &Config, inert: &[&str], warnings: &mut Vec<String>) {
     }
 }
 
-fn some_urls(settings: &Settings, name: &'static str) -> Result<Vec<Url>, ConfigError> {
+fn some_urls(settings: &FlagValues, name: &'static str) -> Result<Vec<Url>, ConfigError> {
     let urls = settings.urls(name);
     if urls.is_empty() {
         Err(ConfigError::NoUrls(name))
@@ -152,7 +151,7 @@ fn some_urls(settings: &Settings, name: &'static str) -> Result<Vec<Url>, Config
 }
 
 fn initial_cluster(
-    settings: &Settings,
+    settings: &FlagValues,
     name: &str,
     advertised: &[Url],
 ) -> BTreeMap<String, Vec<Url>> {
@@ -162,8 +161,8 @@ fn initial_cluster(
     }
 }
 
-/// The heartbeat's interval and the election's timeout.
-fn election_timing(settings: &Settings) -> Result<(Duration, Duration), ConfigError> {
+/// The heartbeat interval and the election timeout.
+fn election_timing(settings: &FlagValues) -> Result<(Duration, Duration), ConfigError> {
     let heartbeat = settings.unsigned("heartbeat-interval");
     let election = settings.unsigned("election-timeout");
     if heartbeat == 0 {
@@ -200,7 +199,10 @@ fn quota(bytes: i64, warnings: &mut Vec<String>) -> Option<u64> {
     Some(bytes)
 }
 
-fn max_request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> Result<u32, ConfigError> {
+fn max_request_bytes(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<u32, ConfigError> {
     let bytes = settings.unsigned_32("max-request-bytes");
     if bytes > REQUEST_BYTES_MAX {
         return Err(ConfigError::RequestsTooLarge {
@@ -216,7 +218,7 @@ fn max_request_bytes(settings: &Settings, warnings: &mut Vec<String>) -> Result<
     Ok(bytes)
 }
 
-fn progress_interval(settings: &Settings, warnings: &mut Vec<String>) -> Duration {
+fn progress_interval(settings: &FlagValues, warnings: &mut Vec<String>) -> Duration {
     let interval = unless_off(settings.duration("watch-progress-notify-interval"))
         .unwrap_or(PROGRESS_INTERVAL);
     if interval < PROGRESS_INTERVAL_MIN {
@@ -227,7 +229,7 @@ fn progress_interval(settings: &Settings, warnings: &mut Vec<String>) -> Duratio
     interval.max(PROGRESS_INTERVAL_MIN)
 }
 
-pub(super) fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, ConfigError> {
+pub(super) fn auto_compaction(settings: &FlagValues) -> Result<AutoCompaction, ConfigError> {
     const FLAG: &str = "auto-compaction-retention";
     let retention = settings.text(FLAG);
     let number = retention.parse::<u64>().ok();
@@ -257,8 +259,8 @@ pub(super) fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, Con
     })
 }
 
-fn compaction(settings: &Settings) -> Result<Compaction, ConfigError> {
-    Ok(Compaction {
+fn compaction(settings: &FlagValues) -> Result<CompactionConfig, ConfigError> {
+    Ok(CompactionConfig {
         auto: auto_compaction(settings)?,
         batch_limit: unless_zero(
             settings.unsigned_32("compaction-batch-limit"),
@@ -269,8 +271,8 @@ fn compaction(settings: &Settings) -> Result<Compaction, ConfigError> {
     })
 }
 
-fn security(settings: &Settings) -> Security {
-    Security {
+fn security(settings: &FlagValues) -> SecurityConfig {
+    SecurityConfig {
         client_tls: client_tls(settings),
         peer_tls: peer_tls(settings),
         cipher_suites: settings.list("cipher-suites"),
@@ -283,8 +285,8 @@ fn security(settings: &Settings) -> Security {
     }
 }
 
-fn auth(settings: &Settings) -> Auth {
-    Auth {
+fn auth(settings: &FlagValues) -> AuthConfig {
+    AuthConfig {
         token: auth_token(&settings.text("auth-token")),
         token_ttl: Duration::from_secs(settings.unsigned("auth-token-ttl")),
         bcrypt_cost: settings.unsigned_32("bcrypt-cost"),
@@ -306,8 +308,8 @@ fn tls_version(text: &str) -> Option<TlsVersion> {
     }
 }
 
-fn client_tls(settings: &Settings) -> Tls {
-    Tls {
+fn client_tls(settings: &FlagValues) -> TlsConfig {
+    TlsConfig {
         cert_file: settings.path("cert-file"),
         key_file: settings.path("key-file"),
         client_cert_file: settings.path("client-cert-file"),
@@ -322,8 +324,8 @@ fn client_tls(settings: &Settings) -> Tls {
     }
 }
 
-fn peer_tls(settings: &Settings) -> Tls {
-    Tls {
+fn peer_tls(settings: &FlagValues) -> TlsConfig {
+    TlsConfig {
         cert_file: settings.path("peer-cert-file"),
         key_file: settings.path("peer-key-file"),
         client_cert_file: settings.path("peer-client-cert-file"),
@@ -338,22 +340,22 @@ fn peer_tls(settings: &Settings) -> Tls {
     }
 }
 
-fn keepalive(settings: &Settings) -> Keepalive {
-    Keepalive {
+fn keepalive(settings: &FlagValues) -> KeepaliveConfig {
+    KeepaliveConfig {
         min_time: settings.duration("grpc-keepalive-min-time"),
         interval: unless_off(settings.duration("grpc-keepalive-interval")),
         timeout: unless_off(settings.duration("grpc-keepalive-timeout")),
     }
 }
 
-fn metrics(settings: &Settings) -> MetricsLevel {
+fn metrics(settings: &FlagValues) -> MetricsLevel {
     match settings.text("metrics").as_str() {
         "extensive" => MetricsLevel::Extensive,
         _ => MetricsLevel::Basic,
     }
 }
 
-fn log(settings: &Settings) -> LogConfig {
+fn log(settings: &FlagValues) -> LogConfig {
     LogConfig {
         level: match settings.text("log-level").as_str() {
             "debug" => LogLevel::Debug,
@@ -374,7 +376,7 @@ fn log(settings: &Settings) -> LogConfig {
     }
 }
 
-/// Zero stands for the default.
+/// Zero means the default.
 fn unless_zero<N: Default + PartialEq>(number: N, default: N) -> N {
     if number == N::default() {
         default
@@ -383,7 +385,7 @@ fn unless_zero<N: Default + PartialEq>(number: N, default: N) -> N {
     }
 }
 
-/// Zero stands for off.
+/// Zero means off.
 fn unless_off(duration: Duration) -> Option<Duration> {
     Some(duration).filter(|duration| !duration.is_zero())
 }
@@ -393,7 +395,7 @@ const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const QUOTA_BYTES: u64 = 2 << 30;
 const QUOTA_BYTES_ADVISED: u64 = 8 << 30;
 const REQUEST_BYTES_ADVISED: u32 = 10 << 20;
-/// A batch of the log and a message to another member take 256 MiB, and a request is wrapped before it is in them.
+/// A batch of the log and a message to another member may have 256 MiB, and a request is wrapped in them.
 const REQUEST_BYTES_MAX: u32 = 128 << 20;
 const COMPACTION_BATCH: u32 = 1_000;
 const COMPACTION_SLEEP: Duration = Duration::from_millis(10);

@@ -2,33 +2,33 @@
 
 use std::ffi::OsString;
 
-use super::error::{ConfigError, Origin};
+use super::error::{ConfigError, SettingOrigin};
 use super::flag_table;
-use super::value::Settings;
+use super::value::FlagValues;
 
-/// What a command line asks for.
+/// The result of reading the command line.
 #[derive(Debug)]
 pub(super) enum CommandLine {
-    /// `-h` or `--help`, with nothing wrong before it.
+    /// `-h` or `--help`, without an error before it.
     Help,
-    /// To run with these flags (or to print the version, if that one is among them).
-    Flags(Settings),
+    /// These flags. `--version` is one of them.
+    Flags(FlagValues),
 }
 
-/// Reads the arguments after the program's name, left to right; the first fault or help ends it.
+/// Reads the arguments after the program's name, up to the first error or `--help`.
 pub(super) fn read(args: impl Iterator<Item = OsString>) -> Result<CommandLine, ConfigError> {
     let mut args = args.map(|arg| {
         arg.into_string()
             .map_err(|arg| ConfigError::NotUtf8(arg.to_string_lossy().into_owned()))
     });
-    let mut settings = Settings::default();
+    let mut settings = FlagValues::default();
     while let Some(arg) = args.next().transpose()? {
         let Some(undashed) = arg.strip_prefix('-').filter(|rest| !rest.is_empty()) else {
             return Err(ConfigError::NotAFlag(arg));
         };
         let body = undashed.strip_prefix('-').unwrap_or(undashed);
         if body.is_empty() {
-            // `--` ends the flags: whatever follows is not one.
+            // `--` ends the flags: everything after it is an argument.
             return match args.next().transpose()? {
                 Some(positional) => Err(ConfigError::NotAFlag(positional)),
                 None => Ok(CommandLine::Flags(settings)),
@@ -58,7 +58,7 @@ pub(super) fn read(args: impl Iterator<Item = OsString>) -> Result<CommandLine, 
                 .transpose()?
                 .ok_or(ConfigError::MissingArgument(flag.name))?,
         };
-        settings.set(flag, &value, Origin::CommandLine)?;
+        settings.set(flag, &value, SettingOrigin::CommandLine)?;
     }
     Ok(CommandLine::Flags(settings))
 }

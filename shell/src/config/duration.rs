@@ -1,6 +1,6 @@
 //! Go's duration grammar: `300ms`, `-1.5h`, `1h2m3.5s`, or a bare `0`.
 
-/// Why a text is not a duration.
+/// Why a duration is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     /// Nothing, or only a sign.
@@ -20,7 +20,7 @@ pub enum DurationError {
     TooLong,
 }
 
-/// The duration in nanoseconds, negative for a leading `-`. Digits finer than a nanosecond are dropped.
+/// The duration in nanoseconds, negative for a leading `-`. Fractions of a nanosecond are dropped.
 pub fn parse_nanoseconds(text: &str) -> Result<i64, DurationError> {
     let (negative, mut rest) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
@@ -45,7 +45,7 @@ pub fn parse_nanoseconds(text: &str) -> Result<i64, DurationError> {
     i64::try_from(if negative { -total } else { total }).map_err(|_| DurationError::TooLong)
 }
 
-/// Takes one number with its unit off the front; the value is in nanoseconds.
+/// Parses one number with its unit at the beginning of the text. Returns nanoseconds.
 fn parse_part(text: &str) -> Result<(u64, &str), DurationError> {
     let (whole, rest) = split_digits(text);
     let (fraction, rest) = match rest.strip_prefix('.') {
@@ -67,7 +67,7 @@ fn parse_part(text: &str) -> Result<(u64, &str), DurationError> {
         whole.parse().map_err(|_| DurationError::TooLong)?
     };
     let mut nanoseconds = u128::from(whole) * u128::from(unit_nanoseconds);
-    // Fifteen digits resolve less than a nanosecond of even an hour; more would only overflow.
+    // Fifteen digits are finer than a nanosecond even of an hour; more would only overflow.
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
     let mut scale: u128 = 1;
     let mut numerator: u128 = 0;

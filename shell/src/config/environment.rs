@@ -1,22 +1,22 @@
-//! Reads `METASTORE_SOME_FLAG` and `ETCD_SOME_FLAG`; the first wins over the second.
+//! Reads the variables `METASTORE_SOME_FLAG` and `ETCD_SOME_FLAG`. The first overrides the second.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::error::{ConfigError, Origin};
+use super::error::{ConfigError, SettingOrigin};
 use super::flag_table;
-use super::value::Settings;
+use super::value::FlagValues;
 
-/// The prefixes of variables that set flags, the strongest first.
+/// The prefixes of variables that set flags. Earlier ones override later ones.
 const PREFIXES: [&str; 2] = ["METASTORE_", "ETCD_"];
 
-/// The variables with one of our prefixes and a value. An empty variable is an unset one.
+/// The variables with one of these prefixes. An empty variable counts as unset.
 #[derive(Debug)]
 pub(super) struct Environment {
     variables: BTreeMap<String, String>,
 }
 
 impl Environment {
-    /// Keeps what concerns this server.
+    /// Keeps the variables with one of the prefixes.
     pub(super) fn new(env: impl Iterator<Item = (String, String)>) -> Environment {
         let is_ours = |name: &str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         Environment {
@@ -39,11 +39,11 @@ impl Environment {
         self.variables.keys().map(String::as_str)
     }
 
-    /// Adds to the flags of the command line what the environment sets. A variable for a flag that is on the
-    /// command line is an error; a variable for no flag at all is a warning.
+    /// Adds the values of the environment to those of the command line. A variable for a flag that is on the command
+    /// line is an error. A variable for no flag is a warning.
     pub(super) fn add_to(
         &self,
-        settings: &mut Settings,
+        settings: &mut FlagValues,
         warnings: &mut Vec<String>,
     ) -> Result<(), ConfigError> {
         let mut unknown: BTreeSet<&str> = self.variables.keys().map(String::as_str).collect();
@@ -71,7 +71,7 @@ impl Environment {
                     ));
                     continue;
                 }
-                settings.set(flag, value, Origin::Variable(variable))?;
+                settings.set(flag, value, SettingOrigin::Variable(variable))?;
                 is_set = true;
             }
         }

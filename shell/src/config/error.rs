@@ -1,13 +1,13 @@
-//! Why the server does not start with the settings it was given, each in one line with its exit code.
+//! Errors of the configuration. Each is one line, and has an exit code.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use super::url::Url;
 
-/// Where a setting was given.
+/// The source of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Origin {
+pub enum SettingOrigin {
     /// As a flag.
     CommandLine,
     /// In this environment variable.
@@ -16,22 +16,22 @@ pub enum Origin {
     File(String),
 }
 
-/// A flag together with where it was given; prints as `--flag`, and says so if it was not given as a flag.
+/// A flag and its source. It prints as `--flag`, with the source if that is not the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
     /// The flag without dashes.
     pub flag: &'static str,
-    /// Where it was given.
-    pub origin: Origin,
+    /// Its source.
+    pub origin: SettingOrigin,
 }
 
-/// Why the server does not start. `Display` is one line: what is wrong and what to do.
+/// An error of the configuration. Its text is one line that says what is wrong and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// An argument that is not a flag.
     #[error("{0:?} is not a valid flag")]
     NotAFlag(String),
-    /// Arguments have to be UTF-8.
+    /// An argument that is not UTF-8.
     #[error("the argument {0:?} is not valid UTF-8; write it in UTF-8")]
     NotUtf8(String),
     /// An argument such as `---x` or `-=x`.
@@ -69,10 +69,10 @@ pub enum ConfigError {
         /// The flag without dashes.
         flag: &'static str,
     },
-    /// Clients would be told to connect to localhost.
+    /// The advertised client URLs would be those of localhost.
     #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
     AdvertiseRequired,
-    /// A setting whose feature is not built, and which would be dangerous to ignore.
+    /// A flag whose feature is not implemented, and which would be dangerous to ignore.
     #[error("{setting} is not supported yet: {why}")]
     Unsupported {
         /// The flag.
@@ -80,7 +80,7 @@ pub enum ConfigError {
         /// Why, and what to do instead.
         why: String,
     },
-    /// A value of a supported flag whose feature is not built, and which would be dangerous to ignore.
+    /// A value of a supported flag that is not implemented, and which would be dangerous to ignore.
     #[error("{setting}: {value} is not supported yet: {why}")]
     UnsupportedValue {
         /// The flag.
@@ -108,7 +108,7 @@ pub enum ConfigError {
         /// The URL in both.
         url: Url,
     },
-    /// Followers would call elections while their leader lives.
+    /// Followers would start elections although their leader works.
     #[error(
         "--election-timeout ({election} ms) must be at least 5 times --heartbeat-interval ({heartbeat} ms)"
     )]
@@ -118,7 +118,7 @@ pub enum ConfigError {
         /// In milliseconds.
         heartbeat: u64,
     },
-    /// A timer that would never wait.
+    /// A timer with an interval of zero.
     #[error("--{0} must be above 0 ms")]
     IntervalZero(&'static str),
     /// A failed leader would be noticed too late.
@@ -129,7 +129,7 @@ pub enum ConfigError {
         /// In milliseconds.
         max: u64,
     },
-    /// A request that is taken has to fit into the log.
+    /// An accepted request has to fit into the log.
     #[error("--max-request-bytes ({bytes}) must be at most {max} (128 MiB)")]
     RequestsTooLarge {
         /// What was given.
@@ -140,13 +140,13 @@ pub enum ConfigError {
     /// No listener would be left for clients or members.
     #[error("--{0} is empty; give it at least one URL")]
     NoUrls(&'static str),
-    /// Only one way to find the first members.
+    /// There is only one way to find the initial members.
     #[error("only one of --initial-cluster, --discovery-srv and --discovery-endpoints may be set")]
     SeveralBootstraps,
-    /// The list of the first members lacks this one.
+    /// `--initial-cluster` does not list this member.
     #[error("--initial-cluster does not list this member: add {0:?} with its URLs, or set --name")]
     NotInInitialCluster(String),
-    /// The list of the first members has other URLs for this one.
+    /// `--initial-cluster` has other URLs for this member.
     #[error(
         "--initial-cluster gives {listed} for this member, but --initial-advertise-peer-urls is {advertised}; make them equal"
     )]
@@ -156,7 +156,7 @@ pub enum ConfigError {
         /// From `--initial-advertise-peer-urls`, comma-separated.
         advertised: String,
     },
-    /// Two of the first members have a URL in common.
+    /// Two initial members have the same URL.
     #[error(
         "--initial-cluster gives {url} to both {first:?} and {second:?}; give each member its own peer URLs"
     )]
@@ -176,8 +176,7 @@ pub enum ConfigError {
         /// From the system.
         error: std::io::Error,
     },
-    /// A key of the configuration file that is probably a misspelt one: without it, the member would be another than
-    /// was meant.
+    /// A key of the configuration file that is probably misspelt. It must not be ignored.
     #[error(
         "the configuration file {} has the key {key:?}, which is unknown; did you mean {nearest:?}?",
         path.display()
@@ -207,7 +206,11 @@ impl ConfigError {
             ConfigError::BadFlagSyntax(_)
             | ConfigError::UnknownFlag { .. }
             | ConfigError::MissingArgument(_) => 2,
-            ConfigError::InvalidValue { setting, .. } if setting.origin == Origin::CommandLine => 2,
+            ConfigError::InvalidValue { setting, .. }
+                if setting.origin == SettingOrigin::CommandLine =>
+            {
+                2
+            }
             _ => 1,
         }
     }
@@ -224,9 +227,9 @@ impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "--{}", self.flag)?;
         match &self.origin {
-            Origin::CommandLine => Ok(()),
-            Origin::Variable(name) => write!(f, " (set by {name})"),
-            Origin::File(key) => write!(f, " ({key} in the configuration file)"),
+            SettingOrigin::CommandLine => Ok(()),
+            SettingOrigin::Variable(name) => write!(f, " (set by {name})"),
+            SettingOrigin::File(key) => write!(f, " ({key} in the configuration file)"),
         }
     }
 }

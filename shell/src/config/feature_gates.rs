@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The switches of all features; those not mentioned stand at their default.
+/// The state of all features. Those that are not mentioned have their default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FeatureGates {
     switched: BTreeMap<&'static str, bool>,
@@ -40,7 +40,7 @@ impl FeatureGates {
                 "false" | "f" | "0" => false,
                 _ => return Err(format!("expected {name}=true or {name}=false")),
             };
-            // Only deviations are kept, so that spelling out a default equals leaving it out.
+            // Only deviations are stored, so that giving a default equals leaving it out.
             if on == *default {
                 gates.switched.remove(name);
             } else {
@@ -56,13 +56,13 @@ impl FeatureGates {
     }
 }
 
-/// The feature that a flag switched before there were gates: `InitialCorruptCheck` for `initial-corrupt-check`.
+/// The feature that a former flag switched: `InitialCorruptCheck` for `initial-corrupt-check`.
 pub(super) fn of_former_flag(name: &str) -> Option<&'static str> {
     let name = name.strip_prefix("enable-").unwrap_or(name);
     let name = name.strip_suffix("-enabled").unwrap_or(name);
-    let letters = name.replace('-', "");
+    let joined = name.replace('-', "");
     let mut names = FEATURES.iter().map(|(name, _)| *name);
-    names.find(|known| known.eq_ignore_ascii_case(&letters))
+    names.find(|known| known.eq_ignore_ascii_case(&joined))
 }
 
 fn known_names() -> String {
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gates_stand_at_their_defaults_until_switched() {
+    fn gates_have_their_default_until_they_are_set() {
         let gates =
             FeatureGates::parse("InitialCorruptCheck=true, FastLeaseKeepAlive=False").unwrap();
         assert_eq!(gates.is_on("InitialCorruptCheck"), Some(true));

@@ -1,6 +1,6 @@
 //! Every flag of the server as data: its name, kind, default, support level and help.
 //!
-//! When a feature is built, its row flips from `Refused` or `Inert` to `Supported`.
+//! When a feature is implemented, its row changes from `Refused` or `Inert` to `Supported`.
 
 use super::feature_gates;
 
@@ -9,17 +9,17 @@ use super::feature_gates;
 pub struct Flag {
     /// As written after `--`.
     pub name: &'static str,
-    /// What its value looks like.
+    /// The kind of its value.
     pub kind: Kind,
-    /// The default as it would be written on the command line; empty for none.
+    /// The default as on the command line; empty if there is none.
     pub default: &'static str,
-    /// What happens when it is set.
+    /// Whether the flag is supported.
     pub support: Support,
-    /// One line for the flag list.
+    /// Its line in the flag list.
     pub help: &'static str,
 }
 
-/// What the value of a flag looks like.
+/// The kind of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Any text.
@@ -32,7 +32,7 @@ pub enum Kind {
     Duration,
     /// A comma-separated list of URLs to listen on: IP addresses or `localhost` only.
     ListenUrls,
-    /// A comma-separated list of URLs that others are told.
+    /// A comma-separated list of URLs at which others connect.
     AdvertiseUrls,
     /// `name=url[,name=url…]`.
     Cluster,
@@ -46,20 +46,21 @@ pub enum Kind {
     Retention,
     /// `Name=true,Other=false`.
     FeatureGates,
-    /// Where the log goes.
+    /// The outputs of the log.
     LogOutputs,
-    /// Without meaning for long, kept so that old command lines start; behaves like a boolean with any value.
+    /// Ignored. It exists so that old command lines work, and is a boolean that takes any value.
     Ignored,
 }
 
-/// What this server makes of a flag.
+/// Whether this server supports a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
-    /// It does what it says.
+    /// Supported.
     Supported,
-    /// Accepted without effect; a value other than the default is mentioned in a warning.
+    /// Accepted without effect. A value other than the default causes a warning.
     Inert,
-    /// A value other than the default would be dangerous to ignore: the server does not start. Says why and what to do.
+    /// A value other than the default would be dangerous to ignore, so it is an error. The text says why and what to
+    /// do.
     Refused(&'static str),
 }
 
@@ -85,8 +86,8 @@ pub fn flags() -> impl Iterator<Item = &'static Flag> {
     SECTIONS.iter().flat_map(|(_, flags)| flags.iter())
 }
 
-/// The flag that was probably meant by a name that none has. What etcd once called experimental has become a flag without
-/// that word, or a feature gate.
+/// The flag that was probably meant by an unknown name. Flags that etcd called experimental have lost that word, or
+/// have become feature gates.
 pub(super) fn nearest(name: &str) -> Option<String> {
     let former = name.strip_prefix("experimental-");
     if let Some(gate) = former.and_then(feature_gates::of_former_flag) {
@@ -96,7 +97,7 @@ pub(super) fn nearest(name: &str) -> Option<String> {
     let known = flags().filter(|flag| flag.kind != Ignored);
     let distances = known.map(|flag| (strsim::osa_distance(name, flag.name), flag.name));
     let (distance, nearest) = distances.min()?;
-    // Of a name that is mostly another one, nobody knows what was meant.
+    // If most of the name differs, it is unclear which flag was meant.
     (distance * 3 <= name.len()).then(|| nearest.to_owned())
 }
 

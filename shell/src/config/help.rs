@@ -1,4 +1,4 @@
-//! What `--help` and `--version` print.
+//! The texts of `--help` and `--version`.
 
 use std::fmt::Write;
 
@@ -31,8 +31,8 @@ pub fn usage() -> String {
     text
 }
 
-/// The four lines etcd prints, with the version of the API that is served, since scripts read them by their beginnings
-/// and places; then this program's own.
+/// The four lines that etcd prints, with the version of the API that is served: scripts find them by their position and
+/// their beginning. Then the version of this program.
 pub fn version_text() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none\nGo OS/Arch: {}/{}\nmetastore Version: {}\nRust Version: {}\n",
@@ -44,7 +44,7 @@ pub fn version_text() -> String {
     )
 }
 
-/// The name Go's tools use for the architecture.
+/// Go's name for the architecture.
 fn architecture(name: &str) -> &str {
     match name {
         "x86_64" => "amd64",
@@ -54,7 +54,7 @@ fn architecture(name: &str) -> &str {
     }
 }
 
-/// The version of etcd whose API this server speaks.
+/// The etcd version whose API this server has. Clients and tools decide by it which requests they send.
 pub const ETCD_VERSION: &str = "3.7.0";
 
 const INTRODUCTION: &str = "\

@@ -1,12 +1,12 @@
-//! Refuses the settings whose features are not built and which would be dangerous to ignore, and lists the harmless.
+//! Checks the flags whose features are not implemented. A flag that would be dangerous to ignore is an error.
 
 use super::error::ConfigError;
 use super::flag_table::{Flag, Kind, Support};
 use super::url::Url;
-use super::value::{self, Settings, Value};
+use super::value::{self, FlagValues, Value};
 
-/// Refuses the first dangerous setting. Returns the flags that were set to something that has no effect.
-pub(super) fn check(settings: &Settings) -> Result<Vec<&'static str>, ConfigError> {
+/// Returns the flags that have no effect, or an error for the first one that would be dangerous to ignore.
+pub(super) fn check(settings: &FlagValues) -> Result<Vec<&'static str>, ConfigError> {
     let mut inert = Vec::new();
     for (flag, value, _) in settings.given() {
         let is_default = flag.kind != Kind::Ignored && *value == value::default_value(flag);
@@ -25,8 +25,8 @@ pub(super) fn check(settings: &Settings) -> Result<Vec<&'static str>, ConfigErro
     Ok(inert)
 }
 
-/// The limits that hold for some values of flags that are otherwise supported.
-fn check_value(settings: &Settings, flag: &Flag, value: &Value) -> Result<(), ConfigError> {
+/// Checks for unsupported values of supported flags.
+fn check_value(settings: &FlagValues, flag: &Flag, value: &Value) -> Result<(), ConfigError> {
     match value {
         Value::Urls(urls) => urls
             .iter()
@@ -39,8 +39,8 @@ fn check_value(settings: &Settings, flag: &Flag, value: &Value) -> Result<(), Co
     }
 }
 
-fn check_url(settings: &Settings, flag: &Flag, url: &Url) -> Result<(), ConfigError> {
-    let refuse = |why: &str| {
+fn check_url(settings: &FlagValues, flag: &Flag, url: &Url) -> Result<(), ConfigError> {
+    let unsupported = |why: &str| {
         Err(ConfigError::UnsupportedValue {
             setting: settings.setting(flag.name),
             value: url.to_string(),
@@ -48,7 +48,7 @@ fn check_url(settings: &Settings, flag: &Flag, url: &Url) -> Result<(), ConfigEr
         })
     };
     if url.scheme.is_tls() {
-        return refuse(match url.is_unix() {
+        return unsupported(match url.is_unix() {
             true => "TLS is not built; use unix://, which only processes on this machine reach",
             false => "TLS is not built; use http:// on a trusted network",
         });

@@ -1,4 +1,4 @@
-//! The configuration as its users give it: every case runs through `parse`.
+//! Tests of the configuration. Every case goes through `parse`.
 
 mod config_file;
 mod flags;
@@ -7,7 +7,7 @@ mod values;
 
 use super::*;
 
-/// Arguments separated by spaces, variables as `NAME=value`, and the one file there is.
+/// Parses arguments separated by spaces, variables as `NAME=value`, and one file.
 fn run_with_file(args: &str, env: &[&str], file: Option<&str>) -> Result<Startup, ConfigError> {
     let args = args
         .split(' ')
@@ -27,7 +27,7 @@ fn run(args: &str, env: &[&str]) -> Result<Startup, ConfigError> {
     run_with_file(args, env, None)
 }
 
-/// The configuration and the warnings of a start that works.
+/// The configuration and the warnings of a start without an error.
 fn started(startup: Result<Startup, ConfigError>) -> (Config, Vec<String>) {
     match startup {
         Ok(Startup {
@@ -46,7 +46,7 @@ fn warnings(args: &str) -> Vec<String> {
     started(run(args, &[])).1
 }
 
-/// The error's line and its exit code.
+/// The text of the error, and its exit code.
 fn fault(startup: Result<Startup, ConfigError>) -> (String, u8) {
     let error = startup.map(|startup| format!("{startup:?}")).unwrap_err();
     let text = error.to_string();

@@ -6,16 +6,16 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 /// A validated URL without path, query or user: `http://10.0.0.1:2379`, `unix:///run/metastore.sock`.
-/// Orders by its text, the order in which lists of URLs are kept.
+/// URLs are ordered by their text.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Url {
-    /// How to speak to the endpoint.
+    /// The scheme.
     pub scheme: Scheme,
-    /// Where the endpoint is.
+    /// The endpoint.
     pub endpoint: Endpoint,
 }
 
-/// How to speak to an endpoint.
+/// The scheme of a URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Scheme {
     /// Plain text over TCP.
@@ -28,7 +28,7 @@ pub enum Scheme {
     Unixs,
 }
 
-/// Where an endpoint is.
+/// The endpoint of a URL.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Endpoint {
     /// A TCP port.
@@ -42,7 +42,7 @@ pub enum Endpoint {
     Unix(PathBuf),
 }
 
-/// Why a text is not such a URL.
+/// Why a URL is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     /// No `scheme://`, or one that is not known.
@@ -82,8 +82,8 @@ impl Scheme {
 }
 
 impl Url {
-    /// The address to bind or connect to without asking a name server: an IP host, or `localhost` as 127.0.0.1.
-    /// `None` for other names and for unix sockets.
+    /// The address, if it needs no DNS lookup: that of an IP host, or 127.0.0.1 for `localhost`. `None` for other names
+    /// and for unix sockets.
     pub fn socket_address(&self) -> Option<SocketAddr> {
         let Endpoint::Tcp { host, port } = &self.endpoint else {
             return None;
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_urls_are_refused_with_their_fault() {
+    fn malformed_urls_have_an_error_of_their_own() {
         let bad = [
             ("", UrlError::Scheme),
             ("localhost:2379", UrlError::Scheme),
@@ -283,7 +283,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_parses_prints_as_something_equal(text in "(http|https|unix)://[a-z0-9.:\\[\\]/@-]{0,20}") {
+        fn a_printed_url_parses_to_the_same_url(text in "(http|https|unix)://[a-z0-9.:\\[\\]/@-]{0,20}") {
             if let Ok(url) = text.parse::<Url>() {
                 prop_assert_eq!(url.to_string().parse::<Url>(), Ok(url));
             }

@@ -1,17 +1,16 @@
-//! What a flag was given, parsed by its kind; and the settings from which a configuration is assembled.
+//! The values of flags, parsed by the kind of the flag.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::LogOutput;
-use super::duration;
-use super::error::{ConfigError, Origin, Setting};
+use super::error::{ConfigError, Setting, SettingOrigin};
 use super::feature_gates::FeatureGates;
 use super::flag_table::{self, Flag, Kind};
 use super::url::{self, Url};
+use super::{LogOutput, duration};
 
-/// A parsed value; which variant follows from the flag's kind.
+/// A parsed value. The kind of the flag determines the variant.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
     Text(String),
@@ -25,7 +24,7 @@ pub(super) enum Value {
     LogOutputs(Vec<LogOutput>),
 }
 
-/// Parses a text of the command line or the environment. The error says what was expected.
+/// Parses a value of the command line or the environment. The error says what was expected.
 pub(super) fn parse(flag: &Flag, text: &str) -> Result<Value, String> {
     match flag.kind {
         Kind::Text | Kind::Ignored => Ok(Value::Text(text.to_owned())),
@@ -49,7 +48,7 @@ pub(super) fn parse(flag: &Flag, text: &str) -> Result<Value, String> {
     }
 }
 
-/// A duration from nanoseconds, as the configuration file writes it.
+/// A duration of the configuration file, which has nanoseconds.
 pub(super) fn from_nanoseconds(nanoseconds: i64) -> Result<Value, String> {
     u64::try_from(nanoseconds)
         .map(|nanoseconds| Value::Duration(Duration::from_nanos(nanoseconds)))
@@ -65,19 +64,19 @@ pub(super) fn check_bounds(number: i64, min: i64, max: i64) -> Result<i64, Strin
     }
 }
 
-/// The settings that were given, by flag, from all sources; the defaults stand behind them.
+/// The values that were given, from all sources. Flags without one have their default.
 #[derive(Debug, Default)]
-pub(super) struct Settings {
-    given: BTreeMap<&'static str, (Value, Origin)>,
+pub(super) struct FlagValues {
+    given: BTreeMap<&'static str, (Value, SettingOrigin)>,
 }
 
-impl Settings {
-    /// Parses and keeps a value; a later one replaces an earlier one, and an empty one unsets it.
+impl FlagValues {
+    /// Parses and stores a value. It replaces an earlier one; an empty value removes it.
     pub(super) fn set(
         &mut self,
         flag: &'static Flag,
         text: &str,
-        origin: Origin,
+        origin: SettingOrigin,
     ) -> Result<(), ConfigError> {
         if text.is_empty()
             && !flag.is_boolean()
@@ -95,29 +94,29 @@ impl Settings {
         }
     }
 
-    /// Keeps a value that is parsed already.
-    pub(super) fn keep(&mut self, flag: &'static Flag, value: Value, origin: Origin) {
+    /// Stores a value that is parsed already.
+    pub(super) fn keep(&mut self, flag: &'static Flag, value: Value, origin: SettingOrigin) {
         self.given.insert(flag.name, (value, origin));
     }
 
-    /// What was given, in the order of names.
-    pub(super) fn given(&self) -> impl Iterator<Item = (&'static Flag, &Value, &Origin)> {
+    /// The given values, in the order of the names.
+    pub(super) fn given(&self) -> impl Iterator<Item = (&'static Flag, &Value, &SettingOrigin)> {
         self.given
             .iter()
             .map(|(name, (value, origin))| (row(name), value, origin))
     }
 
-    /// Whether the flag was given at all, be it with its default.
+    /// Whether the flag was given, even with its default.
     pub(super) fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
-    /// The setting as errors name it.
+    /// The flag and its source, for errors.
     pub(super) fn setting(&self, name: &str) -> Setting {
         let origin = self
             .given
             .get(name)
-            .map_or(Origin::CommandLine, |(_, origin)| origin.clone());
+            .map_or(SettingOrigin::CommandLine, |(_, origin)| origin.clone());
         Setting {
             flag: row(name).name,
             origin,
@@ -161,13 +160,13 @@ impl Settings {
         }
     }
 
-    /// A number whose flag's lower bound keeps it from being negative.
+    /// A number that the lower bound of its flag keeps from being negative.
     pub(super) fn unsigned(&self, name: &str) -> u64 {
         u64::try_from(self.signed(name))
             .expect("the flag table bounds this number from below by zero")
     }
 
-    /// A number whose flag's bounds keep it within 32 bits.
+    /// A number that the bounds of its flag keep within 32 bits.
     pub(super) fn unsigned_32(&self, name: &str) -> u32 {
         u32::try_from(self.signed(name)).expect("the flag table bounds this number to 32 bits")
     }
@@ -193,7 +192,7 @@ impl Settings {
         }
     }
 
-    /// The value that holds: the given one, else the default.
+    /// The given value, or the default.
     pub(super) fn value(&self, name: &str) -> Value {
         match self.given.get(name) {
             Some((value, _)) => value.clone(),
@@ -202,7 +201,7 @@ impl Settings {
     }
 }
 
-/// The parsed default of a flag; an empty text for a choice that has none.
+/// The parsed default of a flag; an empty text for a choice without one.
 pub(super) fn default_value(flag: &Flag) -> Value {
     if flag.default.is_empty() && matches!(flag.kind, Kind::Choice(_)) {
         return Value::Text(String::new());
@@ -217,7 +216,12 @@ pub(super) fn default_value(flag: &Flag) -> Value {
 }
 
 /// The error for a value that does not fit its flag.
-pub(super) fn invalid(flag: &Flag, value: &str, reason: String, origin: Origin) -> ConfigError {
+pub(super) fn invalid(
+    flag: &Flag,
+    value: &str,
+    reason: String,
+    origin: SettingOrigin,
+) -> ConfigError {
     ConfigError::InvalidValue {
         setting: Setting {
             flag: row(flag.name).name,
@@ -236,14 +240,14 @@ fn unexpected(name: &str, value: &Value) -> ! {
     panic!("--{name} is asked for as another kind than the flag table gives it: {value:?}")
 }
 
-/// The texts of a comma-separated list without the empty ones.
+/// The elements of a comma-separated list, without empty ones.
 pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',')
         .map(str::trim)
         .filter(|item| !item.is_empty())
 }
 
-/// Where the log goes, from its names.
+/// The outputs of the log, from their names.
 pub(super) fn parse_log_outputs<'a>(
     names: impl Iterator<Item = &'a str>,
 ) -> Result<Vec<LogOutput>, String> {
@@ -289,7 +293,7 @@ fn parse_integer(text: &str, min: i64, max: i64) -> Result<i64, String> {
     check_bounds(number, min, max)
 }
 
-/// A number as Go's flag package reads it: `0x10` and `100_000` too, and with a 0 in front it is octal.
+/// A number as Go's flag package reads it. It may be `0x10` or `100_000`, and a leading 0 makes it octal.
 fn whole_number(text: &str) -> Option<i64> {
     let unsigned = text.trim_start_matches(['+', '-']);
     let sign = &text[..text.len() - unsigned.len()];
@@ -301,7 +305,7 @@ fn whole_number(text: &str) -> Option<i64> {
         [b'0', _, ..] => (&lower[1..], 8),
         _ => (&lower[..], 10),
     };
-    // An underscore stands between digits, or between them and what tells their kind.
+    // An underscore may be between digits, or between the prefix of the base and a digit.
     let misplaced = digits.ends_with('_') || digits.contains("__");
     if misplaced || radix == 10 && digits.starts_with('_') || sign.len() > 1 {
         return None;
@@ -317,7 +321,7 @@ fn expected_number(min: i64, max: i64) -> String {
     }
 }
 
-/// One of some words, in small or capital letters.
+/// One of some words, in lower or upper case.
 fn parse_choice(text: &str, words: &[&str]) -> Result<String, String> {
     let known = words.iter().find(|word| word.eq_ignore_ascii_case(text));
     known
@@ -332,7 +336,7 @@ fn parse_auth_token(text: &str) -> Result<String, String> {
     Err("expected simple, or jwt with its options".to_owned())
 }
 
-/// A retention of any zero length is the text `0`: off in both modes.
+/// A retention of zero in any unit becomes the text `0`, which means off in both modes.
 fn parse_retention(text: &str) -> Result<String, String> {
     let is_zero = match text.parse::<u64>() {
         Ok(number) => number == 0,

@@ -1,22 +1,22 @@
-//! Reads the YAML configuration file, which replaces flags and variables altogether.
+//! Reads the YAML configuration file, which replaces flags and variables.
 //!
-//! Keys are the flags' names, except for the nested sections, in small or capital letters; durations are whole
-//! nanoseconds. Unknown keys are ignored with a warning, as long as they are not misspelt ones.
+//! Keys are the names of flags, in lower or upper case, except in nested sections. Durations are whole nanoseconds.
+//! Unknown keys are ignored with a warning, but a misspelt one is an error.
 
 use std::path::Path;
 
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::error::{ConfigError, Origin};
+use super::error::{ConfigError, SettingOrigin};
 use super::flag_table::{self, Flag, Kind};
-use super::value::{self, Settings, Value};
+use super::value::{self, FlagValues, Value};
 
-/// The settings of a file's text. `path` only names it in errors.
+/// Parses the text of a file. `path` is used in errors only.
 pub(super) fn read(
     text: &str,
     path: &Path,
     warnings: &mut Vec<String>,
-) -> Result<Settings, ConfigError> {
+) -> Result<FlagValues, ConfigError> {
     let malformed = |fault: String| ConfigError::FileMalformed {
         path: path.to_owned(),
         fault,
@@ -25,7 +25,7 @@ pub(super) fn read(
         YamlLoader::load_from_str(text).map_err(|error| malformed(one_line(&error.to_string())))?;
     let mut reading = Reading {
         path,
-        settings: Settings::default(),
+        settings: FlagValues::default(),
         warnings,
     };
     match documents.first() {
@@ -51,7 +51,7 @@ pub(super) fn read(
 
 struct Reading<'a> {
     path: &'a Path,
-    settings: Settings,
+    settings: FlagValues,
     warnings: &'a mut Vec<String>,
 }
 
@@ -62,8 +62,8 @@ impl Reading<'_> {
             "peer-transport-security" => self.section(key, PEER_SECURITY, node),
             "socket-options" => self.section(key, SOCKET_OPTIONS, node),
             "discovery-config" => self.discovery(key, node),
-            // etcd looks at these on the command line alone, and its own sample file has a value of the last that it
-            // does not take there.
+            // etcd reads these from the command line only. Its own sample file has a value of the last one that is
+            // invalid there.
             "config-file" | "version" | "discovery-fallback" => {
                 self.ignored(key);
                 Ok(())
@@ -84,7 +84,7 @@ impl Reading<'_> {
         }
     }
 
-    /// Refuses what is a known key but for a letter or two, and ignores the rest.
+    /// A key that differs from a known one in a letter or two is an error. Others are ignored.
     fn unknown(
         &mut self,
         key: &str,
@@ -123,7 +123,7 @@ impl Reading<'_> {
                     flag,
                     &scalar(node).unwrap_or_default(),
                     reason,
-                    Origin::File(section.to_owned()),
+                    SettingOrigin::File(section.to_owned()),
                 ));
             }
         };
@@ -141,7 +141,7 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Whatever is set here asks for discovery; what in particular does not matter while there is none.
+    /// Any of these settings asks for discovery, which is not implemented, so their values do not matter.
     fn discovery(&mut self, key: &str, node: &Yaml) -> Result<(), ConfigError> {
         if is_blank(node) {
             return Ok(());
@@ -150,7 +150,7 @@ impl Reading<'_> {
         self.settings.keep(
             flag,
             Value::List(vec![key.to_owned()]),
-            Origin::File(key.to_owned()),
+            SettingOrigin::File(key.to_owned()),
         );
         Ok(())
     }
@@ -159,7 +159,7 @@ impl Reading<'_> {
         if *node == Yaml::Null {
             return Ok(());
         }
-        let origin = Origin::File(key.to_owned());
+        let origin = SettingOrigin::File(key.to_owned());
         let parsed = match (flag.kind, node) {
             (Kind::Duration, Yaml::Integer(nanoseconds)) => value::from_nanoseconds(*nanoseconds),
             (Kind::Duration, _) => {
@@ -196,7 +196,7 @@ impl Reading<'_> {
     }
 }
 
-/// Booleans of YAML 1.1, which etcd's files may use.
+/// The booleans of YAML 1.1, which etcd accepts.
 fn parse_old_bool(word: &str) -> Result<bool, String> {
     match word.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "y" => Ok(true),
@@ -240,7 +240,7 @@ fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Keys with others below them.
+/// Sections: keys with other keys below them.
 const SECTIONS: [&str; 4] = [
     "client-transport-security",
     "peer-transport-security",
@@ -248,7 +248,7 @@ const SECTIONS: [&str; 4] = [
     "discovery-config",
 ];
 
-/// Keys that etcd had in 3.4 or later and has no more, beside those that began with `experimental-`.
+/// Keys that etcd has removed since 3.4, except those that begin with `experimental-`.
 const FORMER_KEYS: &[&str] = &[
     "debug",
     "discovery",
@@ -264,8 +264,8 @@ const FORMER_KEYS: &[&str] = &[
     "proxy-write-timeout",
 ];
 
-/// The keys of `client-transport-security` with their flags. Clients have no flag for common names of their own:
-/// either limit must not be ignored, so both meet the same row.
+/// The keys of `client-transport-security` with their flags. There is no separate flag for the common names of clients.
+/// Neither limit may be ignored, so both keys have the same flag.
 const CLIENT_SECURITY: &[(&str, &str)] = &[
     ("cert-file", "cert-file"),
     ("key-file", "key-file"),

@@ -1,4 +1,5 @@
-//! Checkpoint files: written beside, made durable, renamed; read back as a stream. What is in them is the core's affair.
+//! Checkpoint files. They are written under another name, made durable, and then renamed. They are read back as a
+//! stream. The core defines their contents.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -14,7 +15,7 @@ mod tests;
 
 /// The directory of a member's checkpoints.
 ///
-/// *Invariant:* a file under a checkpoint's name is complete and durable.
+/// *Invariant:* a file with the name of a checkpoint is complete and durable.
 pub struct Checkpoints<F: Files> {
     files: Arc<F>,
     dir: PathBuf,
@@ -25,27 +26,27 @@ pub struct Checkpoints<F: Files> {
 pub struct CheckpointFile {
     /// The last log index it covers.
     pub index: u64,
-    /// Where it is.
+    /// Its file.
     pub path: PathBuf,
-    /// How long it is.
+    /// The length of the file.
     pub bytes: u64,
 }
 
-/// A checkpoint cannot be written, listed, read or removed. The text is one line.
+/// An operation on checkpoints failed. The text is one line.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: cannot {action}: {source}")]
 pub struct CheckpointError {
-    /// What was tried.
+    /// The operation.
     pub action: &'static str,
-    /// On which file or directory.
+    /// Its file or directory.
     pub path: PathBuf,
-    /// What the system said.
+    /// The error of the system.
     pub source: io::Error,
 }
 
 impl<F: Files> Checkpoints<F> {
-    /// Opens the directory and removes what an interrupted write left behind. With `sync` the newest checkpoint is made
-    /// durable, whatever the lives before did; without it the names may be lost in a crash of the machine.
+    /// Opens the directory, and removes the files of interrupted writes. `sync` makes the newest checkpoint durable,
+    /// even if an earlier process did not. Without it a crash of the machine may lose the names.
     pub fn open(files: Arc<F>, dir: &Path, sync: bool) -> Result<Checkpoints<F>, CheckpointError> {
         let error = |action| {
             move |source| CheckpointError {
@@ -71,20 +72,20 @@ impl<F: Files> Checkpoints<F> {
         if sync {
             let files = &checkpoints.files;
             if let Some(newest) = checkpoints.list()?.first() {
-                // A life that was told not to sync may have written it; on a clean file this costs nothing.
+                // A process with `--unsafe-no-fsync` may have written it. Syncing a clean file costs nothing.
                 let synced = files.open(&newest.path, false);
                 synced
                     .and_then(|file| files.sync(&file))
                     .map_err(error("fsync a checkpoint in"))?;
             }
-            // The process may have ended after it named a checkpoint and before that was durable.
+            // The last process may have ended after it renamed a checkpoint, and before the new name was durable.
             files.sync_dir(dir).map_err(error("fsync"))?;
         }
         Ok(checkpoints)
     }
 
-    /// Writes the checkpoint that covers the log up to `index`, and returns when it is durable. One of the same index is
-    /// replaced. After an error nothing has changed.
+    /// Writes the checkpoint that covers the log up to `index`, and returns when it is durable. It replaces one with
+    /// the same index. After an error nothing has changed.
     pub fn write(
         &self,
         index: u64,
@@ -96,7 +97,7 @@ impl<F: Files> Checkpoints<F> {
         match self.write_beside(&unfinished, &path, pace, chunks) {
             Ok(bytes) => Ok(CheckpointFile { index, path, bytes }),
             Err(source) => {
-                // Give back the space; the error that counts is the first one.
+                // This frees the space. The error to return is the first one.
                 let _ = self.files.remove(&unfinished);
                 Err(CheckpointError {
                     action: "write",
@@ -130,7 +131,7 @@ impl<F: Files> Checkpoints<F> {
         Ok(found)
     }
 
-    /// Removes all checkpoints older than this one, which `write` or `list` returned and which is durable therefore.
+    /// Removes all checkpoints older than this one, which is durable because `write` or `list` returned it.
     pub fn remove_older_than(&self, kept: &CheckpointFile) -> Result<(), CheckpointError> {
         for old in self
             .list()?

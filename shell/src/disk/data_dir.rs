@@ -1,4 +1,4 @@
-//! The data directory: its layout, its lock, its version, and whose it is.
+//! The data directory: its layout, its lock, its version, and its owner.
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use metastore_core::wal::LogIdentity;
+use metastore_core::storage::wal::LogIdentity;
 use serde::{Deserialize, Serialize};
 
 use super::directories;
@@ -20,7 +20,8 @@ mod tests;
 /// ```text
 /// <data-dir>/version        the layout's version, a decimal number
 ///            LOCK           locked while a process uses the directory
-///            identity       whose it is; written last when a member is made
+///            identity       the member that owns it; written last when a member is created, after the names of
+///                           all other files are durable: data without it belong to no member
 ///            member/wal/    the log
 ///            member/snap/   checkpoints
 /// ```
@@ -28,19 +29,19 @@ mod tests;
 pub struct DataDir {
     root: PathBuf,
     identity: Option<MemberIdentity>,
-    /// The directory of the log, if it is elsewhere.
+    /// The directory of the log, if it is a separate one.
     log: Option<LogDir>,
     _lock: File,
 }
 
-/// A directory of its own for the log.
+/// A separate directory for the log.
 #[derive(Debug)]
 struct LogDir {
     path: PathBuf,
     _lock: File,
 }
 
-/// Whose data it is.
+/// The member that owns the data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MemberIdentity {
@@ -50,28 +51,28 @@ pub struct MemberIdentity {
     /// The member's id.
     #[serde(with = "hex_id")]
     pub member_id: u64,
-    /// The member's name when its data was made.
+    /// The member's name when its data were created.
     pub name: String,
-    /// Which log is its own, see [`LogIdentity::log_id`].
+    /// The id of its log, see [`LogIdentity::log_id`].
     pub log_id: u32,
 }
 
 impl MemberIdentity {
-    /// That of a member whose data is about to be made, with a log that is told from all others.
+    /// The identity of a new member, with a random log id.
     pub fn new(cluster_id: u64, member_id: u64, name: String) -> MemberIdentity {
-        // The keys of the standard library's hasher come from the system's random source.
-        let drawn = RandomState::new()
+        // The keys of the standard library's hasher come from the random source of the system.
+        let random = RandomState::new()
             .hash_one(std::process::id())
             .to_le_bytes();
         MemberIdentity {
             cluster_id,
             member_id,
             name,
-            log_id: u32::from_le_bytes([drawn[0], drawn[1], drawn[2], drawn[3]]),
+            log_id: u32::from_le_bytes([random[0], random[1], random[2], random[3]]),
         }
     }
 
-    /// Whose log the segments must be.
+    /// The identity that the segments of the log must have.
     pub fn log(&self) -> LogIdentity {
         LogIdentity {
             cluster_id: self.cluster_id,
@@ -81,11 +82,11 @@ impl MemberIdentity {
     }
 }
 
-/// Why the directory cannot be used. Each text is one line; none of these left anything changed, except that an empty
-/// directory may have got some of its files.
+/// Why the directory cannot be used. Each text is one line. After an error nothing has changed, except that an empty
+/// directory may have some of its files.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// The path is something else.
+    /// The path is no directory.
     #[error("data directory {path}: this is not a directory; give another path with --data-dir")]
     NotADirectory {
         /// The path.
@@ -119,17 +120,17 @@ pub enum DataDirError {
         /// The path.
         path: PathBuf,
     },
-    /// A later version of this program made it.
+    /// Another version of this program created it.
     #[error(
         "data directory {path}: its layout has version {found:?} but this program reads version {LAYOUT_VERSION}; start the version that made it, or copy its keys from there into a new data directory (etcdctl make-mirror)"
     )]
     OtherVersion {
         /// The path.
         path: PathBuf,
-        /// What stands in the file.
+        /// The contents of the file `version`.
         found: String,
     },
-    /// etcd made it.
+    /// etcd created it.
     #[error(
         "data directory {path}: it holds the data of an etcd member, which is not read directly; give an empty path with --data-dir and copy the keys over from the running etcd"
     )]
@@ -137,7 +138,7 @@ pub enum DataDirError {
         /// The path.
         path: PathBuf,
     },
-    /// Somebody made it, but not this program.
+    /// Another program created it.
     #[error(
         "data directory {path}: it holds a folder `member` but no file `version`, so this program did not make it; give another path with --data-dir"
     )]
@@ -150,9 +151,9 @@ pub enum DataDirError {
     OfAnother {
         /// The path.
         path: PathBuf,
-        /// Whose it is.
+        /// Its owner.
         found: Box<MemberIdentity>,
-        /// Who asked for it.
+        /// This member.
         expected: Box<MemberIdentity>,
     },
     /// The identity cannot be read.
@@ -162,7 +163,7 @@ pub enum DataDirError {
     IdentityDamaged {
         /// The path.
         path: PathBuf,
-        /// What the parser said.
+        /// The error of the parser.
         reason: String,
     },
     /// Another process uses the directory of the log.
@@ -178,33 +179,33 @@ pub enum DataDirError {
         "log directory {path}: cannot {action} it: {source}; change --wal-dir, or the rights on that path"
     )]
     LogUnusable {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
         /// The path.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the system.
         source: io::Error,
     },
     /// Another error of the operating system.
     #[error("data directory {path}: cannot {action}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// On which file or directory.
+        /// Its file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the system.
         source: io::Error,
     },
 }
 
 impl DataDir {
-    /// Opens the directory, makes it if it is missing, and locks it.
+    /// Opens the directory, creates it if it is missing, and locks it.
     pub fn open(root: &Path) -> Result<DataDir, DataDirError> {
-        refuse_what_is_not_ours(root)?;
+        check_owner(root)?;
         make_dir(root)?;
         let lock = lock(root)?;
-        // Only now nobody else can be making it.
-        refuse_what_is_not_ours(root)?;
+        // Without the lock, another process could have created it meanwhile.
+        check_owner(root)?;
         let version = root.join("version");
         if !exists(&version)? {
             write_atomically(
@@ -230,14 +231,14 @@ impl DataDir {
         })
     }
 
-    /// Has the log elsewhere, in a directory that this process alone may use until the value is dropped: copies of one
-    /// data directory may name it. A new member's is made if it is missing.
+    /// Uses a separate directory for the log. It has a lock of its own, because copies of a data directory may use the
+    /// same one. For a new member the directory is created if it is missing.
     ///
     /// ```text
     /// <wal-dir>/wal.lock        locked while a process uses the directory
     ///           *.wal           the log
     /// ```
-    pub fn keep_log_in(&mut self, path: &Path) -> Result<(), DataDirError> {
+    pub fn set_wal_dir(&mut self, path: &Path) -> Result<(), DataDirError> {
         let failed = |action| {
             move |source| DataDirError::LogUnusable {
                 action,
@@ -248,7 +249,7 @@ impl DataDir {
         if self.identity.is_none() {
             directories::make(path).map_err(failed("make"))?;
         }
-        // Not the name of the other lock: it may be the same directory.
+        // The name differs from that of the other lock, because the directory may be the same.
         let lock = directories::lock(&path.join("wal.lock")).map_err(failed("lock"))?;
         let lock = lock.ok_or_else(|| DataDirError::LogLocked {
             path: path.to_owned(),
@@ -260,12 +261,12 @@ impl DataDir {
         Ok(())
     }
 
-    /// Whose data it is; `None` in a new directory, or when the making of a member was interrupted.
+    /// The owner; `None` in a new directory, or if the creation of a member was interrupted.
     pub fn identity(&self) -> Option<&MemberIdentity> {
         self.identity.as_ref()
     }
 
-    /// Refuses a directory that is another member's. The name may change; the ids may not.
+    /// Checks that the directory belongs to this member. The name may differ, the ids may not.
     pub fn expect(&self, expected: &MemberIdentity) -> Result<(), DataDirError> {
         match &self.identity {
             Some(found)
@@ -282,12 +283,12 @@ impl DataDir {
         }
     }
 
-    /// Makes the data this member's, durably with every name on the way to it. To be called when its log has been
+    /// Makes this member the owner, durably, together with the names of all directories above. Call it after the log is
     /// created: from then on a missing log is an error.
     ///
     /// # Panics
     ///
-    /// When the directory is somebody's already.
+    /// If the directory has an owner.
     pub fn claim<F: Files>(
         &mut self,
         files: &F,
@@ -295,7 +296,7 @@ impl DataDir {
     ) -> Result<(), DataDirError> {
         assert!(
             self.identity.is_none(),
-            "a data directory never changes hands"
+            "a data directory never changes its owner"
         );
         let log = self.log.as_ref().map(|log| &log.path);
         for dir in [Some(&self.root), log].into_iter().flatten() {
@@ -311,8 +312,8 @@ impl DataDir {
 
     /// Where the log is.
     pub fn wal_dir(&self) -> PathBuf {
-        let elsewhere = self.log.as_ref().map(|log| log.path.clone());
-        elsewhere.unwrap_or_else(|| self.root.join("member/wal"))
+        let separate = self.log.as_ref().map(|log| log.path.clone());
+        separate.unwrap_or_else(|| self.root.join("member/wal"))
     }
 
     /// Where checkpoints are.
@@ -321,8 +322,8 @@ impl DataDir {
     }
 }
 
-/// Looks without touching anything.
-fn refuse_what_is_not_ours(root: &Path) -> Result<(), DataDirError> {
+/// Checks that this program created the directory, and changes nothing.
+fn check_owner(root: &Path) -> Result<(), DataDirError> {
     match fs::metadata(root) {
         Ok(found) if !found.is_dir() => {
             return Err(DataDirError::NotADirectory {
@@ -403,7 +404,7 @@ fn sync_dir(dir: &Path) -> Result<(), DataDirError> {
         .map_err(|error| failed("fsync", dir, error))
 }
 
-/// Turns an error of the system into the one that tells the operator what to change.
+/// The error that tells an operator what to change, for an error of the system.
 fn failed(action: &'static str, path: &Path, source: io::Error) -> DataDirError {
     let path = path.to_owned();
     match source.kind() {
@@ -433,7 +434,7 @@ fn failed(action: &'static str, path: &Path, source: io::Error) -> DataDirError 
     }
 }
 
-/// Ids are written the way the command-line client prints them.
+/// Ids are hexadecimal numbers, as `etcdctl` prints them.
 mod hex_id {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
@@ -447,5 +448,5 @@ mod hex_id {
     }
 }
 
-/// The version of the layout. The formats of the files have versions of their own.
+/// The version of the layout. The formats of the files have their own versions.
 pub const LAYOUT_VERSION: u32 = 2;

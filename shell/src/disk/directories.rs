@@ -1,4 +1,4 @@
-//! Directories as such: made, locked, and durable under their names.
+//! Creates and locks directories, and makes their names durable.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -7,10 +7,7 @@ use std::path::Path;
 
 use super::files::{FILE_MODE, Files};
 
-/// Makes a directory and all above it that are missing, for this user alone. One that is there is left as it is.
-///
-/// # Errors
-/// What the system says.
+/// Creates a directory and all missing ones above it, for this user only. An existing one stays as it is.
 pub(crate) fn make(path: &Path) -> io::Result<()> {
     DirBuilder::new()
         .recursive(true)
@@ -18,10 +15,10 @@ pub(crate) fn make(path: &Path) -> io::Result<()> {
         .create(path)
 }
 
-/// Locks a directory through a file in it, for as long as the value lives. `None` says that another process has it.
+/// Locks a directory through a file in it, until the value is dropped. `None` means that another process has the lock.
 ///
 /// # Errors
-/// What the system says, also if it has no locks.
+/// Also if the file system has no locks.
 pub(crate) fn lock(file: &Path) -> io::Result<Option<File>> {
     let file = OpenOptions::new()
         .write(true)
@@ -36,11 +33,9 @@ pub(crate) fn lock(file: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Makes the name of a directory durable, and the names of all above it, which may have been made with it. Where
-/// another file system begins nothing was made, nor where this user may not even look.
-///
-/// # Errors
-/// What the system says.
+/// Makes the name of a directory durable, and the names of all directories above it, which may have been created
+/// together. It stops at the root of the file system, and skips directories that this user may not read: nothing was
+/// created there.
 pub(crate) fn sync_names_to<F: Files>(files: &F, dir: &Path) -> io::Result<()> {
     let device = fs::metadata(dir)?.dev();
     for above in dir.ancestors().skip(1) {
@@ -70,7 +65,7 @@ mod tests {
     use crate::disk::files::faulty::{Fault, FaultyFiles};
 
     #[test]
-    fn the_names_of_all_directories_that_were_made_become_durable() {
+    fn the_names_of_all_created_directories_become_durable() {
         let temp = TempDir::new().expect("a folder");
         let dir = temp.path().join("a/b/c");
         make(&dir).expect("directories");
@@ -91,14 +86,14 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_name_stands_in_the_working_directory() {
+    fn a_relative_path_is_in_the_working_directory() {
         let files = FaultyFiles::default();
         sync_names_to(&files, Path::new("src/disk")).expect("the tests run where the crate is");
         assert_eq!(files.synced_dirs(), [Path::new("src"), Path::new(".")]);
     }
 
     #[test]
-    fn a_directory_is_locked_once() {
+    fn a_directory_has_one_lock() {
         let temp = TempDir::new().expect("a folder");
         let path = temp.path().join("LOCK");
         let held = lock(&path).expect("a lock");

@@ -1,6 +1,6 @@
-//! The seam between the store and the file system: the operations whose order and failure decide what survives.
+//! The file operations whose order and errors decide what survives a crash. Tests replace them.
 //!
-//! Reading is not part of it: nothing is read back while a member runs on what it wrote.
+//! Reading is not among them: a running member reads nothing back that it wrote.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -15,13 +15,13 @@ pub trait Files: Send + Sync + 'static {
     /// An open file.
     type File: Send + 'static;
 
-    /// Opens a file for writing. With `create` it is made if it is missing and emptied if it is not.
+    /// Opens a file for writing. With `create` it is created or truncated.
     fn open(&self, path: &Path, create: bool) -> io::Result<Self::File>;
-    /// Writes all bytes at the offset; on an error any part of them may have been written.
+    /// Writes all bytes at the offset. After an error any part of them may be written.
     fn write_at(&self, file: &Self::File, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Makes the file's contents durable. After an error nothing is known about what was written since the last one.
+    /// Makes the contents of the file durable. After an error the state of everything since the last sync is unknown.
     fn sync(&self, file: &Self::File) -> io::Result<()>;
-    /// Gives the file another name, replacing a file that had it.
+    /// Renames the file, and replaces a file that has the new name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a name.
     fn remove(&self, path: &Path) -> io::Result<()>;
@@ -66,7 +66,7 @@ impl Files for RealFiles {
     }
 }
 
-/// Writes a small file so that after a crash it is there with all of its contents or as it was before.
+/// Writes a small file. After a crash it has either the old or the new contents.
 pub fn write_atomically<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = path
         .parent()
@@ -79,5 +79,5 @@ pub fn write_atomically<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> io::R
     files.sync_dir(dir)
 }
 
-/// Keys and values are nobody else's business.
+/// Only this user may read keys and values.
 pub(super) const FILE_MODE: u32 = 0o600;

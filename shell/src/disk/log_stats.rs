@@ -1,9 +1,9 @@
-//! What the log has done, counted for the metrics page and for the line the server logs when it stops.
+//! Counters of the log, for metrics and for the line that the server logs when it stops.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Counters written by the log's thread and read by any other.
+/// Counters that the log thread writes, and other threads read.
 #[derive(Debug, Default)]
 pub struct LogStats {
     batches: AtomicU64,
@@ -12,32 +12,32 @@ pub struct LogStats {
     sync: Histogram,
 }
 
-/// Durations in buckets.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    /// One more than the bounds: the last counts what is above all of them.
+    /// One more than the bounds: the last one counts durations above all of them.
     counts: [AtomicU64; BUCKET_BOUNDS_MICROS.len() + 1],
     sum_nanos: AtomicU64,
     max_nanos: AtomicU64,
 }
 
 impl LogStats {
-    /// Batches written, each with one write and at most one sync.
+    /// Written batches. Each has one write and one sync at most.
     pub fn batches(&self) -> u64 {
         self.batches.load(Ordering::Relaxed)
     }
 
-    /// Records written.
+    /// Written records.
     pub fn records(&self) -> u64 {
         self.records.load(Ordering::Relaxed)
     }
 
-    /// Bytes written, with framing and padding, without the zeros prepared beforehand.
+    /// Written bytes, with framing and padding, without the zeros of prepared segments.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// How long the syncs of batches took.
+    /// The durations of the syncs.
     pub fn sync(&self) -> &Histogram {
         &self.sync
     }
@@ -69,13 +69,13 @@ impl Histogram {
         Duration::from_nanos(self.sum_nanos.load(Ordering::Relaxed))
     }
 
-    /// The longest duration, exactly; zero when there was none.
+    /// The longest duration, exactly; zero if there is none.
     pub fn max(&self) -> Duration {
         Duration::from_nanos(self.max_nanos.load(Ordering::Relaxed))
     }
 
-    /// A bound that at least `per_mille` thousandths of the durations do not exceed: that of a bucket, or the longest
-    /// duration where that is less. Zero when there was none.
+    /// An upper bound of the quantile `per_mille` / 1000: the bound of a bucket, or the longest duration if that is
+    /// less. Zero if there is no duration.
     pub fn quantile_bound(&self, per_mille: u32) -> Duration {
         assert!(per_mille <= 1000, "a part is no more than the whole");
         let cumulative = self.cumulative();
@@ -99,8 +99,8 @@ impl Histogram {
     }
 }
 
-/// The buckets from a millisecond on are those of etcd's disk metrics, so that its alert rules work; below them are
-/// three more, where a good disk is.
+/// The bounds from a millisecond on are those of etcd's disk metrics, so that its alert rules work. A good disk is
+/// faster, so there are three more bounds below them.
 pub const BUCKET_BOUNDS_MICROS: [u64; 17] = [
     125, 250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000,
     1_024_000, 2_048_000, 4_096_000, 8_192_000,
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_counts_in_the_bucket_whose_bound_it_does_not_exceed() {
+    fn a_duration_counts_in_the_first_bucket_whose_bound_it_does_not_exceed() {
         let histogram = Histogram::default();
         for micros in [125, 126, 9_000_000] {
             histogram.observe(Duration::from_micros(micros));

@@ -1,4 +1,4 @@
-//! The thread that writes the log: takes whatever waits, writes it as one batch, reports once.
+//! The thread that writes the log. It writes all waiting records as one batch, and reports once.
 
 use std::io;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use metastore_core::wal::Record;
+use metastore_core::storage::wal::Record;
 
 use super::files::Files;
 use super::log_stats::LogStats;
@@ -16,46 +16,47 @@ use super::wal_file::Wal;
 #[cfg(test)]
 mod tests;
 
-/// What the thread can be asked for. Requests are carried out in the order they are sent.
+/// A request to the thread. Requests are executed in the order in which they are sent.
 #[derive(Debug)]
 pub enum LogOp {
     /// Write these records.
     Write {
-        /// Named in the completion; must grow from one write to the next.
+        /// The number of the write, which must grow from one write to the next.
         ticket: u64,
         /// What to write, in order.
         records: Vec<Record>,
-        /// Whether somebody waits for it to be durable. What nobody waits for goes with the next batch, or alone after
+        /// Whether somebody waits until the records are durable. Others are written with the next batch, or after
         /// [`LogLimits::lazy_delay`].
         sync: bool,
     },
-    /// A durable checkpoint covers all entries up to this index: segments with no others may go.
+    /// A durable checkpoint covers all entries up to this index, so segments without later entries can be removed.
     DropCovered {
         /// The last covered index.
         index: u64,
     },
-    /// Write everything sent before, end the log in good order, and return. The same happens when all senders are gone.
+    /// Write everything that was sent before, close the log, and end. The thread also does this when all senders are
+    /// dropped.
     Stop,
 }
 
-/// The fate of a batch.
+/// The result of a batch.
 #[derive(Debug)]
 pub struct Completion {
-    /// On success all writes up to and including this ticket are durable. On failure it is the last ticket that was
-    /// taken; whether those after the previous completion are on disk is unknown.
+    /// After a success all writes up to this ticket are durable. After an error it is the last ticket that the thread
+    /// has seen, and it is unknown whether the writes since the last success are on the disk.
     pub up_to_ticket: u64,
-    /// An error is final: there will be no other completion, and sending fails from now on.
+    /// An error is final: no other completion follows, and sending fails.
     pub result: Result<(), WalError>,
 }
 
-/// The bounds of the thread's queue and batches.
+/// The limits of the queue and of a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct LogLimits {
-    /// Requests that may wait in the channel; a sender sees a full channel when there are more.
+    /// Requests that may wait in the queue.
     pub queue_ops_max: usize,
-    /// A batch takes no further request once it has this many bytes. A single request may exceed it.
+    /// Bytes after which no further request is added to a batch. A single request may exceed it.
     pub batch_bytes_max: usize,
-    /// How long records wait that nobody asked to have synced.
+    /// How long records wait if nobody waits for them.
     pub lazy_delay: Duration,
 }
 
@@ -68,28 +69,28 @@ pub struct LogThread {
 }
 
 impl LogThread {
-    /// Starts the thread. `on_done` is called on it, once for each batch.
+    /// Starts the thread. It calls `on_done` once for each batch.
     pub fn spawn<F: Files>(
         wal: Wal<F>,
         limits: LogLimits,
         on_done: impl FnMut(Completion) + Send + 'static,
     ) -> io::Result<LogThread> {
-        let (ops, inbox) = sync_channel(limits.queue_ops_max);
+        let (ops, requests) = sync_channel(limits.queue_ops_max);
         let stats = wal.stats();
-        let writer = Writer {
+        let writer = LogWriter {
             limits,
             on_done,
             last_ticket: 0,
             lazy_until: None,
-            urgent: false,
+            sync_requested: false,
         };
         let thread = thread::Builder::new()
             .name("wal".into())
-            .spawn(move || writer.run(wal, &inbox))?;
+            .spawn(move || writer.run(wal, &requests))?;
         Ok(LogThread { ops, thread, stats })
     }
 
-    /// A way to send requests. `try_send` tells a full queue from a log that has stopped.
+    /// The queue of requests.
     pub fn ops(&self) -> SyncSender<LogOp> {
         self.ops.clone()
     }
@@ -99,9 +100,9 @@ impl LogThread {
         Arc::clone(&self.stats)
     }
 
-    /// Stops in good order and waits for the end. Errors have gone to `on_done`.
+    /// Closes the log, and waits until the thread has ended. `on_done` gets errors.
     pub fn stop(self) {
-        // Sending fails when the log has failed, and then it has stopped already.
+        // An error means that the log has failed, and the thread has ended already.
         let _ = self.ops.send(LogOp::Stop);
         if let Err(panic) = self.thread.join() {
             std::panic::resume_unwind(panic);
@@ -109,25 +110,25 @@ impl LogThread {
     }
 }
 
-struct Writer<D> {
+struct LogWriter<D> {
     limits: LogLimits,
     on_done: D,
     last_ticket: u64,
-    /// Set while records wait in the encoder: when they are written at the latest.
+    /// When the records in the encoder are written at the latest; `None` if there are none.
     lazy_until: Option<Instant>,
     /// Whether somebody waits for one of them.
-    urgent: bool,
+    sync_requested: bool,
 }
 
-enum Next {
+enum NextOp {
     Op(LogOp),
     Nothing,
     Stop,
 }
 
-impl<D: FnMut(Completion)> Writer<D> {
-    fn run<F: Files>(mut self, mut wal: Wal<F>, inbox: &Receiver<LogOp>) {
-        let result = match self.serve(&mut wal, inbox) {
+impl<D: FnMut(Completion)> LogWriter<D> {
+    fn run<F: Files>(mut self, mut wal: Wal<F>, requests: &Receiver<LogOp>) {
+        let result = match self.serve(&mut wal, requests) {
             Ok(()) => wal.close(),
             Err(error) => Err(error),
         };
@@ -139,43 +140,43 @@ impl<D: FnMut(Completion)> Writer<D> {
         }
     }
 
-    /// Serves until it is told to stop, and leaves nothing uncommitted.
+    /// Executes requests until it has to stop, and then commits the last records.
     fn serve<F: Files>(
         &mut self,
         wal: &mut Wal<F>,
-        inbox: &Receiver<LogOp>,
+        requests: &Receiver<LogOp>,
     ) -> Result<(), WalError> {
         loop {
             let full =
                 self.lazy_until.is_some() && wal.pending_bytes() >= self.limits.batch_bytes_max;
             let next = if full {
-                Next::Nothing
+                NextOp::Nothing
             } else {
-                self.next(inbox)
+                self.next(requests)
             };
             match next {
-                Next::Op(LogOp::Write {
+                NextOp::Op(LogOp::Write {
                     ticket,
                     records,
                     sync,
                 }) => self.take(wal, ticket, records, sync)?,
-                Next::Op(LogOp::DropCovered { index }) => wal.drop_covered(index),
-                Next::Nothing => self.commit(wal)?,
-                Next::Op(LogOp::Stop) | Next::Stop => return self.commit(wal),
+                NextOp::Op(LogOp::DropCovered { index }) => wal.drop_covered(index),
+                NextOp::Nothing => self.commit(wal)?,
+                NextOp::Op(LogOp::Stop) | NextOp::Stop => return self.commit(wal),
             }
         }
     }
 
-    fn next(&self, inbox: &Receiver<LogOp>) -> Next {
-        let patience = match self.lazy_until {
-            None => return inbox.recv().map_or(Next::Stop, Next::Op),
-            Some(_) if self.urgent => Duration::ZERO,
+    fn next(&self, requests: &Receiver<LogOp>) -> NextOp {
+        let timeout = match self.lazy_until {
+            None => return requests.recv().map_or(NextOp::Stop, NextOp::Op),
+            Some(_) if self.sync_requested => Duration::ZERO,
             Some(until) => until.saturating_duration_since(Instant::now()),
         };
-        match inbox.recv_timeout(patience) {
-            Ok(op) => Next::Op(op),
-            Err(RecvTimeoutError::Timeout) => Next::Nothing,
-            Err(RecvTimeoutError::Disconnected) => Next::Stop,
+        match requests.recv_timeout(timeout) {
+            Ok(op) => NextOp::Op(op),
+            Err(RecvTimeoutError::Timeout) => NextOp::Nothing,
+            Err(RecvTimeoutError::Disconnected) => NextOp::Stop,
         }
     }
 
@@ -188,12 +189,12 @@ impl<D: FnMut(Completion)> Writer<D> {
     ) -> Result<(), WalError> {
         assert!(ticket > self.last_ticket, "tickets grow");
         self.last_ticket = ticket;
-        self.urgent |= sync;
+        self.sync_requested |= sync;
         self.lazy_until
             .get_or_insert_with(|| Instant::now() + self.limits.lazy_delay);
         for record in records {
-            // One write can hold what thousands of clients asked for, more than a batch has room for. A crash between two
-            // of its batches leaves what one before the write would leave, and a part of it: nobody has been told of it.
+            // One write can have the proposals of thousands of clients, more than fit into a batch. A crash between two
+            // of its batches leaves a part of it, which is harmless, because nothing of it is acknowledged yet.
             if wal.pending_bytes() >= self.limits.batch_bytes_max {
                 wal.commit()?;
             }
@@ -206,7 +207,7 @@ impl<D: FnMut(Completion)> Writer<D> {
         if self.lazy_until.take().is_none() {
             return Ok(());
         }
-        self.urgent = false;
+        self.sync_requested = false;
         wal.commit()?;
         (self.on_done)(Completion {
             up_to_ticket: self.last_ticket,

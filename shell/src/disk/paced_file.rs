@@ -1,10 +1,12 @@
-//! Large files written in slices, each made durable and followed by a rest, beside a log that must stay quick.
+//! Writes large files in slices, so that the syncs of the log stay fast. Each slice is synced, and may be followed by a
+//! pause.
 //!
-//! Seen on ext4 (virtio disk, two cores that were also compiling, so the numbers are coarse), 300 MiB written while
-//! another thread writes 4 KiB and syncs it. Without slices the log's worst fdatasync took 63–170 ms: it waits while all
-//! the dirty pages are flushed. With a sync after every 8 MiB the worst was 28–41 ms and the median 0.9–4 ms, the same
-//! with `sync_file_range`. In the one run with little other load, slices of 1 MiB brought the median to 0.6 ms, and a
-//! rest as long as each slice took to 0.28 ms, with 1.4 ms at the 99th percentile and 0.9 s for the whole file.
+//! Measured on ext4 (virtio disk, two cores that were also compiling, so the numbers are coarse), with 300 MiB written
+//! while another thread writes 4 KiB and syncs it. Without slices the slowest fdatasync of the log took 63–170 ms,
+//! because it waits until all dirty pages are flushed. With a sync after every 8 MiB the slowest took 28–41 ms and the
+//! median 0.9–4 ms; `sync_file_range` was the same. In the only run with little other load, slices of 1 MiB had a
+//! median of 0.6 ms. With a pause as long as each slice, the median was 0.28 ms, the 99th percentile 1.4 ms, and the
+//! whole file took 0.9 s.
 
 use std::io;
 use std::thread;
@@ -12,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use super::files::Files;
 
-/// Appends to a file, slice by slice.
+/// A file that is written at some pace.
 pub(super) struct PacedFile<'a, F: Files> {
     files: &'a F,
     file: F::File,
@@ -25,13 +27,13 @@ pub(super) struct PacedFile<'a, F: Files> {
 /// How a large file is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// A sync after each slice, then a rest as long as the slice took.
-    Gentle,
-    /// A sync after each slice and no rest: somebody waits for it, beside a log in use.
-    Steady,
-    /// As fast as the disk takes it, with one sync at the end: somebody waits for it, and nothing else is written.
-    Hurried,
-    /// Without any sync: the operator gave up durability.
+    /// A sync after each slice, then a pause as long as the slice took.
+    SlicesWithPauses,
+    /// A sync after each slice, without pauses: somebody waits for the file, and the log is in use.
+    Slices,
+    /// One sync at the end: somebody waits for the file, and the log is not in use.
+    OneSync,
+    /// No sync, for `--unsafe-no-fsync`.
     Unsynced,
 }
 
@@ -53,12 +55,12 @@ impl<'a, F: Files> PacedFile<'a, F> {
             self.files.write_at(&self.file, slice, self.written)?;
             self.written += slice.len() as u64;
             self.unsynced += slice.len();
-            let in_slices = matches!(self.pace, Pace::Gentle | Pace::Steady);
+            let in_slices = matches!(self.pace, Pace::SlicesWithPauses | Pace::Slices);
             if in_slices && self.unsynced >= SLICE_BYTES {
                 self.files.sync(&self.file)?;
                 self.unsynced = 0;
-                if self.pace == Pace::Gentle {
-                    thread::sleep(self.slice_began.elapsed().min(REST_MAX));
+                if self.pace == Pace::SlicesWithPauses {
+                    thread::sleep(self.slice_began.elapsed().min(PAUSE_MAX));
                 }
                 self.slice_began = Instant::now();
             }
@@ -66,7 +68,7 @@ impl<'a, F: Files> PacedFile<'a, F> {
         Ok(())
     }
 
-    /// Makes the rest durable; returns the file and its length.
+    /// Syncs the last slice, and returns the file and its length.
     pub(super) fn finish(self) -> io::Result<(F::File, u64)> {
         if self.pace != Pace::Unsynced {
             self.files.sync(&self.file)?;
@@ -76,5 +78,5 @@ impl<'a, F: Files> PacedFile<'a, F> {
 }
 
 const SLICE_BYTES: usize = 1 << 20;
-/// A slow source of chunks must not make the rests grow with it.
-const REST_MAX: Duration = Duration::from_millis(100);
+/// A slow source of chunks must not make the pauses longer.
+const PAUSE_MAX: Duration = Duration::from_millis(100);

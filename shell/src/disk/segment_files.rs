@@ -1,4 +1,4 @@
-//! The files of the log's segments: their names, the spare one prepared ahead, and the removal of old ones.
+//! The files of the log's segments: their names, the spare that is prepared in advance, and the removal of old ones.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -14,32 +14,32 @@ use super::files::Files;
 use super::paced_file::{Pace, PacedFile};
 use crate::background;
 
-/// Makes spare segments and removes old ones, on a thread of its own when `ahead`, else when asked.
+/// Prepares spare segments and removes old ones, in the background or on demand.
 pub(super) struct SegmentFiles<F: Files> {
     files: Arc<F>,
     dir: PathBuf,
     segment_bytes: u64,
     sync: bool,
-    background: Option<Background<F>>,
-    /// What is removed without the background.
+    background: Option<SegmentThread<F>>,
+    /// The segments to remove if there is no background thread.
     removal: Removal,
 }
 
-/// A file full of zeros under the name of the spare.
+/// A prepared file. It is full of zeros, and has the name of the spare.
 pub(super) struct Spare<F: Files> {
     pub(super) file: F::File,
     pub(super) bytes: u64,
 }
 
-struct Background<F: Files> {
+struct SegmentThread<F: Files> {
     /// `None` only while it is being dropped.
-    requests: Option<Sender<Request>>,
+    requests: Option<Sender<SegmentRequest>>,
     spares: Receiver<io::Result<Spare<F>>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-enum Request {
+enum SegmentRequest {
     Prepare,
     Remove(Vec<PathBuf>),
 }
@@ -61,17 +61,17 @@ impl<F: Files> SegmentFiles<F> {
         }
     }
 
-    /// From now on work in the background, beginning with a spare. Not before the log's own files are opened.
+    /// Starts the background thread, which prepares a spare first. Call it after the files of the log are opened.
     pub(super) fn prepare_ahead(&mut self) -> io::Result<()> {
-        let (requests, inbox) = channel();
-        let (outbox, spares) = channel();
+        let (requests, received) = channel();
+        let (prepared, spares) = channel();
         let (files, dir, bytes) = (
             Arc::clone(&self.files),
             self.dir.clone(),
             self.segment_bytes,
         );
         let pace = if self.sync {
-            Pace::Gentle
+            Pace::SlicesWithPauses
         } else {
             Pace::Unsynced
         };
@@ -79,17 +79,17 @@ impl<F: Files> SegmentFiles<F> {
         let stopping = Arc::clone(&stop);
         let thread = background::spawn("wal-segments", move || {
             let mut removal = Removal::default();
-            for request in inbox {
+            for request in received {
                 match request {
-                    Request::Prepare => {
-                        // The log has gone when nobody takes it.
-                        let _ = outbox.send(prepare(&*files, &dir, bytes, pace, &stopping));
+                    SegmentRequest::Prepare => {
+                        // An error means that the log is closed.
+                        let _ = prepared.send(prepare(&*files, &dir, bytes, pace, &stopping));
                     }
-                    Request::Remove(paths) => removal.remove(&*files, &dir, paths),
+                    SegmentRequest::Remove(paths) => removal.remove(&*files, &dir, paths),
                 }
             }
         })?;
-        self.background = Some(Background {
+        self.background = Some(SegmentThread {
             requests: Some(requests),
             spares,
             stop,
@@ -99,10 +99,10 @@ impl<F: Files> SegmentFiles<F> {
         Ok(())
     }
 
-    /// A spare of `bytes`, made at once.
+    /// Prepares a spare of `bytes` on this thread.
     pub(super) fn prepare_now(&self, bytes: u64) -> io::Result<Spare<F>> {
         let pace = if self.sync {
-            Pace::Hurried
+            Pace::OneSync
         } else {
             Pace::Unsynced
         };
@@ -115,15 +115,15 @@ impl<F: Files> SegmentFiles<F> {
         )
     }
 
-    /// The spare, if it is ready or `must` be had. `next` must follow when it has got its own name.
+    /// Takes the spare if it is ready, or waits for it if `must` is set. Call `next` after it has its own name.
     pub(super) fn take(&self, must: bool) -> io::Result<Option<Spare<F>>> {
         let Some(background) = &self.background else {
             return self.prepare_now(self.segment_bytes).map(Some);
         };
-        let patience = if must { PATIENCE_MAX } else { Duration::ZERO };
-        match background.spares.recv_timeout(patience) {
+        let timeout = if must { SPARE_TIMEOUT } else { Duration::ZERO };
+        match background.spares.recv_timeout(timeout) {
             Ok(Ok(spare)) => Ok(Some(spare)),
-            // It may have failed for want of space long ago. A new file tried now decides.
+            // It may have failed long ago because the disk was full, so it is tried again.
             Ok(Err(_)) => self.prepare_now(self.segment_bytes).map(Some),
             Err(RecvTimeoutError::Timeout) if !must => Ok(None),
             Err(_) => Err(io::Error::new(
@@ -133,48 +133,48 @@ impl<F: Files> SegmentFiles<F> {
         }
     }
 
-    /// The last spare is in use: begin with the next one.
+    /// The last spare is in use, so the next one is prepared.
     pub(super) fn next(&self) {
         if let Some(background) = &self.background {
-            background.ask(Request::Prepare);
+            background.send(SegmentRequest::Prepare);
         }
     }
 
     /// Removes segments, oldest first.
     pub(super) fn remove(&mut self, paths: Vec<PathBuf>) {
         match &self.background {
-            Some(background) => background.ask(Request::Remove(paths)),
+            Some(background) => background.send(SegmentRequest::Remove(paths)),
             None => self.removal.remove(&*self.files, &self.dir, paths),
         }
     }
 }
 
-impl<F: Files> Background<F> {
-    fn ask(&self, request: Request) {
+impl<F: Files> SegmentThread<F> {
+    fn send(&self, request: SegmentRequest) {
         let requests = self.requests.as_ref().expect("only drop takes the sender");
-        // If the thread is gone, the next `take` says so.
+        // If the thread has ended, the next `take` returns an error.
         let _ = requests.send(request);
     }
 }
 
-impl<F: Files> Drop for Background<F> {
-    /// Waits for the thread, so that a log opened next in this process has the directory to itself.
+impl<F: Files> Drop for SegmentThread<F> {
+    /// Waits for the thread, so that it does not write to the directory when this process opens the log again.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         self.requests = None;
         if let Some(thread) = self.thread.take() {
-            // A panic there has been printed; panicking while dropping would hide it.
+            // A panic is printed already, and another one here would hide it.
             let _ = thread.join();
         }
     }
 }
 
-/// The path of a segment; the names sort like the numbers.
+/// The path of a segment. The names sort like the numbers.
 pub(super) fn segment_path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}.{EXTENSION}"))
 }
 
-/// The numbers of the segments in the directory, ascending. Files of other names are none of the log's.
+/// The numbers of the segments in the directory, ascending. Files with other names are ignored.
 pub(super) fn list_segments(dir: &Path) -> io::Result<Vec<u64>> {
     let mut segments = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -194,7 +194,7 @@ pub(super) fn list_segments(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(segments)
 }
 
-/// Removes a spare that a former life prepared.
+/// Removes a spare of an earlier process.
 pub(super) fn remove_spare<F: Files>(files: &F, dir: &Path) -> io::Result<()> {
     match files.remove(&dir.join(SPARE_NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -202,8 +202,8 @@ pub(super) fn remove_spare<F: Files>(files: &F, dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Zeros are really written: a range that is only allocated would make the first fdatasync after each write change
-/// the file's metadata, which costs another journal commit.
+/// Prepares a spare. The zeros are really written: in a range that is only allocated, the first fdatasync after each
+/// write would change the metadata of the file, which costs another journal commit.
 fn prepare<F: Files>(
     files: &F,
     dir: &Path,
@@ -230,16 +230,16 @@ fn prepare<F: Files>(
     match filled {
         Ok((file, bytes)) => Ok(Spare { file, bytes }),
         Err(error) => {
-            // Give back the space; the error that counts is the first one.
+            // This frees the space. The error to return is the first one.
             let _ = files.remove(&path);
             Err(error)
         }
     }
 }
 
-/// Segments that are to go, oldest first. Each removal is durable before the next begins: a chain with a hole would be
-/// refused. So what cannot be removed holds up all that follow, until it can: it is tried again with the next that are
-/// to go.
+/// Segments to remove, oldest first. Each removal is durable before the next one begins, because a log with a missing
+/// segment in the middle is an error. So a segment that cannot be removed blocks all that follow. It is tried again
+/// with the next segments.
 #[derive(Default)]
 struct Removal {
     waiting: VecDeque<PathBuf>,
@@ -249,7 +249,7 @@ impl Removal {
     fn remove<F: Files>(&mut self, files: &F, dir: &Path, paths: Vec<PathBuf>) {
         self.waiting.extend(paths);
         while let Some(path) = self.waiting.front() {
-            // One that is gone already was removed by an attempt that failed later.
+            // A missing file was removed by an attempt that failed afterwards.
             let removed = match files.remove(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 _ => files.sync_dir(dir),
@@ -266,6 +266,6 @@ impl Removal {
 
 const EXTENSION: &str = "wal";
 pub(super) const SPARE_NAME: &str = "spare.tmp";
-/// A spare is paced, so a slow disk may take seconds; a disk that takes minutes has stopped.
-const PATIENCE_MAX: Duration = Duration::from_secs(120);
+/// A spare is written with pauses, so a slow disk may take seconds. A disk that takes minutes has stopped.
+const SPARE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) static ZEROS: [u8; 1 << 20] = [0; 1 << 20];

@@ -3,23 +3,23 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use metastore_core::wal::{Corruption, ReplayError};
+use metastore_core::storage::wal::{Corruption, ReplayError};
 
-/// Each text is one line that names the path and, where there is a choice, what to do.
+/// An error of the log. Each text is one line that names the path, and says what to do if there is a choice.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The operating system refused. Final: what had been written since the last sync is in an unknown state, so
-    /// nothing is tried again and the member must stop.
+    /// An operation failed. This is final: the state of everything that was written since the last sync is unknown, so
+    /// nothing is repeated and the member must stop.
     #[error("{path}: cannot {action}: {source}{}", advice(.source))]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// On which file or directory.
+        /// Its file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the system.
         source: io::Error,
     },
-    /// A segment is damaged, or is not of this log.
+    /// A segment is damaged, or belongs to another log.
     #[error("{path}: {corruption}")]
     Corrupt {
         /// The segment's file.
@@ -27,15 +27,15 @@ pub enum WalError {
         /// What is wrong, and at which offset.
         corruption: Corruption,
     },
-    /// The records do not fit together.
+    /// The records contradict each other.
     #[error("{path}: {error}")]
     Inconsistent {
-        /// The segment in which this shows, or the directory when it shows at the end.
+        /// The segment in which this was found, or the directory if it was found at the end.
         path: PathBuf,
-        /// What does not fit.
+        /// The contradiction.
         error: ReplayError,
     },
-    /// There are no segments although the member had a log.
+    /// There are no segments, although the member has started before.
     #[error(
         "{dir}: the log is missing although this member has been started before; put its files back; {REPLACE}"
     )]
@@ -43,13 +43,13 @@ pub enum WalError {
         /// The log's directory.
         dir: PathBuf,
     },
-    /// A segment is missing that the log had, as those around it or the one before it say.
+    /// A segment is missing, as the segments around it show.
     #[error("{path}: this segment of the log is missing; put it back; {REPLACE}")]
     SegmentMissing {
         /// The path the segment should have.
         path: PathBuf,
     },
-    /// A new log was to be made where one with contents is.
+    /// A new log cannot be created, because there is one with contents.
     #[error(
         "{dir}: there is a log already although the data directory names no member; restore the file `identity`, or empty the data directory to start anew"
     )]
@@ -57,19 +57,19 @@ pub enum WalError {
         /// The log's directory.
         dir: PathBuf,
     },
-    /// A record is larger than any batch may be. A fault of the caller; the log stops.
+    /// A record does not fit into a batch. This is a bug of the caller, and the log stops.
     #[error("a record of {bytes} bytes does not fit into a batch of the log")]
     TooLarge {
         /// The record's encoded length.
         bytes: usize,
     },
-    /// The log failed before and accepts nothing any more.
+    /// The log has failed before.
     #[error("the log stopped after an earlier error")]
     Stopped,
 }
 
 impl WalError {
-    /// For `map_err`: what was tried on which path.
+    /// For `map_err`: the operation and its path.
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
         let path = path.to_owned();
         move |source| WalError::Io {
@@ -79,7 +79,7 @@ impl WalError {
         }
     }
 
-    /// Whether the disk was full, which calls for an alarm rather than a replacement.
+    /// Whether the disk was full.
     pub fn is_out_of_space(&self) -> bool {
         matches!(self, WalError::Io { source, .. } if out_of_space(source))
     }

@@ -1,4 +1,5 @@
-//! The log on disk: batches appended to pre-zeroed segment files, one write and one fdatasync each.
+//! The log on the disk: batches in segment files that are filled with zeros before. A batch costs one write and one
+//! fdatasync.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use metastore_core::wal::{
+use metastore_core::storage::wal::{
     Encoder, LogIdentity, Record, RecordRef, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES,
     SegmentHeader, UnfinishedEnd, segment_end,
 };
@@ -16,19 +17,19 @@ use super::files::Files;
 use super::log_stats::LogStats;
 use super::segment_files::{SegmentFiles, Spare, ZEROS, remove_spare, segment_path};
 use super::wal_error::WalError;
-pub use super::wal_recovery::CutTail;
-use super::wal_recovery::{Chain, LastSegment, Sealed, read_chain};
+pub use super::wal_recovery::TornSegment;
+use super::wal_recovery::{LastSegment, SealedSegment, SegmentChain, read_chain};
 
 #[cfg(test)]
 mod tests;
 
 /// The log of one member, open for writing.
 ///
-/// `push` records, then `commit` them as one batch. After any error the log is dead: what is on the disk is unknown
-/// until it is opened again.
+/// `push` adds records, and `commit` writes them as one batch. After any error the log accepts nothing: the state of
+/// the disk is unknown until the log is opened again.
 ///
-/// *Invariant:* the writer's promises in `metastore_core::wal` hold after each file operation, so that the process may
-/// end at any of them.
+/// *Invariant:* after each file operation the files keep the rules for writers in `metastore_core::wal`, so the process
+/// may end at any time.
 pub struct Wal<F: Files> {
     files: Arc<F>,
     dir: PathBuf,
@@ -36,59 +37,59 @@ pub struct Wal<F: Files> {
     options: WalOptions,
     segments: SegmentFiles<F>,
     /// Segments before the current one, ascending.
-    sealed: VecDeque<Sealed>,
-    current: Current<F>,
+    sealed: VecDeque<SealedSegment>,
+    current: CurrentSegment<F>,
     next_batch: u64,
     /// One more than the highest index of any entry that the log ever had.
     next_index: u64,
     encoder: Encoder,
-    /// What the batches up to now say, for the head of the next segment.
-    head: Head,
-    /// What the records pushed since then change.
-    pending: Head,
+    /// The state after all written batches, for the head of the next segment.
+    head: SegmentHead,
+    /// The changes of the records that are pushed but not written.
+    pending: SegmentHead,
     stats: Arc<LogStats>,
     failed: bool,
 }
 
-/// How a log is kept.
+/// The options of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WalOptions {
-    /// The size segments are prepared with. A batch that does not fit into the rest of one starts the next.
+    /// The size of prepared segments. A batch that does not fit into the rest of a segment starts the next one.
     pub segment_bytes: u64,
-    /// The first segment of a new log is at most this long, because somebody waits for it.
+    /// The largest size of the first segment of a new log. It is smaller, because somebody waits for it.
     pub first_segment_bytes_max: u64,
-    /// Without it nothing is durable, and a crash of the machine may leave a log that is refused.
+    /// Whether to sync. Without it nothing is durable, and after a crash of the machine the log may be unusable.
     pub sync: bool,
-    /// Prepare the next segment and remove old ones in the background rather than when needed.
+    /// Whether a background thread prepares the next segment and removes old ones.
     pub background: bool,
 }
 
-/// What an opened log said.
+/// What an opened log contains.
 #[derive(Debug)]
-pub struct Recovered {
-    /// The state the log holds.
+pub struct WalContents {
+    /// The entries and the state of consensus.
     pub replayed: Replayed,
-    /// What was cut off, worth a warning when the last life did not end in a crash.
-    pub torn: Option<CutTail>,
+    /// An unfinished last write that was cut off.
+    pub torn: Option<TornSegment>,
 }
 
-struct Current<F: Files> {
+struct CurrentSegment<F: Files> {
     file: F::File,
     path: PathBuf,
     header: SegmentHeader,
     /// Where the next batch goes.
     end: u64,
-    /// Where the batches after the first begin.
+    /// Where the second batch begins.
     body: u64,
-    /// How far the file was durably filled with zeros before anything was written there.
+    /// The length of the file that is durably filled with zeros or batches.
     prepared: u64,
-    /// A batch that would end behind this starts the next segment, as soon as there is one.
+    /// A batch that would end after this offset starts the next segment, as soon as there is one.
     full_at: u64,
     last_index: Option<u64>,
 }
 
 #[derive(Debug, Default)]
-struct Head {
+struct SegmentHead {
     vote: Option<Vec<u8>>,
     committed: Option<Vec<u8>>,
     purged: Option<(u64, Vec<u8>)>,
@@ -96,16 +97,14 @@ struct Head {
 }
 
 impl<F: Files> Wal<F> {
-    /// Makes the log of a new member in an empty directory.
-    ///
-    /// What an interrupted creation left behind, a log in which nothing was ever written, is replaced.
+    /// Creates the log of a new member in an empty directory. It replaces the empty log of an interrupted creation.
     pub fn create(
         files: Arc<F>,
         dir: &Path,
         identity: LogIdentity,
         options: WalOptions,
     ) -> Result<Wal<F>, WalError> {
-        match read_chain(dir, left_behind(dir, identity), None) {
+        match read_chain(dir, interrupted_identity(dir, identity), None) {
             Ok(None) => {}
             Ok(Some(chain)) if chain.replayed == Replayed::default() && chain.sealed.is_empty() => {
                 files
@@ -136,7 +135,7 @@ impl<F: Files> Wal<F> {
             first_batch: 1,
             nonce: nonce(),
         };
-        let head = Head::default().encode(0);
+        let head = SegmentHead::default().encode(0);
         let current = name_segment(&*files, dir, spare, header, head, options.sync)?;
         if options.background {
             segments
@@ -154,28 +153,29 @@ impl<F: Files> Wal<F> {
             next_batch: 2,
             next_index: 0,
             encoder: Encoder::new(),
-            head: Head::default(),
-            pending: Head::default(),
+            head: SegmentHead::default(),
+            pending: SegmentHead::default(),
             stats: Arc::default(),
             failed: false,
         })
     }
 
-    /// Opens the log of a member that has one. Entries up to `checkpoint`, the last index that the newest usable
-    /// checkpoint covers, are not returned.
+    /// Opens an existing log. The entries up to `checkpoint`, the last index that the newest checkpoint covers, are not
+    /// returned.
     ///
-    /// A log that is refused is not changed.
+    /// # Errors
+    /// After an error nothing has changed.
     pub fn open(
         files: Arc<F>,
         dir: &Path,
         identity: LogIdentity,
         checkpoint: Option<u64>,
         options: WalOptions,
-    ) -> Result<(Wal<F>, Recovered), WalError> {
+    ) -> Result<(Wal<F>, WalContents), WalError> {
         let chain = read_chain(dir, identity, checkpoint)?.ok_or_else(|| WalError::Missing {
             dir: dir.to_owned(),
         })?;
-        let Chain {
+        let SegmentChain {
             replayed,
             sealed,
             unfinished,
@@ -186,7 +186,7 @@ impl<F: Files> Wal<F> {
         remove_spare(&*files, dir).map_err(WalError::io("clear", dir))?;
         if options.sync {
             sync_sealed(&*files, dir, &sealed)?;
-            // The process may have ended after it named the last segment and before that was durable.
+            // The last process may have ended after it renamed a segment, and before the new name was durable.
             files.sync_dir(dir).map_err(WalError::io("fsync", dir))?;
         }
         if let Some(end) = unfinished {
@@ -205,7 +205,7 @@ impl<F: Files> Wal<F> {
                 .prepare_ahead()
                 .map_err(WalError::io("prepare segments in", dir))?;
         }
-        let head = Head {
+        let head = SegmentHead {
             vote: replayed.vote.clone(),
             committed: replayed.committed.clone(),
             purged: replayed.purged.clone(),
@@ -223,16 +223,19 @@ impl<F: Files> Wal<F> {
             next_index,
             encoder: Encoder::new(),
             head,
-            pending: Head::default(),
+            pending: SegmentHead::default(),
             stats: Arc::default(),
             failed: false,
         };
         wal.push(Record::Opened)?;
         wal.commit()?;
-        Ok((wal, Recovered { replayed, torn }))
+        Ok((wal, WalContents { replayed, torn }))
     }
 
-    /// Adds a record to the batch. Refused when it does not fit into a batch of its own size any more.
+    /// Adds a record to the batch.
+    ///
+    /// # Errors
+    /// If the batch would be too large.
     pub fn push(&mut self, record: Record) -> Result<(), WalError> {
         self.check_alive()?;
         if self.encoder.push(record.borrowed()).is_err() {
@@ -250,24 +253,24 @@ impl<F: Files> Wal<F> {
             Record::Purge { payload, index } => self.pending.purged = Some((index, payload)),
             Record::TruncateFrom { .. } | Record::Opened | Record::Closed => {}
             Record::SegmentBegin { .. } | Record::SegmentEnd { .. } => {
-                unreachable!("segments are begun and ended here")
+                unreachable!("only this file begins and ends segments")
             }
         }
         Ok(())
     }
 
-    /// The bytes the batch will take; 32 when there are no records in it.
+    /// The size of the batch in bytes; 32 if it has no records.
     pub fn pending_bytes(&self) -> usize {
         self.encoder.sealed_len()
     }
 
-    /// Writes the batch and makes it durable. Does nothing when no record was pushed.
+    /// Writes the batch and makes it durable. Does nothing if the batch has no records.
     pub fn commit(&mut self) -> Result<(), WalError> {
         self.check_alive()?;
         if self.encoder.is_empty() {
             return Ok(());
         }
-        // Cleared again only at the end: whatever fails on the way is final.
+        // Cleared only at the end, because any error is final.
         self.failed = true;
         if self.needed_bytes() > self.current.full_at {
             self.rotate()?;
@@ -280,8 +283,8 @@ impl<F: Files> Wal<F> {
         Ok(())
     }
 
-    /// Lets go of the oldest segments as long as all of their entries have an index of at most `index`, which a durable
-    /// checkpoint must cover. The current segment stays.
+    /// Removes the oldest segments that have no entry after `index`. A durable checkpoint must cover the log up to
+    /// `index`. The current segment stays.
     pub fn drop_covered(&mut self, index: u64) {
         let mut paths = Vec::new();
         while let Some(oldest) = self.sealed.front()
@@ -295,7 +298,7 @@ impl<F: Files> Wal<F> {
         }
     }
 
-    /// Ends the log in good order, with everything pushed.
+    /// Writes the pending records, and closes the log.
     pub fn close(mut self) -> Result<(), WalError> {
         self.commit()?;
         self.push(Record::Closed)?;
@@ -307,7 +310,7 @@ impl<F: Files> Wal<F> {
         Arc::clone(&self.stats)
     }
 
-    /// The number of segments on disk, the spare not counted.
+    /// The number of segments on the disk, without the spare.
     pub fn segment_count(&self) -> usize {
         self.sealed.len() + 1
     }
@@ -320,12 +323,13 @@ impl<F: Files> Wal<F> {
         }
     }
 
-    /// How long the file must be for the batch and, one day, the end of the segment.
+    /// The length that the file needs for the batch, and later for the end of the segment.
     fn needed_bytes(&self) -> u64 {
         self.current.end + (self.encoder.sealed_len() + SEGMENT_END_BYTES) as u64
     }
 
-    /// Makes the file longer, durably before a batch says so: one that names more than there is was cut.
+    /// Makes the file longer. That is durable before a batch names the new length: a file that is shorter than its
+    /// batches say was truncated.
     fn grow(&mut self) -> Result<(), WalError> {
         let step = self.options.segment_bytes.min(GROWTH_STEP_BYTES);
         let longer = self.needed_bytes().next_multiple_of(step);
@@ -346,16 +350,16 @@ impl<F: Files> Wal<F> {
         Ok(())
     }
 
-    /// Goes on in a new segment, unless that would not help or the spare is not ready and need not be.
+    /// Starts the next segment, unless that would not help, or the spare is not ready and not needed yet.
     ///
-    /// The order is what recovery relies on: first the new segment has its first batch, then its name, then the old one
-    /// its end, each durably, and only then the new one is written to.
+    /// Recovery relies on the order of these steps, each of which is durable: the new segment gets its first batch,
+    /// then its name; the old segment gets its end; only then batches go to the new segment.
     fn rotate(&mut self) -> Result<(), WalError> {
         if self.current.end == self.current.body {
-            // Nothing but the head is in it, so the batch is larger than a segment: let it grow.
+            // The segment has only its head, so the batch is larger than a segment, and the file has to grow.
             return Ok(());
         }
-        // Growing costs a slower sync, waiting for a spare stops everything.
+        // A longer file makes one sync slower. Waiting for a spare would stop everything.
         let must = self.current.end > self.options.segment_bytes * GROWTH_MAX;
         let spare = self
             .segments
@@ -373,7 +377,7 @@ impl<F: Files> Wal<F> {
         let old = std::mem::replace(&mut self.current, current);
         let end = segment_end(&old.header, self.next_batch, old.prepared, &header);
         write_durably(&*self.files, &old.file, &old.path, &end, old.end, sync)?;
-        self.sealed.push_back(Sealed {
+        self.sealed.push_back(SealedSegment {
             segment: old.header.segment,
             last_index: old.last_index,
         });
@@ -410,14 +414,14 @@ impl<F: Files> Wal<F> {
     }
 }
 
-impl Head {
-    fn absorb(&mut self, newer: Head) {
+impl SegmentHead {
+    fn absorb(&mut self, newer: SegmentHead) {
         self.vote = newer.vote.or(self.vote.take());
         self.committed = newer.committed.or(self.committed.take());
         self.purged = newer.purged.or(self.purged.take());
     }
 
-    /// The first batch of a segment, before which the log had entries below `next_index`.
+    /// The first batch of a segment. The log before it had entries below `next_index`.
     fn encode(&self, next_index: u64) -> Encoder {
         let vote = self.vote.as_deref().map(RecordRef::Vote);
         let committed = self.committed.as_deref().map(RecordRef::Committed);
@@ -439,7 +443,7 @@ impl Head {
     }
 }
 
-/// Fills in the head of a spare, and only when that is durable gives it its name.
+/// Writes the head of a segment into a spare, makes that durable, and then renames the spare.
 fn name_segment<F: Files>(
     files: &F,
     dir: &Path,
@@ -447,7 +451,7 @@ fn name_segment<F: Files>(
     header: SegmentHeader,
     mut head: Encoder,
     sync: bool,
-) -> Result<Current<F>, WalError> {
+) -> Result<CurrentSegment<F>, WalError> {
     let path = segment_path(dir, header.segment);
     let mut bytes = header.encode().to_vec();
     bytes.extend_from_slice(head.seal(header.first_batch, &header, spare.bytes));
@@ -463,7 +467,7 @@ fn name_segment<F: Files>(
         end + SEGMENT_END_BYTES as u64 <= spare.bytes,
         "a segment has room for its first batch and its end"
     );
-    Ok(Current {
+    Ok(CurrentSegment {
         file: spare.file,
         path,
         header,
@@ -475,7 +479,7 @@ fn name_segment<F: Files>(
     })
 }
 
-/// Writes and, unless told not to, syncs.
+/// Writes, and syncs if `sync` is set.
 fn write_durably<F: Files>(
     files: &F,
     file: &F::File,
@@ -493,7 +497,7 @@ fn write_durably<F: Files>(
     }
 }
 
-/// Writes the end that the life before did not come to write. The name of the next segment must be durable.
+/// Writes the end of a segment, if the last process ended before it did. The name of the next segment must be durable.
 fn write_end<F: Files>(
     files: &F,
     dir: &Path,
@@ -507,18 +511,17 @@ fn write_end<F: Files>(
     write_durably(files, &file, &path, &end.bytes, end.offset as u64, sync)
 }
 
-/// The identity of a log that an interrupted creation left: it had drawn another number for it, and may have been given other
-/// flags.
-fn left_behind(dir: &Path, identity: LogIdentity) -> LogIdentity {
+/// The identity of the log of an interrupted creation. It had another random id, and may have had other flags.
+fn interrupted_identity(dir: &Path, identity: LogIdentity) -> LogIdentity {
     let found = fs::read(segment_path(dir, 1)).ok();
     let header = found.and_then(|bytes| SegmentHeader::decode(&bytes).ok());
     header.map_or(identity, |header| header.identity)
 }
 
-/// Makes the sealed segments durable: a life that was told not to sync may have written them. On clean files this costs
-/// little more than the flush of the disk's cache that each asks for.
-fn sync_sealed<F: Files>(files: &F, dir: &Path, sealed: &[Sealed]) -> Result<(), WalError> {
-    for Sealed { segment, .. } in sealed {
+/// Makes the sealed segments durable, because a process with `--unsafe-no-fsync` may have written them. For a clean
+/// file this costs little more than a flush of the disk's cache.
+fn sync_sealed<F: Files>(files: &F, dir: &Path, sealed: &[SealedSegment]) -> Result<(), WalError> {
+    for SealedSegment { segment, .. } in sealed {
         let path = segment_path(dir, *segment);
         let file = files.open(&path, false);
         file.and_then(|file| files.sync(&file))
@@ -527,13 +530,13 @@ fn sync_sealed<F: Files>(files: &F, dir: &Path, sealed: &[Sealed]) -> Result<(),
     Ok(())
 }
 
-/// Opens the last segment and writes its last batch anew, with zeros over what was cut off. A sync that failed in the
-/// life before may have left pages that look clean but are not on the disk; this makes them dirty again.
+/// Opens the last segment, and writes its last batch again, with zeros over everything that was cut off. After a failed
+/// sync of the last process, pages may look clean without being on the disk; this makes them dirty again.
 fn reopen<F: Files>(
     files: &F,
     last: LastSegment,
     options: WalOptions,
-) -> Result<Current<F>, WalError> {
+) -> Result<CurrentSegment<F>, WalError> {
     let LastSegment {
         path,
         header,
@@ -548,8 +551,9 @@ fn reopen<F: Files>(
         .open(&path, false)
         .map_err(WalError::io("open", &path))?;
     write_durably(files, &file, &path, &tail, tail_offset, options.sync)?;
-    // Where the head ends is not known any more; that it is not alone is enough, for `Opened` follows.
-    Ok(Current {
+    // The end of the head is unknown here. It is enough that the segment has more than its head, and the record
+    // `Opened` follows.
+    Ok(CurrentSegment {
         file,
         path,
         header,
@@ -565,7 +569,7 @@ fn spare_path(dir: &Path) -> PathBuf {
     dir.join(super::segment_files::SPARE_NAME)
 }
 
-/// A number nobody outside can know: the keys of the standard library's hasher come from the system's random source.
+/// A random number. The keys of the standard library's hasher come from the random source of the system.
 fn nonce() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
@@ -581,7 +585,7 @@ impl Default for WalOptions {
     }
 }
 
-/// How many times its size a segment may grow while its successor is prepared.
+/// How many times its size a segment may grow while the next one is prepared.
 const GROWTH_MAX: u64 = 4;
-/// By how much it grows at a time, so that not each batch costs another sync.
+/// By how much it grows at a time, so that not every batch costs another sync.
 const GROWTH_STEP_BYTES: u64 = 1 << 20;

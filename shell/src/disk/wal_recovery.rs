@@ -1,9 +1,9 @@
-//! Reading a log's directory back: all segments in order, folded into what the member must know.
+//! Reads the log back from its directory, segment by segment.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use metastore_core::wal::{
+use metastore_core::storage::wal::{
     self, ChainError, LogIdentity, RecordRef, Replay, Replayed, SegmentContents, SegmentHeader,
     UnfinishedEnd,
 };
@@ -14,35 +14,36 @@ use super::wal_error::WalError;
 #[cfg(test)]
 mod tests;
 
-/// A log that can be trusted, and what its writer needs to go on.
-pub(super) struct Chain {
+/// A complete log, and what its writer needs to go on.
+pub(super) struct SegmentChain {
     pub(super) replayed: Replayed,
     /// All segments but the last, ascending.
-    pub(super) sealed: Vec<Sealed>,
-    /// What has to be durable in the segment before the last one, before anything is written to that.
+    pub(super) sealed: Vec<SealedSegment>,
+    /// The end of the segment before the last one, if it is missing. It has to be durable before anything is written to
+    /// the last one.
     pub(super) unfinished: Option<UnfinishedEnd>,
     pub(super) last: LastSegment,
-    pub(super) torn: Option<CutTail>,
+    pub(super) torn: Option<TornSegment>,
     /// One more than the highest index of any entry that the log ever had.
     pub(super) next_index: u64,
 }
 
-/// A segment that is not written any more.
+/// A segment that is not written to any more.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sealed {
+pub(super) struct SealedSegment {
     pub(super) segment: u64,
     /// The highest index of its entries.
     pub(super) last_index: Option<u64>,
 }
 
-/// The segment that is written next.
+/// The segment that is written to next.
 pub(super) struct LastSegment {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
     pub(super) last_index: Option<u64>,
-    /// How long the file durably is at least.
+    /// The least length that the file durably has.
     pub(super) file_bytes: u64,
-    /// Where the last batch begins, and its bytes followed by zeros over everything that was cut off.
+    /// Where the last batch begins, and its bytes, followed by zeros for everything that was cut off.
     pub(super) tail_offset: u64,
     pub(super) tail: Vec<u8>,
     /// Where the next batch goes, and its sequence.
@@ -52,7 +53,7 @@ pub(super) struct LastSegment {
 
 /// An unfinished last write that was cut off.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CutTail {
+pub struct TornSegment {
     /// The segment's file.
     pub path: PathBuf,
     /// Where it was cut.
@@ -61,17 +62,17 @@ pub struct CutTail {
     pub dropped_bytes: u64,
 }
 
-/// Reads the chain; `None` when there are no segments. Changes nothing.
+/// Reads all segments; `None` if there are none. It changes nothing.
 pub(super) fn read_chain(
     dir: &Path,
     identity: LogIdentity,
     checkpoint: Option<u64>,
-) -> Result<Option<Chain>, WalError> {
+) -> Result<Option<SegmentChain>, WalError> {
     let segments = list_segments(dir).map_err(WalError::io("list", dir))?;
     let Some((&newest, older)) = segments.split_last() else {
         return Ok(None);
     };
-    let mut reading = Reading {
+    let mut reader = SegmentReader {
         dir,
         chain: wal::Chain::new(identity),
         replay: Replay::new(checkpoint),
@@ -79,44 +80,45 @@ pub(super) fn read_chain(
     };
     let mut sealed = Vec::new();
     for &segment in older {
-        let last_index = reading.segment(segment, false, |_, _, last_index| last_index)?;
-        sealed.push(Sealed {
+        let last_index = reader.segment(segment, false, |_, _, last_index| last_index)?;
+        sealed.push(SealedSegment {
             segment,
             last_index,
         });
     }
     let path = segment_path(dir, newest);
-    let (last, torn) = reading.segment(newest, true, |bytes, contents, last_index| {
+    let (last, torn) = reader.segment(newest, true, |bytes, contents, last_index| {
         last_segment(path, bytes, contents, last_index)
     })?;
-    let unfinished = reading.chain.unfinished().cloned();
-    let replayed = reading
+    let unfinished = reader.chain.unfinished().cloned();
+    let replayed = reader
         .replay
         .finish()
         .map_err(|error| WalError::Inconsistent {
             path: dir.to_owned(),
             error,
         })?;
-    Ok(Some(Chain {
+    Ok(Some(SegmentChain {
         replayed,
         sealed,
         unfinished,
         last,
         torn,
-        next_index: reading.next_index,
+        next_index: reader.next_index,
     }))
 }
 
-/// A chain that is being read.
-struct Reading<'a> {
+/// The state while segments are read.
+struct SegmentReader<'a> {
     dir: &'a Path,
     chain: wal::Chain,
     replay: Replay,
     next_index: u64,
 }
 
-impl Reading<'_> {
-    /// Reads a segment and has `keep` take from its bytes, its contents and the highest index in it what is needed later.
+impl SegmentReader<'_> {
+    /// Reads a segment. `keep` gets its bytes, its contents and the highest index in it, and returns what is needed
+    /// later.
     fn segment<T>(
         &mut self,
         segment: u64,
@@ -126,7 +128,7 @@ impl Reading<'_> {
         let path = segment_path(self.dir, segment);
         let bytes = fs::read(&path).map_err(WalError::io("read", &path))?;
         let contents = self.chain.read(segment, &bytes, last);
-        let contents = contents.map_err(|error| refused(self.dir, error))?;
+        let contents = contents.map_err(|error| chain_error(self.dir, error))?;
         let mut last_index = None;
         for record in contents.batches.iter().flat_map(|batch| batch.records()) {
             match record {
@@ -142,13 +144,13 @@ impl Reading<'_> {
                 error,
             })?;
         }
-        // An index without a next one was refused.
+        // The last possible index is an error, so this cannot overflow.
         self.next_index = self.next_index.max(last_index.map_or(0, |last| last + 1));
         Ok(keep(&bytes, &contents, last_index))
     }
 }
 
-fn refused(dir: &Path, error: ChainError) -> WalError {
+fn chain_error(dir: &Path, error: ChainError) -> WalError {
     match error {
         ChainError::Missing { segment } => WalError::SegmentMissing {
             path: segment_path(dir, segment),
@@ -168,7 +170,7 @@ fn last_segment(
     bytes: &[u8],
     contents: &SegmentContents<'_>,
     last_index: Option<u64>,
-) -> (LastSegment, Option<CutTail>) {
+) -> (LastSegment, Option<TornSegment>) {
     let tail_offset = contents
         .batches
         .last()
@@ -179,7 +181,7 @@ fn last_segment(
         tail.len() + contents.torn.map_or(0, |torn| torn.dropped_bytes),
         0,
     );
-    let torn = contents.torn.map(|torn| CutTail {
+    let torn = contents.torn.map(|torn| TornSegment {
         path: path.clone(),
         offset: torn.offset as u64,
         dropped_bytes: torn.dropped_bytes as u64,

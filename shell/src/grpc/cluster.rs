@@ -1,10 +1,11 @@
-//! The Cluster service: who the members are, and changes of the membership.
+//! The Cluster service: the members, and membership changes.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use metastore_core::membership::{self, MembershipChange};
-use metastore_core::output::MemberInfo;
+use metastore_core::api::membership::MembershipChange;
+use metastore_core::api::response::MemberInfo;
+use metastore_core::member::membership_rules;
 use metastore_proto::etcdserverpb::cluster_server::Cluster;
 use metastore_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -13,12 +14,10 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::Context;
+use super::{Context, status};
+use crate::cluster::ids;
 use crate::config::Url;
-use crate::identity;
-use crate::status;
 
-/// See the module.
 pub(crate) struct ClusterService {
     context: Context,
 }
@@ -28,27 +27,27 @@ impl ClusterService {
         Self { context }
     }
 
-    /// All members after the change.
+    /// Changes the membership, and returns all members after the change.
     async fn change(&self, change: MembershipChange) -> Result<Vec<Member>, Status> {
         if self.context.limits.strict_reconfiguration {
-            let members = Arc::clone(&self.context.published().agreed_members);
-            let own = self.context.identity.member_id;
-            let contact = |id| self.context.contacts.of(id);
-            membership::check_contacts(&change, &members, own, contact)
+            let members = Arc::clone(&self.context.published().committed_members);
+            let own = self.context.ids.member_id;
+            let contact = |id| self.context.connectivity.get(id);
+            membership_rules::check_contacts(&change, &members, own, contact)
                 .map_err(status::from_membership)?;
         }
-        let changed = self.context.node.change_membership(change).await;
-        let members = changed.map_err(|refusal| status::from_write_refusal(&refusal))?;
-        Ok(members.iter().map(wire).collect())
+        let changed = self.context.member.change_membership(change).await;
+        let members = changed.map_err(|error| status::from_write_error(&error))?;
+        Ok(members.iter().map(to_proto).collect())
     }
 
-    /// The header of this service carries no revision.
+    /// The headers of this service have no revision.
     fn header(&self) -> Option<ResponseHeader> {
         Some(self.context.header(0))
     }
 }
 
-fn wire(member: &MemberInfo) -> Member {
+fn to_proto(member: &MemberInfo) -> Member {
     Member {
         id: member.id,
         name: member.name.clone(),
@@ -58,7 +57,8 @@ fn wire(member: &MemberInfo) -> Member {
     }
 }
 
-/// Peer URLs as they are kept: sorted, each once. At least one, and none that this server cannot connect to.
+/// Peer URLs as they are stored: sorted and without duplicates. There must be one at least, and this server must be
+/// able to connect to all of them.
 fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
     let invalid = || status::bad_member_urls();
     let mut urls = Vec::new();
@@ -83,15 +83,10 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        if request.into_inner().linearizable {
-            self.context
-                .node
-                .barrier()
-                .await
-                .map_err(|refusal| status::from_refusal(&refusal))?;
-        }
+        let admission = self.context.admit_read(!request.into_inner().linearizable);
+        self.context.prepare_read(admission).await?;
         let published = self.context.published();
-        let members = published.agreed_members.iter().map(wire).collect();
+        let members = published.committed_members.iter().map(to_proto).collect();
         Ok(Response::new(MemberListResponse {
             header: self.header(),
             members,
@@ -106,7 +101,7 @@ impl Cluster for ClusterService {
         let peer_urls = peer_urls(&request.peer_ur_ls)?;
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let seconds = since_epoch.map_or(0, |it| it.as_secs());
-        let id = identity::of_added_member(&peer_urls, seconds);
+        let id = ids::added_member_id(&peer_urls, seconds);
         let add = MembershipChange::Add {
             id,
             peer_urls,
@@ -166,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peer_urls_are_sorted_and_what_cannot_be_reached_is_refused() {
+    fn peer_urls_are_sorted_and_unsupported_ones_are_errors() {
         let check = |urls: &[&str]| {
             let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
             peer_urls(&urls)
@@ -183,9 +178,9 @@ mod tests {
             &["https://a:1"],
             &["http://a:1", "nonsense"],
         ] {
-            let refused = check(bad).expect_err("these are no peer URLs");
+            let error = check(bad).expect_err("these are no peer URLs");
             assert_eq!(
-                refused.message(),
+                error.message(),
                 "etcdserver: given member URLs are invalid",
                 "{bad:?}"
             );

@@ -1,4 +1,4 @@
-//! The Election service: who leads under a name, told to whoever wants to know.
+//! The Election service: the owner of the oldest key under a name is the leader.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -6,7 +6,8 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
-use metastore_core::claim;
+use metastore_core::member::Admission;
+use metastore_core::state::concurrency;
 use metastore_core::watch::Content;
 use metastore_proto::etcdserverpb::range_request::SortOrder;
 use metastore_proto::etcdserverpb::watch_create_request::FilterType;
@@ -21,12 +22,10 @@ use metastore_proto::v3electionpb::{
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use super::Context;
-use super::claim::{Claim, Turn, revalue, withdraw};
-use crate::status;
-use crate::watching::OpenStream;
+use super::concurrency::{HeldKey, Ownership, delete_key, update_value};
+use super::watch_streams::WatchStream;
+use super::{Context, status};
 
-/// See the module.
 pub(crate) struct ElectionService {
     context: Context,
 }
@@ -36,28 +35,31 @@ impl ElectionService {
         Self { context }
     }
 
-    async fn stand(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
+    async fn wait_for_election(
+        &self,
+        request: CampaignRequest,
+    ) -> Result<CampaignResponse, Status> {
         let CampaignRequest { name, lease, value } = request;
-        let staked = Claim::stake(&self.context, &name, lease, Some(value)).await?;
-        let mut claim = staked.claim;
-        match claim.until_oldest().await? {
-            Turn::Owner(_) => Ok(CampaignResponse {
-                header: Some(staked.header),
+        let created = HeldKey::create(&self.context, &name, lease, Some(value)).await?;
+        let mut key = created.key;
+        match key.wait_for_ownership().await? {
+            Ownership::Acquired(_) => Ok(CampaignResponse {
+                header: Some(created.header),
                 leader: Some(LeaderKey {
                     name,
-                    key: claim.key.clone(),
-                    rev: claim.revision,
-                    lease: claim.lease,
+                    key: key.key.clone(),
+                    rev: key.revision,
+                    lease: key.lease,
                 }),
             }),
-            Turn::Lost => Err(not_leader()),
+            Ownership::KeyDeleted => Err(not_leader()),
         }
     }
 
-    async fn proclaim_it(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
+    async fn set_value(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
         let leader = request.leader.ok_or_else(leader_missing)?;
-        let of = (&leader.key[..], leader.rev, leader.lease);
-        match revalue(&self.context, of, request.value).await? {
+        let key = (&leader.key[..], leader.rev, leader.lease);
+        match update_value(&self.context, key, request.value).await? {
             (header, true) => Ok(ProclaimResponse {
                 header: Some(header),
             }),
@@ -65,8 +67,8 @@ impl ElectionService {
         }
     }
 
-    async fn who(&self, name: &[u8]) -> Result<LeaderResponse, Status> {
-        let (kv, header) = owner(&self.context, &claim::prefix(name)).await?;
+    async fn find_leader(&self, name: &[u8]) -> Result<LeaderResponse, Status> {
+        let (kv, header) = oldest_key(&self.context, &concurrency::prefix(name)).await?;
         match kv {
             Some(kv) => Ok(LeaderResponse {
                 header: Some(header),
@@ -76,9 +78,9 @@ impl ElectionService {
         }
     }
 
-    async fn resign_it(&self, leader: Option<LeaderKey>) -> Result<ResignResponse, Status> {
+    async fn delete_leader(&self, leader: Option<LeaderKey>) -> Result<ResignResponse, Status> {
         let leader = leader.ok_or_else(leader_missing)?;
-        let header = withdraw(&self.context, &leader.key, leader.rev).await?;
+        let header = delete_key(&self.context, &leader.key, leader.rev).await?;
         Ok(ResignResponse {
             header: Some(header),
         })
@@ -91,7 +93,7 @@ impl Election for ElectionService {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let elected = self.stand(request.into_inner()).await;
+        let elected = self.wait_for_election(request.into_inner()).await;
         elected.map(Response::new).map_err(status::as_unknown)
     }
 
@@ -99,7 +101,7 @@ impl Election for ElectionService {
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        let proclaimed = self.proclaim_it(request.into_inner()).await;
+        let proclaimed = self.set_value(request.into_inner()).await;
         proclaimed.map(Response::new).map_err(status::as_unknown)
     }
 
@@ -107,7 +109,7 @@ impl Election for ElectionService {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
-        let leader = self.who(&request.into_inner().name).await;
+        let leader = self.find_leader(&request.into_inner().name).await;
         leader.map(Response::new).map_err(status::as_unknown)
     }
 
@@ -119,11 +121,11 @@ impl Election for ElectionService {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let mut observer = Observer {
             context: self.context.clone(),
-            prefix: claim::prefix(&request.into_inner().name),
-            watched: None,
-            told: VecDeque::new(),
+            prefix: concurrency::prefix(&request.into_inner().name),
+            leader_key: None,
+            responses: VecDeque::new(),
         };
-        // There is no answer, not even its headers, before there is a leader: clients tell by that whether there is one.
+        // Nothing is sent before there is a leader, not even headers: clients tell by them whether there is one.
         let first = observer.next().await.map_err(status::as_unknown)?;
         let others = stream::try_unfold(observer, |mut observer| async move {
             let next = observer.next().await.map_err(status::as_unknown)?;
@@ -137,119 +139,121 @@ impl Election for ElectionService {
         &self,
         request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
-        let resigned = self.resign_it(request.into_inner().leader).await;
+        let resigned = self.delete_leader(request.into_inner().leader).await;
         resigned.map(Response::new).map_err(status::as_unknown)
     }
 }
 
-/// Whoever follows the leaders of one name.
+/// Follows the leaders under one name.
 struct Observer {
     context: Context,
     prefix: Vec<u8>,
-    /// What is watched: the leader's key, or all keys while there is no leader.
-    watched: Option<OpenStream>,
-    /// What is to be told before anything else happens.
-    told: VecDeque<LeaderResponse>,
+    /// The watch of the leader's key, while there is a leader.
+    leader_key: Option<WatchStream>,
+    /// Responses that are not sent yet.
+    responses: VecDeque<LeaderResponse>,
 }
 
 impl Observer {
     /// The next value of a leader.
     async fn next(&mut self) -> Result<LeaderResponse, Status> {
         loop {
-            if let Some(next) = self.told.pop_front() {
+            if let Some(next) = self.responses.pop_front() {
                 return Ok(next);
             }
-            let Some(watched) = &self.watched else {
-                self.look().await?;
+            let Some(leader_key) = &self.leader_key else {
+                self.find_leader().await?;
                 continue;
             };
-            let Some(response) = heard(&self.context, watched).await? else {
-                self.watched = None;
+            let Some(response) = next_events(&self.context, leader_key).await? else {
+                self.leader_key = None;
                 continue;
             };
             let header = response.header.unwrap_or_default();
             for event in response.events {
-                self.hear(event, header);
+                self.handle_event(event, header);
             }
         }
     }
 
-    /// Finds the leader, or waits for one.
-    async fn look(&mut self) -> Result<(), Status> {
-        let (kv, header) = owner(&self.context, &self.prefix).await?;
+    /// Finds the leader, or waits for the first key.
+    async fn find_leader(&mut self) -> Result<(), Status> {
+        let (kv, header) = oldest_key(&self.context, &self.prefix).await?;
         let from = header.revision + 1;
         match kv {
-            Some(kv) => self.follow(kv, header, from),
+            Some(kv) => self.watch_leader(kv, header, from),
             None => {
-                let first = self.first(from).await?;
-                if let Some(kv) = first {
+                if let Some(kv) = self.wait_for_key(from).await? {
                     let header = ResponseHeader {
                         revision: kv.mod_revision,
                         ..header
                     };
                     let from = kv.mod_revision + 1;
-                    self.follow(kv, header, from);
+                    self.watch_leader(kv, header, from);
                 }
             }
         }
         Ok(())
     }
 
-    /// Tells of a leader, and watches its key from a revision on.
-    fn follow(&mut self, kv: KeyValue, header: ResponseHeader, from: i64) {
-        self.watched = Some(watch(WatchCreateRequest {
+    /// Reports a leader, and watches its key from a revision on.
+    fn watch_leader(&mut self, kv: KeyValue, header: ResponseHeader, from: i64) {
+        self.leader_key = Some(watch(WatchCreateRequest {
             key: kv.key.clone(),
             start_revision: from,
             ..WatchCreateRequest::default()
         }));
-        self.told.push_back(LeaderResponse {
+        self.responses.push_back(LeaderResponse {
             header: Some(header),
             kv: Some(kv),
         });
     }
 
-    /// Waits for the first claim from a revision on; none where another look is due.
-    async fn first(&self, from: i64) -> Result<Option<KeyValue>, Status> {
+    /// Waits for the first key that is written from a revision on; `None` if that revision is compacted.
+    async fn wait_for_key(&self, from: i64) -> Result<Option<KeyValue>, Status> {
         let stream = watch(WatchCreateRequest {
             key: self.prefix.clone(),
-            range_end: claim::behind(&self.prefix),
+            range_end: concurrency::prefix_end(&self.prefix),
             start_revision: from,
             filters: vec![FilterType::Nodelete.into()],
             ..WatchCreateRequest::default()
         });
-        let response = heard(&self.context, &stream).await?;
+        let response = next_events(&self.context, &stream).await?;
         Ok(response.and_then(|response| response.events.into_iter().next()?.kv))
     }
 
-    fn hear(&mut self, event: Event, header: ResponseHeader) {
-        match (event.r#type(), self.watched.is_some()) {
-            (EventType::Put, true) => self.told.push_back(LeaderResponse {
+    fn handle_event(&mut self, event: Event, header: ResponseHeader) {
+        match (event.r#type(), self.leader_key.is_some()) {
+            (EventType::Put, true) => self.responses.push_back(LeaderResponse {
                 header: Some(header),
                 kv: event.kv,
             }),
-            (EventType::Delete, _) => self.watched = None,
-            // Behind the end of this leader: whoever holds the key now is found by the next look.
+            (EventType::Delete, _) => self.leader_key = None,
+            // The leader's key was deleted before this put, so `find_leader` has to find the next leader.
             (EventType::Put, false) => {}
         }
     }
 }
 
-fn watch(request: WatchCreateRequest) -> OpenStream {
-    let stream = OpenStream::open();
+fn watch(request: WatchCreateRequest) -> WatchStream {
+    let stream = WatchStream::open();
     stream.create(&request);
     stream
 }
 
-/// The next events of a stream; none when what they would follow on has been compacted.
-async fn heard(context: &Context, stream: &OpenStream) -> Result<Option<WatchResponse>, Status> {
+/// The next events of a stream; `None` if they are compacted.
+async fn next_events(
+    context: &Context,
+    stream: &WatchStream,
+) -> Result<Option<WatchResponse>, Status> {
     poll_fn(|cx| {
         loop {
             match stream.poll_next(cx) {
                 Poll::Ready(Ok((response, term))) => match response.content {
                     Content::Events(_) => {
-                        let stamp = context.identity.header(0, term);
-                        let mut bytes = Vec::with_capacity(response.encoded_len(&stamp));
-                        response.encode(&stamp, &mut bytes);
+                        let header = context.ids.header(0, term);
+                        let mut bytes = Vec::with_capacity(response.encoded_len(&header));
+                        response.encode(&header, &mut bytes);
                         let response = WatchResponse::decode(bytes.as_slice());
                         let response =
                             response.map_err(|error| Status::internal(error.to_string()));
@@ -266,15 +270,14 @@ async fn heard(context: &Context, stream: &OpenStream) -> Result<Option<WatchRes
     .await
 }
 
-/// The oldest claim below a prefix as of now, and the header of the look.
-async fn owner(
+/// The oldest key under a prefix, from a linearizable read, and the header of that read.
+async fn oldest_key(
     context: &Context,
     prefix: &[u8],
 ) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
-    let passed = context.node.barrier().await;
-    passed.map_err(|refusal| status::from_refusal(&refusal))?;
+    context.prepare_read(Admission::ReadIndex).await?;
     let view = context.published().view.clone();
-    let found = view.range(&claim::by_creation(prefix, SortOrder::Ascend));
+    let found = view.range(&concurrency::first_by_creation(prefix, SortOrder::Ascend));
     let found = found.map_err(|error| status::from_kv(&error))?;
     Ok((
         found.kvs.into_iter().next(),

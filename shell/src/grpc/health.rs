@@ -1,4 +1,4 @@
-//! The standard health service of gRPC: the server as a whole is the one service that is known.
+//! The standard health service of gRPC. It knows one service, the server as a whole.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -13,10 +13,10 @@ use tonic::{Request, Response, Status};
 
 use super::until_stopped::until_stopped;
 
-/// See the module. Serving begins with the port: whoever can ask is told yes.
+/// The service. Clients can connect only while the server serves, so the status is always the same.
 pub(crate) struct HealthService;
 
-fn answer(status: ServingStatus) -> HealthCheckResponse {
+fn response(status: ServingStatus) -> HealthCheckResponse {
     HealthCheckResponse {
         status: status.into(),
     }
@@ -29,7 +29,7 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         if request.into_inner().service.is_empty() {
-            Ok(Response::new(answer(ServingStatus::Serving)))
+            Ok(Response::new(response(ServingStatus::Serving)))
         } else {
             Err(Status::not_found("unknown service"))
         }
@@ -39,7 +39,7 @@ impl Health for HealthService {
         &self,
         _: Request<HealthListRequest>,
     ) -> Result<Response<HealthListResponse>, Status> {
-        let statuses = BTreeMap::from([(String::new(), answer(ServingStatus::Serving))]);
+        let statuses = BTreeMap::from([(String::new(), response(ServingStatus::Serving))]);
         Ok(Response::new(HealthListResponse { statuses }))
     }
 
@@ -55,8 +55,8 @@ impl Health for HealthService {
         } else {
             ServingStatus::ServiceUnknown
         };
-        // The status does not change while the server lives, so the stream stays open and silent.
-        let statuses = stream::once(async move { Ok(answer(status)) }).chain(stream::pending());
+        // The status never changes, so the stream has one response and stays open.
+        let statuses = stream::once(async move { Ok(response(status)) }).chain(stream::pending());
         Ok(Response::new(Box::pin(until_stopped(statuses))))
     }
 }

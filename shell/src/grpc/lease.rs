@@ -1,12 +1,12 @@
-//! The Lease service: grants, renewals and what is known about leases.
+//! The Lease service: grants, keep-alives and the state of leases.
 
 use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt};
-use metastore_core::command::{Command, Request as Replicated};
-use metastore_core::lease::{LeaseAnswer, LeaseQuestion};
-use metastore_core::output::Outcome;
+use metastore_core::api::command::{Command, Request as ReplicatedRequest};
+use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
+use metastore_core::api::response::CommandResponse;
 use metastore_proto::etcdserverpb::lease_server::Lease;
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -15,25 +15,19 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::Context;
 use super::until_stopped::until_stopped;
-use crate::status;
+use super::{Context, status};
 
-/// See the module.
 pub(crate) struct LeaseService {
     context: Context,
 }
 
-/// Renewals of one stream that may wait for the lessor at once.
-const RENEWALS_MAX: usize = 64;
+/// Keep-alives of one stream that may wait for the lessor at once.
+const KEEP_ALIVES_MAX: usize = 64;
 
 impl LeaseService {
     pub(crate) fn new(context: Context) -> Self {
         Self { context }
-    }
-
-    async fn ask(&self, question: LeaseQuestion) -> Result<LeaseAnswer, Status> {
-        ask(&self.context, question).await
     }
 }
 
@@ -45,7 +39,7 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseGrantResponse>, Status> {
         let LeaseGrantRequest { id, ttl } = request.into_inner();
         let granted = match id {
-            0 => grant_any(&self.context, ttl).await,
+            0 => grant_with_new_id(&self.context, ttl).await,
             id => grant(&self.context, id, ttl).await,
         };
         granted.map(Response::new)
@@ -55,31 +49,34 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let command = Command::from(Replicated::LeaseRevoke(request.into_inner()));
-        match self.context.replicate(command).await? {
-            Outcome::LeaseRevoked(mut response) => {
-                self.context.stamp(&mut response.header);
+        let command = Command::from(ReplicatedRequest::LeaseRevoke(request.into_inner()));
+        match self.context.propose(command).await? {
+            CommandResponse::LeaseRevoked(mut response) => {
+                self.context.complete(&mut response.header);
                 Ok(Response::new(response))
             }
-            _ => Err(status::answered_otherwise("a revocation")),
+            _ => Err(status::unexpected_outcome("a revocation")),
         }
     }
 
     type LeaseKeepAliveStream =
         Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
 
-    /// One answer per request, in the order of the requests; the stream ends well when the client has no more.
+    /// One response per request, in the order of the requests. The stream ends without an error when the requests do.
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let context = self.context.clone();
-        let renewals = request.into_inner().map(move |request| {
+        let responses = request.into_inner().map(move |request| {
             let context = context.clone();
-            async move { renew(&context, request.map_err(status::of_requests)?.id).await }
+            async move {
+                let request = request.map_err(status::from_request_stream)?;
+                keep_alive(&context, request.id).await
+            }
         });
-        let renewals = renewals.buffered(RENEWALS_MAX);
-        Ok(Response::new(Box::pin(until_stopped(renewals))))
+        let responses = responses.buffered(KEEP_ALIVES_MAX);
+        Ok(Response::new(Box::pin(until_stopped(responses))))
     }
 
     async fn lease_time_to_live(
@@ -87,11 +84,11 @@ impl Lease for LeaseService {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let question = LeaseQuestion::TimeToLive { id, keys };
-        let LeaseAnswer::TimeToLive(status) = self.ask(question).await? else {
-            return Err(status::answered_otherwise("a question about a lease"));
+        let query = LeaseRequestKind::TimeToLive { id, keys };
+        let LeaseResponse::TimeToLive(status) = lease_request(&self.context, query).await? else {
+            return Err(status::unexpected_outcome("a time-to-live request"));
         };
-        let header = self.context.header_now();
+        let header = self.context.current_header();
         let response = status.map_or_else(
             || LeaseTimeToLiveResponse {
                 ttl: -1,
@@ -115,53 +112,58 @@ impl Lease for LeaseService {
         &self,
         _: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let LeaseAnswer::List(ids) = self.ask(LeaseQuestion::List).await? else {
-            return Err(status::answered_otherwise("a question for all leases"));
+        let LeaseResponse::List(ids) = lease_request(&self.context, LeaseRequestKind::List).await?
+        else {
+            return Err(status::unexpected_outcome("a list of leases"));
         };
         Ok(Response::new(LeaseLeasesResponse {
-            header: Some(self.context.header_now()),
+            header: Some(self.context.current_header()),
             leases: ids.iter().map(|id| LeaseStatus { id: *id }).collect(),
         }))
     }
 }
 
 async fn grant(context: &Context, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
-    let ttl = ttl.max(context.limits.lease_ttl_seconds_min);
+    let ttl = context.granted_ttl(ttl);
     let request = LeaseGrantRequest { id, ttl };
-    let command = Command::from(Replicated::LeaseGrant(request));
-    match context.replicate(command).await? {
-        Outcome::LeaseGranted(mut response) => {
-            context.stamp(&mut response.header);
+    let command = Command::from(ReplicatedRequest::LeaseGrant(request));
+    match context.propose(command).await? {
+        CommandResponse::LeaseGranted(mut response) => {
+            context.complete(&mut response.header);
             Ok(response)
         }
-        _ => Err(status::answered_otherwise("a grant")),
+        _ => Err(status::unexpected_outcome("a grant")),
     }
 }
 
-/// Grants a lease whose id the server chooses.
-pub(super) async fn grant_any(context: &Context, ttl: i64) -> Result<LeaseGrantResponse, Status> {
+/// Grants a lease with an id that the server chooses.
+pub(super) async fn grant_with_new_id(
+    context: &Context,
+    ttl: i64,
+) -> Result<LeaseGrantResponse, Status> {
     loop {
         match grant(context, random_id(), ttl).await {
-            // Only an id in use is a failed precondition here: another one will do.
-            Err(refused) if refused.code() == Code::FailedPrecondition => {}
-            answer => return answer,
+            // The only failed precondition of a grant is an id in use, so another id is tried.
+            Err(status) if status.code() == Code::FailedPrecondition => {}
+            result => return result,
         }
     }
 }
 
-async fn ask(context: &Context, question: LeaseQuestion) -> Result<LeaseAnswer, Status> {
-    context
-        .node
-        .ask_lease(question)
-        .await
-        .map_err(|refusal| status::from_refusal(&refusal))
+async fn lease_request(
+    context: &Context,
+    request: LeaseRequestKind,
+) -> Result<LeaseResponse, Status> {
+    let response = context.member.lease_request(request).await;
+    response.map_err(|error| status::from_request_error(&error))
 }
 
-async fn renew(context: &Context, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    // Taken before the renewal, as clients know it.
-    let header = context.header_now();
-    let LeaseAnswer::Renewed { ttl_seconds } = ask(context, LeaseQuestion::Renew(id)).await? else {
-        return Err(status::answered_otherwise("a renewal"));
+async fn keep_alive(context: &Context, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    // As in etcd, the header is that of the time before the renewal.
+    let header = context.current_header();
+    let response = lease_request(context, LeaseRequestKind::Renew(id)).await?;
+    let LeaseResponse::Renewed { ttl_seconds } = response else {
+        return Err(status::unexpected_outcome("a keep-alive"));
     };
     Ok(LeaseKeepAliveResponse {
         header: Some(header),
@@ -170,7 +172,7 @@ async fn renew(context: &Context, id: i64) -> Result<LeaseKeepAliveResponse, Sta
     })
 }
 
-/// A positive id that nobody can foretell.
+/// A positive id that nobody can predict.
 fn random_id() -> i64 {
     let bits = RandomState::new().hash_one("lease");
     i64::try_from(bits >> 1).unwrap_or(1).max(1)

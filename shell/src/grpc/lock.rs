@@ -1,18 +1,15 @@
-//! The Lock service: one owner at a time, the others wait in line.
+//! The Lock service: one owner at a time, and the others wait.
 
-use metastore_core::check;
-use metastore_core::command::{Command, Request as Replicated};
-use metastore_core::output::Outcome;
+use metastore_core::api::command::{Command, Request as ReplicatedRequest};
+use metastore_core::api::response::CommandResponse;
 use metastore_proto::etcdserverpb::DeleteRangeRequest;
 use metastore_proto::v3lockpb::lock_server::Lock;
 use metastore_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
-use super::Context;
-use super::claim::{Claim, Turn};
-use crate::status;
+use super::concurrency::{HeldKey, Ownership};
+use super::{Context, status};
 
-/// See the module.
 pub(crate) struct LockService {
     context: Context,
 }
@@ -22,34 +19,33 @@ impl LockService {
         Self { context }
     }
 
-    async fn lock_it(&self, request: LockRequest) -> Result<LockResponse, Status> {
+    async fn acquire(&self, request: LockRequest) -> Result<LockResponse, Status> {
         let LockRequest { name, lease } = request;
-        let mut staked = Claim::stake(&self.context, &name, lease, None).await?;
-        match staked.claim.until_oldest().await? {
-            Turn::Owner(seen) => Ok(LockResponse {
-                header: Some(seen.unwrap_or(staked.header)),
-                key: staked.claim.key.clone(),
+        let mut created = HeldKey::create(&self.context, &name, lease, None).await?;
+        match created.key.wait_for_ownership().await? {
+            Ownership::Acquired(header) => Ok(LockResponse {
+                header: Some(header.unwrap_or(created.header)),
+                key: created.key.key.clone(),
             }),
-            Turn::Lost => Err(Status::unknown("mutex: session is expired")),
+            Ownership::KeyDeleted => Err(Status::unknown("mutex: session is expired")),
         }
     }
 
-    async fn unlock_it(&self, key: Vec<u8>) -> Result<UnlockResponse, Status> {
+    async fn release(&self, key: Vec<u8>) -> Result<UnlockResponse, Status> {
         let request = DeleteRangeRequest {
             key,
             ..DeleteRangeRequest::default()
         };
-        let shape = &self.context.limits.shape;
-        check::delete_range(&request, shape).map_err(|error| status::from_kv(&error))?;
-        let command = Command::from(Replicated::DeleteRange(request));
-        match self.context.replicate(command).await? {
-            Outcome::DeleteRange(mut response) => {
-                self.context.stamp(&mut response.header);
+        self.context.admit_delete_range(&request)?;
+        let command = Command::from(ReplicatedRequest::DeleteRange(request));
+        match self.context.propose(command).await? {
+            CommandResponse::DeleteRange(mut response) => {
+                self.context.complete(&mut response.header);
                 Ok(UnlockResponse {
                     header: response.header,
                 })
             }
-            _ => Err(status::answered_otherwise("a deletion")),
+            _ => Err(status::unexpected_outcome("a deletion")),
         }
     }
 }
@@ -57,7 +53,7 @@ impl LockService {
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let locked = self.lock_it(request.into_inner()).await;
+        let locked = self.acquire(request.into_inner()).await;
         locked.map(Response::new).map_err(status::as_unknown)
     }
 
@@ -65,7 +61,7 @@ impl Lock for LockService {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let unlocked = self.unlock_it(request.into_inner().key).await;
+        let unlocked = self.release(request.into_inner().key).await;
         unlocked.map(Response::new).map_err(status::as_unknown)
     }
 }

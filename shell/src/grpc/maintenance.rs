@@ -1,10 +1,10 @@
-//! The Maintenance service: the state of this member. The rest is not built yet.
+//! The Maintenance service: status, alarms, hashes and leader transfers. The rest is not implemented yet.
 
 use std::pin::Pin;
 
 use futures_util::Stream;
 use metastore_core::mvcc::View;
-use metastore_core::quota;
+use metastore_core::state::quota;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::maintenance_server::Maintenance;
 use metastore_proto::etcdserverpb::{
@@ -15,11 +15,10 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::Context;
-use super::long_read::{self, Extent};
-use crate::{status, version};
+use super::read_cost::ReadCost;
+use super::{Context, blocking_read, status};
+use crate::config;
 
-/// See the module.
 pub(crate) struct MaintenanceService {
     context: Context,
 }
@@ -30,7 +29,7 @@ impl MaintenanceService {
     }
 }
 
-/// The bytes in use in whole pages, one at least: clients divide by it.
+/// The bytes in use, in whole pages. There is one at least, because clients divide by the result.
 fn allocated(bytes_in_use: u64) -> i64 {
     let pages = bytes_in_use.div_ceil(PAGE_BYTES).max(1);
     i64::try_from(pages.saturating_mul(PAGE_BYTES)).unwrap_or(i64::MAX)
@@ -38,16 +37,16 @@ fn allocated(bytes_in_use: u64) -> i64 {
 
 const PAGE_BYTES: u64 = 4096;
 
-/// The quota that is told where there is none; 0 would be taken for the default.
+/// The quota in a status when there is none; 0 would mean the default.
 const NO_QUOTA: i64 = -1;
 
-/// An alarm among the errors of a status.
-fn in_words(alarm: &AlarmMember) -> String {
+/// An alarm as an error in a status.
+fn alarm_text(alarm: &AlarmMember) -> String {
     let kind = AlarmType::try_from(alarm.alarm).map_or("NONE", |kind| kind.as_str_name());
     format!("memberID:{} alarm:{kind}", alarm.member_id)
 }
 
-fn not_built<T>(what: &str) -> Result<Response<T>, Status> {
+fn not_implemented<T>(what: &str) -> Result<Response<T>, Status> {
     Err(Status::unimplemented(format!(
         "{what} is not implemented yet"
     )))
@@ -59,11 +58,11 @@ impl Maintenance for MaintenanceService {
         let published = self.context.published();
         let leaderless = published.leader.is_none();
         let errors = leaderless.then(|| "etcdserver: no leader".to_owned());
-        let alarm = self.context.alarm().map(|it| in_words(&it));
+        let alarm = self.context.alarm().map(|it| alarm_text(&it));
         let in_use = i64::try_from(published.bytes_in_use).unwrap_or(i64::MAX);
         Ok(Response::new(StatusResponse {
             header: Some(self.context.header(published.view.revision())),
-            version: version::ETCD.to_owned(),
+            version: config::ETCD_VERSION.to_owned(),
             db_size: allocated(published.bytes_in_use),
             leader: published.leader.unwrap_or(0),
             raft_index: published.committed,
@@ -72,7 +71,7 @@ impl Maintenance for MaintenanceService {
             errors: errors.into_iter().chain(alarm).collect(),
             db_size_in_use: in_use,
             is_learner: self.context.is_learner(),
-            storage_version: version::ETCD.to_owned(),
+            storage_version: config::ETCD_VERSION.to_owned(),
             db_size_quota: self.context.limits.quota_bytes.map_or(NO_QUOTA, |quota| {
                 let quota = quota.min(quota::size_max(&published));
                 i64::try_from(quota).unwrap_or(i64::MAX)
@@ -94,12 +93,13 @@ impl Maintenance for MaintenanceService {
             }
         };
         if request.action == AlarmAction::Activate as i32 {
-            return not_built("raising alarms");
+            return not_implemented("raising alarms");
         }
-        // An alarm ends by itself when there is room again, and not before: clearing it tells which one it is.
+        // An alarm ends when there is room again, and not before. A request to deactivate it returns it.
+
         let alarms = self.context.alarm().into_iter().filter(concerns);
         Ok(Response::new(AlarmResponse {
-            header: Some(self.context.header_now()),
+            header: Some(self.context.current_header()),
             alarms: alarms.collect(),
         }))
     }
@@ -108,11 +108,11 @@ impl Maintenance for MaintenanceService {
         &self,
         _: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        not_built("defragment")
+        not_implemented("defragment")
     }
 
     async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        not_built("hash")
+        not_implemented("hash")
     }
 
     async fn hash_kv(
@@ -120,21 +120,21 @@ impl Maintenance for MaintenanceService {
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
         let revision = request.into_inner().revision;
-        let hashes = self.context.hashes.clone();
-        // It reads all that the store retains. A view is seen only after the compactions that it has are remembered.
-        let hash = move |view: &View| match hashes.of(revision) {
+        let hashes = self.context.compaction_hashes.clone();
+        // It reads the whole store. The hashes of a compaction are recorded before its view can be read.
+        let hash = move |view: &View| match hashes.get(revision) {
             None => view.hash_kv(revision),
-            Some(remembered) => Ok(HashKvResponse {
+            Some(recorded) => Ok(HashKvResponse {
                 header: Some(ResponseHeader {
                     revision: view.revision(),
                     ..ResponseHeader::default()
                 }),
-                ..remembered
+                ..recorded
             }),
         };
-        let hashed = long_read::compute(&self.context, Extent::Unlimited, hash);
+        let hashed = blocking_read::run(&self.context, ReadCost::Unlimited, hash);
         let mut response = hashed.await?;
-        self.context.stamp(&mut response.header);
+        self.context.complete(&mut response.header);
         Ok(Response::new(response))
     }
 
@@ -144,7 +144,7 @@ impl Maintenance for MaintenanceService {
         &self,
         _: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        not_built("snapshot")
+        not_implemented("snapshot")
     }
 
     async fn move_leader(
@@ -152,9 +152,9 @@ impl Maintenance for MaintenanceService {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         let to = request.into_inner().target_id;
-        let moved = self.context.node.transfer_leader(to).await;
-        moved.map_err(|refusal| status::from_refusal(&refusal))?;
-        // Clients know this answer without a header.
+        let moved = self.context.member.transfer_leader(to).await;
+        moved.map_err(|error| status::from_request_error(&error))?;
+        // As in etcd, this response has no header.
         Ok(Response::new(MoveLeaderResponse { header: None }))
     }
 
@@ -162,7 +162,7 @@ impl Maintenance for MaintenanceService {
         &self,
         _: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        not_built("downgrade")
+        not_implemented("downgrade")
     }
 }
 
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_store_takes_a_page_and_no_size_is_too_large() {
+    fn the_size_is_in_whole_pages_of_which_there_is_one_at_least() {
         let sizes = [0, 1, 4096, 4097, u64::MAX].map(allocated);
         assert_eq!(sizes, [4096, 4096, 4096, 8192, i64::MAX]);
     }

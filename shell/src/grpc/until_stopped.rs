@@ -1,5 +1,5 @@
-//! Streams whose clients may be silent for as long as they like: when the server stops they end with a word by which
-//! clients know to go to another member, and not with their connection.
+//! Streams whose clients may be silent for long. When the server stops, such a stream ends with an error by which
+//! clients know to use another member, and not with its connection.
 
 use std::future::Future;
 use std::task::Poll;
@@ -7,13 +7,13 @@ use std::task::Poll;
 use futures_util::{Stream, stream};
 use tonic::Status;
 
-use crate::{status, watching};
+use super::{status, watch_streams};
 
 /// The same items, until the server stops.
 pub(super) fn until_stopped<T>(
     items: impl Stream<Item = Result<T, Status>> + Send,
 ) -> impl Stream<Item = Result<T, Status>> + Send {
-    let (mut items, mut stopped) = (Box::pin(items), Box::pin(watching::stopped()));
+    let (mut items, mut stopped) = (Box::pin(items), Box::pin(watch_streams::stopped()));
     stream::poll_fn(move |cx| {
         let item = items.as_mut().poll_next(cx);
         if item.is_pending() && stopped.as_mut().poll(cx).is_ready() {

@@ -1,4 +1,4 @@
-//! The Watch service: one stream per call, with any number of watchers on it.
+//! The Watch service: each call is one stream with any number of watchers.
 
 use std::pin::Pin;
 use std::task::{Context as TaskContext, Poll, ready};
@@ -6,7 +6,7 @@ use std::task::{Context as TaskContext, Poll, ready};
 use futures_util::Stream;
 use http::Request as HttpRequest;
 use hyper::body::Incoming;
-use metastore_core::watch::{Ended, Response as Told};
+use metastore_core::watch::{Response as HubResponse, StreamsEnded};
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchRequest};
 use tonic::body::Body;
@@ -16,24 +16,26 @@ use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::Context;
-use crate::breathing::Breathing;
-use crate::status;
-use crate::watching::OpenStream;
+use super::watch_streams::WatchStream;
+use super::yielding_stream::YieldingStream;
+use super::{Context, status};
 
-/// See the module. It is not the generated service, because its responses are encoded before they get here.
+/// The service. It is not the generated one, because its responses are encoded before they get here.
 #[derive(Clone)]
 pub(crate) struct WatchService {
     context: Context,
-    frame_max: usize,
+    message_max: usize,
 }
 
-/// The one method of the service.
-pub(crate) const METHOD: &str = "/etcdserverpb.Watch/Watch";
+/// The path of the only method.
+const METHOD: &str = "/etcdserverpb.Watch/Watch";
 
 impl WatchService {
-    pub(crate) fn new(context: Context, frame_max: usize) -> Self {
-        Self { context, frame_max }
+    pub(crate) fn new(context: Context, message_max: usize) -> Self {
+        Self {
+            context,
+            message_max,
+        }
     }
 
     pub(crate) async fn call(&self, request: HttpRequest<Incoming>) -> http::Response<Body> {
@@ -44,65 +46,66 @@ impl WatchService {
         gzip.enable(Gzip);
         Grpc::new(WatchCodec)
             .apply_compression_config(gzip, gzip)
-            .apply_max_message_size_config(Some(self.frame_max), Some(usize::MAX))
+            .apply_max_message_size_config(Some(self.message_max), Some(usize::MAX))
             .streaming(self.clone(), request)
             .await
     }
 }
 
 impl StreamingService<WatchRequest> for WatchService {
-    type Response = Outgoing;
-    type ResponseStream = Breathing<WatchStream>;
+    type Response = EncodedResponse;
+    type ResponseStream = YieldingStream<WatchCall>;
     type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        let stream = WatchStream {
+        let call = WatchCall {
             context: self.context.clone(),
             requests: Some(request.into_inner()),
-            open: OpenStream::open(),
-            unheard: 0,
+            stream: WatchStream::open(),
+            responses_in_a_row: 0,
         };
-        std::future::ready(Ok(Response::new(Breathing::new(stream, weight))))
+        let responses = YieldingStream::new(call, response_bytes);
+        std::future::ready(Ok(Response::new(responses)))
     }
 }
 
-/// One call: what the client says and what it is told, in one task, so that a client that does not listen is not
-/// listened to either.
-pub(crate) struct WatchStream {
+/// One call. One task handles its requests and its responses, so a client that takes no responses has no requests read
+/// either.
+pub(crate) struct WatchCall {
     context: Context,
-    /// None when the client has said all it will say; it may still listen.
+    /// `None` after the client has ended its requests. It may still take responses.
     requests: Option<Streaming<WatchRequest>>,
-    open: OpenStream,
-    /// Responses in a row before which no request was looked for.
-    unheard: u32,
+    stream: WatchStream,
+    /// Responses since a request was last looked for.
+    responses_in_a_row: u32,
 }
 
-/// After so many responses a request is heard, whatever else there is to tell. A stream with history takes turns
-/// between that and what waits for the reader, so two responses make room for the answer: answers never pile up.
+/// After so many responses a request is read, whatever other responses wait. A stream that reads history takes turns
+/// between that and its queue, so two responses make room for the answer to a request. So answers never pile up.
 const RESPONSES_PER_REQUEST: u32 = 2;
 
-/// Requests that are heard before the other streams of the thread have their turn: not all have an answer, and of those a
-/// client can send many.
-const REQUESTS_PER_TURN: u32 = 32;
+/// Requests that are read before the call yields to the other tasks of the thread. Not every request has a response,
+/// and a client can send many of those.
+const REQUESTS_PER_POLL: u32 = 32;
 
-impl WatchStream {
-    fn hear(&self, request: WatchRequest) {
+impl WatchCall {
+    fn handle_request(&self, request: WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.open.create(&create),
-            Some(RequestUnion::CancelRequest(cancel)) => self.open.cancel(cancel.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.open.request_progress(),
-            // Of a client newer than this server, or a mistake: nobody waits for an answer.
+            Some(RequestUnion::CreateRequest(create)) => self.stream.create(&create),
+            Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.stream.request_progress(),
+            // A request that this version does not know has no response.
             None => {}
         }
     }
 
-    /// The next request; pending also when there will be none.
+    /// The next request. It is pending also when there will be none.
     fn poll_request(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<WatchRequest, Status>> {
         let Some(requests) = &mut self.requests else {
             return Poll::Pending;
         };
         match ready!(Pin::new(requests).poll_next(cx)) {
-            Some(request) => Poll::Ready(request.map_err(status::of_requests)),
+            Some(request) => Poll::Ready(request.map_err(status::from_request_stream)),
             None => {
                 self.requests = None;
                 Poll::Pending
@@ -111,30 +114,30 @@ impl WatchStream {
     }
 }
 
-impl Stream for WatchStream {
-    type Item = Result<Outgoing, Status>;
+impl Stream for WatchCall {
+    type Item = Result<EncodedResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
-        for _ in 0..REQUESTS_PER_TURN {
-            let its_turn = self.unheard >= RESPONSES_PER_REQUEST;
-            if !its_turn {
-                match self.open.poll_next(cx) {
+        for _ in 0..REQUESTS_PER_POLL {
+            let request_first = self.responses_in_a_row >= RESPONSES_PER_REQUEST;
+            if !request_first {
+                match self.stream.poll_next(cx) {
                     Poll::Ready(Ok((response, term))) => {
-                        self.unheard += 1;
-                        let stamp = self.context.identity.header(0, term);
-                        return Poll::Ready(Some(Ok(Outgoing { response, stamp })));
+                        self.responses_in_a_row += 1;
+                        let header = self.context.ids.header(0, term);
+                        return Poll::Ready(Some(Ok(EncodedResponse { response, header })));
                     }
-                    Poll::Ready(Err(Ended)) => {
+                    Poll::Ready(Err(StreamsEnded)) => {
                         return Poll::Ready(Some(Err(status::server_stopped())));
                     }
                     Poll::Pending => {}
                 }
             }
-            self.unheard = 0;
+            self.responses_in_a_row = 0;
             match self.poll_request(cx) {
-                Poll::Ready(Ok(request)) => self.hear(request),
+                Poll::Ready(Ok(request)) => self.handle_request(request),
                 Poll::Ready(Err(status)) => return Poll::Ready(Some(Err(status))),
-                Poll::Pending if its_turn => {}
+                Poll::Pending if request_first => {}
                 Poll::Pending => return Poll::Pending,
             }
         }
@@ -143,30 +146,30 @@ impl Stream for WatchStream {
     }
 }
 
-fn weight(item: &Result<Outgoing, Status>) -> usize {
+fn response_bytes(item: &Result<EncodedResponse, Status>) -> usize {
     item.as_ref()
-        .map_or(0, |it| it.response.encoded_len(&it.stamp))
+        .map_or(0, |it| it.response.encoded_len(&it.header))
 }
 
-/// A response and the header that goes on it.
-pub(crate) struct Outgoing {
-    response: Told,
-    stamp: ResponseHeader,
+/// A response whose events are encoded already, and its header.
+pub(crate) struct EncodedResponse {
+    response: HubResponse,
+    header: ResponseHeader,
 }
 
-/// Requests as messages, responses as bytes that are mostly there already.
+/// Decodes requests, and writes responses that are encoded already.
 struct WatchCodec;
 
-struct OutgoingEncoder;
+struct ResponseEncoder;
 
 impl Codec for WatchCodec {
-    type Encode = Outgoing;
+    type Encode = EncodedResponse;
     type Decode = WatchRequest;
-    type Encoder = OutgoingEncoder;
+    type Encoder = ResponseEncoder;
     type Decoder = <ProstCodec<WatchRequest, WatchRequest> as Codec>::Decoder;
 
     fn encoder(&mut self) -> Self::Encoder {
-        OutgoingEncoder
+        ResponseEncoder
     }
 
     fn decoder(&mut self) -> Self::Decoder {
@@ -174,13 +177,13 @@ impl Codec for WatchCodec {
     }
 }
 
-impl Encoder for OutgoingEncoder {
-    type Item = Outgoing;
+impl Encoder for ResponseEncoder {
+    type Item = EncodedResponse;
     type Error = Status;
 
-    fn encode(&mut self, item: Outgoing, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.reserve(item.response.encoded_len(&item.stamp));
-        item.response.encode(&item.stamp, buffer);
+    fn encode(&mut self, item: EncodedResponse, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.reserve(item.response.encoded_len(&item.header));
+        item.response.encode(&item.header, buffer);
         Ok(())
     }
 }
@@ -193,37 +196,38 @@ mod tests {
 
     use arc_swap::ArcSwap;
     use metastore_core::mvcc::Store;
-    use metastore_core::output::Published;
-    use metastore_core::watch::Settings;
+    use metastore_core::state::published::Published;
+    use metastore_core::watch::HubConfig;
 
     use super::*;
-    use crate::feed::Feed;
-    use crate::watching;
+    use crate::grpc::watch_streams;
+    use crate::member::view_feed::ViewFeed;
 
-    /// So many requests that ask for nothing, and the end; each is an empty message in a frame.
-    fn nothings(count: usize) -> Streaming<WatchRequest> {
-        let frames = String::from_utf8(vec![0; 5 * count]).expect("zeros are text");
-        Streaming::new_request(WatchCodec.decoder(), Body::new(frames), None, None)
+    /// So many requests without contents, and the end. Each is an empty gRPC message.
+    fn empty_requests(count: usize) -> Streaming<WatchRequest> {
+        let messages = String::from_utf8(vec![0; 5 * count]).expect("zeros are text");
+        Streaming::new_request(WatchCodec.decoder(), Body::new(messages), None, None)
     }
 
     #[test]
-    fn requests_without_an_answer_leave_others_their_turn() {
-        let shown = Published::at_start(Store::new().view(), 0);
-        let (context, _calls) = Context::showing(&Arc::new(ArcSwap::from_pointee(shown)));
-        let settings = Settings::new(Duration::from_secs(600), 1 << 20);
-        watching::begin(context.node.clone(), Feed::default(), settings);
-        let mut stream = WatchStream {
+    fn many_requests_without_a_response_do_not_block_other_tasks() {
+        let published = Published::at_start(Store::new().view(), 0);
+        let (context, _calls) =
+            Context::with_published(&Arc::new(ArcSwap::from_pointee(published)));
+        let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
+        watch_streams::start(context.member.clone(), ViewFeed::default(), settings);
+        let mut call = WatchCall {
             context,
-            requests: Some(nothings(100)),
-            open: OpenStream::open(),
-            unheard: 0,
+            requests: Some(empty_requests(100)),
+            stream: WatchStream::open(),
+            responses_in_a_row: 0,
         };
-        let mut turns = 0;
-        while stream.requests.is_some() {
+        let mut polls = 0;
+        while call.requests.is_some() {
             let cx = &mut TaskContext::from_waker(Waker::noop());
-            assert!(Pin::new(&mut stream).poll_next(cx).is_pending());
-            turns += 1;
+            assert!(Pin::new(&mut call).poll_next(cx).is_pending());
+            polls += 1;
         }
-        assert_eq!(turns, 4, "thirty-two in a turn");
+        assert_eq!(polls, 4, "thirty-two per poll");
     }
 }

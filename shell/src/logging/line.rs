@@ -11,7 +11,7 @@ use tracing::{Event, Level, Metadata};
 use super::timestamp;
 use crate::config::LogFormat;
 
-/// The event's line with its line end.
+/// The line of an event, with its line end.
 pub(super) fn format(format: LogFormat, time: SystemTime, event: &Event<'_>) -> String {
     let mut fields = Fields::default();
     event.record(&mut fields);
@@ -55,7 +55,7 @@ fn push_entry(line: &mut String, key: &str, value: &Value) {
     if line.len() > 1 {
         line.push(',');
     }
-    // Printing a JSON value escapes line ends, so an event stays one line whatever it holds.
+    // JSON escapes line ends, so an event is always one line.
     line.push_str(&Value::from(key).to_string());
     line.push(':');
     line.push_str(&value.to_string());
@@ -67,7 +67,7 @@ fn one_line(text: &str) -> String {
         .replace('\r', "\\r")
 }
 
-/// There is no level below debug in the log.
+/// The log has no level below debug.
 fn level_name(level: Level) -> &'static str {
     match level {
         Level::ERROR => "error",
@@ -77,7 +77,7 @@ fn level_name(level: Level) -> &'static str {
     }
 }
 
-/// `folder/file.rs:line` of the source.
+/// The source of the event, as `folder/file.rs:line`.
 fn caller(metadata: &Metadata<'_>) -> String {
     let file = metadata.file().unwrap_or("unknown");
     let start = file
@@ -103,7 +103,7 @@ impl Fields {
                     .map_or_else(|| value.to_string(), str::to_owned);
                 return;
             }
-            // Keys of the line itself must stay unique.
+            // The keys of the line itself must be unique.
             name @ ("level" | "ts" | "caller" | "msg") => format!("field_{name}"),
             name => name.strip_prefix("r#").unwrap_or(name).to_owned(),
         };
@@ -141,13 +141,13 @@ impl Visit for Fields {
         );
     }
 
-    /// The error with its causes, under `error` whatever the field is called.
+    /// The error with its causes. Its key is `error`, whatever the name of the field is.
     fn record_error(&mut self, _: &Field, value: &(dyn Error + 'static)) {
         let mut text = value.to_string();
         let mut cause = value.source();
         while let Some(inner) = cause {
             let inner_text = inner.to_string();
-            // Some errors print their cause themselves.
+            // Some errors include their cause in their own text.
             if !text.ends_with(&inner_text) {
                 text = format!("{text}: {inner_text}");
             }

@@ -1,4 +1,4 @@
-//! Log lines, read back as their readers do.
+//! Log lines, as other programs read them.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::*;
 
-/// A sink whose bytes a test can read.
+/// An output whose bytes a test can read.
 #[derive(Clone, Default)]
 struct Captured(Arc<Mutex<Vec<u8>>>);
 
@@ -22,7 +22,7 @@ impl Write for Captured {
     }
 }
 
-/// A sink that is closed.
+/// An output that is closed.
 struct Closed;
 
 impl Write for Closed {
@@ -129,7 +129,7 @@ fn errors_are_under_error_with_their_causes() {
 }
 
 #[test]
-fn whatever_a_message_holds_it_stays_one_line() {
+fn a_message_with_line_ends_is_one_line() {
     for format in [LogFormat::Json, LogFormat::Console] {
         let lines = lines(LogLevel::Info, format, || {
             tracing::info!(key = "a\nb\"", "first\nsecond\r\t\"quoted\" \u{1}")

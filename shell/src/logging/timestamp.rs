@@ -1,8 +1,8 @@
-//! A point in time as a log line writes it: `2006-01-02T15:04:05.000000Z`, in UTC.
+//! The time stamp of a log line: `2006-01-02T15:04:05.000000Z`, in UTC.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The time in UTC with microseconds; times before 1970 are written as its start.
+/// The time in UTC with microseconds. Earlier times than 1970 become the start of 1970.
 pub(super) fn format(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let seconds = since.as_secs();
@@ -17,7 +17,7 @@ pub(super) fn format(time: SystemTime) -> String {
     )
 }
 
-/// Year, month and day of the day that many days after 1970-01-01.
+/// Year, month and day, from the number of days since 1970-01-01.
 ///
 /// Counts in years that start with March, so that the leap day is the last day of its year, and in eras of 400 such
 /// years, which all have the same number of days.
@@ -25,11 +25,11 @@ fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let days = days + DAYS_FROM_YEAR_0_MARCH;
     let era = days / DAYS_PER_ERA;
     let day_of_era = days % DAYS_PER_ERA;
-    // Takes the leap days before this one out: every 4 years one, every 100 none, every 400 one.
+    // Subtracts the leap days before this day: one every 4 years, none every 100, one every 400.
     let year_of_era =
         (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    // From March on, months have 153 days in five.
+    // From March on, five months have 153 days.
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
     let month = if month_from_march < 10 {

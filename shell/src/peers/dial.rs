@@ -1,4 +1,4 @@
-//! Opening a connection to another member and being accepted there.
+//! Opens connections to another member, up to its acceptance of the handshake.
 
 use std::cell::Cell;
 use std::io;
@@ -17,95 +17,95 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_util::either::Either;
 use tonic::{Code, Status};
 
-use super::introduction::Introduction;
-use super::lane::SharedLane;
-use super::local::{Local, Task};
-use super::lookup;
+use super::dns;
+use super::handshake::Handshake;
+use super::local_task::{LocalExecutor, LocalTask};
+use super::send_queue::SharedSendQueue;
 use crate::config::{Endpoint, Url};
-use crate::listening::{self, Stream};
+use crate::transport::socket::{self, Stream};
 
-/// The path of the method that takes letters.
+/// The path of the method that receives messages.
 pub(super) const DELIVER: &str = "/metastore.peer.v1.Peer/Deliver";
 
-/// Frames of HTTP/2 that carry letters, at most.
-pub(super) const FRAME_BYTES_MAX: u32 = 1 << 20;
+/// The largest HTTP/2 frame that carries messages, in bytes.
+pub(super) const HTTP2_FRAME_BYTES_MAX: u32 = 1 << 20;
 
-/// A connection on which letters may be sent: the receiver has accepted the sender.
-pub(super) struct Conversation {
-    /// What the receiver says of what has arrived.
-    pub(super) receipts: Incoming,
-    /// Opens for the letters when this is the connection to use.
-    pub(super) gate: Gatekeeper,
-    _sender: SendRequest<Outgoing>,
-    _connection: Task,
+/// A connection whose receiver has accepted the handshake.
+pub(super) struct AcceptedStream {
+    /// The acknowledgements of the receiver.
+    pub(super) acks: Incoming,
+    /// Lets messages through once this connection is used.
+    pub(super) gate: GateControl,
+    _sender: SendRequest<OutgoingFrames>,
+    _connection: LocalTask,
 }
 
 /// Opens the gate of a connection, and closes it for good when dropped.
 ///
-/// The HTTP/2 layer keeps a connection for as long as a body has not ended, even one whose request nobody remembers.
+/// The HTTP/2 layer keeps a connection until the body of its request has ended, even if nothing else refers to it.
 #[derive(Default)]
-pub(super) struct Gatekeeper(Rc<Gate>);
+pub(super) struct GateControl(Rc<Gate>);
 
-/// What holds back the letters of a connection that is not in use yet.
+/// Holds back messages until the connection is used.
 #[derive(Default)]
 struct Gate {
-    state: Cell<State>,
+    state: Cell<GateState>,
     waker: Cell<Option<Waker>>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-enum State {
+enum GateState {
     #[default]
     Waiting,
     /// The connection has this number.
-    InUse(u64),
+    Open(u64),
     Closed,
 }
 
 /// Why there is no connection.
 #[derive(Debug)]
 pub(super) enum DialError {
-    /// The address is none, or nobody listens there.
+    /// The URL leads nowhere, or nothing listens there.
     Unreachable(String),
-    /// Somebody listens but is not, or not now, the member that is meant.
-    Refused(Status),
+    /// The receiver rejects the handshake.
+    Rejected(Status),
 }
 
-/// The letters of a lane as the body of a request.
-pub(super) struct Outgoing {
-    lane: SharedLane,
+/// The frames of a send queue, as the body of a request.
+pub(super) struct OutgoingFrames {
+    queue: SharedSendQueue,
     gate: Rc<Gate>,
 }
 
-impl Gatekeeper {
+impl GateControl {
     pub(super) fn open(&self, connection: u64) {
-        self.0.turn(State::InUse(connection));
+        self.0.set(GateState::Open(connection));
     }
 }
 
-impl Drop for Gatekeeper {
+impl Drop for GateControl {
     fn drop(&mut self) {
-        self.0.turn(State::Closed);
+        self.0.set(GateState::Closed);
     }
 }
 
 impl Gate {
-    fn turn(&self, state: State) {
+    fn set(&self, state: GateState) {
         self.state.set(state);
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
     }
 
-    /// Who is woken when the state changes.
-    fn watch(&self, cx: &Context<'_>) {
+    /// Wakes the task when the state changes.
+    fn register(&self, cx: &Context<'_>) {
         let known = self.waker.take();
         let waker = known.filter(|known| known.will_wake(cx.waker()));
         self.waker.set(waker.or_else(|| Some(cx.waker().clone())));
     }
 }
 
-impl Body for Outgoing {
+impl Body for OutgoingFrames {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -113,66 +113,66 @@ impl Body for Outgoing {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
-        self.gate.watch(cx);
+        self.gate.register(cx);
         match self.gate.state.get() {
-            State::Waiting => Poll::Pending,
-            State::Closed => Poll::Ready(None),
-            State::InUse(connection) => {
-                let frame = self.lane.borrow_mut().poll_frame(connection, cx);
+            GateState::Waiting => Poll::Pending,
+            GateState::Closed => Poll::Ready(None),
+            GateState::Open(connection) => {
+                let frame = self.queue.borrow_mut().poll_frame(connection, cx);
                 frame.map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
             }
         }
     }
 }
 
-/// Introduces the sender on a connection to where `url` points, and waits until it is accepted. What comes with the
-/// connection is held to its end.
-pub(super) async fn introduce<T: 'static>(
+/// Sends the handshake on a connection to `url`, and waits until the receiver accepts it. The second part of
+/// `connection` is kept until the connection ends.
+pub(super) async fn shake_hands<T: 'static>(
     connection: (Stream, T),
     url: &Url,
-    introduction: &Introduction,
-    lane: SharedLane,
-    patience: Duration,
-) -> Result<Conversation, DialError> {
-    let introduced = converse(connection, url, introduction, lane);
-    let introduced = tokio::time::timeout(patience, introduced).await;
-    introduced.unwrap_or_else(|_| {
+    handshake: &Handshake,
+    queue: SharedSendQueue,
+    timeout: Duration,
+) -> Result<AcceptedStream, DialError> {
+    let accepted = request_delivery(connection, url, handshake, queue);
+    let accepted = tokio::time::timeout(timeout, accepted).await;
+    accepted.unwrap_or_else(|_| {
         Err(DialError::Unreachable(format!(
-            "{url}: nobody accepted within {patience:?}"
+            "{url}: nobody accepted within {timeout:?}"
         )))
     })
 }
 
-async fn converse<T: 'static>(
-    (stream, held): (Stream, T),
+async fn request_delivery<T: 'static>(
+    (stream, kept): (Stream, T),
     url: &Url,
-    introduction: &Introduction,
-    lane: SharedLane,
-) -> Result<Conversation, DialError> {
+    handshake: &Handshake,
+    queue: SharedSendQueue,
+) -> Result<AcceptedStream, DialError> {
     let unreachable = |error: String| DialError::Unreachable(format!("{url}: {error}"));
-    let (mut sender, connection) = Builder::new(Local)
-        .max_send_buf_size(FRAME_BYTES_MAX as usize)
-        .handshake::<_, Outgoing>(TokioIo::new(stream))
+    let (mut sender, connection) = Builder::new(LocalExecutor)
+        .max_send_buf_size(HTTP2_FRAME_BYTES_MAX as usize)
+        .handshake::<_, OutgoingFrames>(TokioIo::new(stream))
         .await
         .map_err(|error| unreachable(error.to_string()))?;
-    let connection = Task::spawn(async move {
-        // What breaks it also ends the receipts, where it is noticed.
+    let connection = LocalTask::spawn(async move {
+        // An error also ends the acknowledgements, whose reader reports it.
         let _ = connection.await;
-        drop(held);
+        drop(kept);
     });
-    // From here on: who gives up while the answer is on its way closes the gate, too.
-    let gate = Gatekeeper::default();
-    let body = Outgoing {
-        lane,
+    // From here on, a caller that gives up while the response is on its way also closes the gate.
+    let gate = GateControl::default();
+    let body = OutgoingFrames {
+        queue,
         gate: Rc::clone(&gate.0),
     };
-    let mut request = Request::post(target(url, DELIVER))
+    let mut request = Request::post(request_uri(url, DELIVER))
         .body(body)
         .map_err(|error| unreachable(error.to_string()))?;
     let headers = request.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert(TE, HeaderValue::from_static("trailers"));
-    introduction.write(headers);
+    handshake.write(headers);
     let response = sender
         .send_request(request)
         .await
@@ -181,9 +181,9 @@ async fn converse<T: 'static>(
         return Err(unreachable(format!("HTTP status {}", response.status())));
     }
     match Status::from_header_map(response.headers()) {
-        Some(status) if status.code() != Code::Ok => Err(DialError::Refused(status)),
-        _ => Ok(Conversation {
-            receipts: response.into_body(),
+        Some(status) if status.code() != Code::Ok => Err(DialError::Rejected(status)),
+        _ => Ok(AcceptedStream {
+            acks: response.into_body(),
             gate,
             _sender: sender,
             _connection: connection,
@@ -191,24 +191,24 @@ async fn converse<T: 'static>(
     }
 }
 
-/// What a request for a method names: over a unix socket there is no host.
-pub(super) fn target(url: &Url, method: &str) -> String {
+/// The URI of a request for a method. A unix socket has no host to name.
+pub(super) fn request_uri(url: &Url, method: &str) -> String {
     match url.is_unix() {
         true => format!("http://localhost{method}"),
         false => format!("{url}{method}"),
     }
 }
 
-/// A connection to where a URL points.
+/// Connects to a URL.
 pub(super) async fn connect(url: &Url) -> io::Result<Stream> {
     let stream = match &url.endpoint {
         Endpoint::Unix(path) => Either::Right(UnixStream::connect(path).await?),
         Endpoint::Tcp { host, port } => Either::Left(match url.socket_address() {
             Some(address) => TcpStream::connect(address).await?,
-            None => TcpStream::connect(&lookup::addresses(host, *port).await?[..]).await?,
+            None => TcpStream::connect(&dns::resolve(host, *port).await?[..]).await?,
         }),
     };
-    listening::prepare(&stream)?;
+    socket::set_options(&stream)?;
     Ok(stream)
 }
 
@@ -225,13 +225,13 @@ mod tests {
     use tokio::task::spawn_local;
     use tokio::time::{sleep, timeout};
 
-    use super::super::lane::Lane;
-    use super::super::local::on_one_thread;
+    use super::super::local_task::on_one_thread;
+    use super::super::send_queue::SendQueue;
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// What a receiver that accepts everybody sees of one who calls.
+    /// What a receiver sees that accepts every handshake.
     #[derive(Debug, PartialEq, Eq)]
     enum Seen {
         Accepted,
@@ -241,54 +241,54 @@ mod tests {
     async fn receiver() -> (Url, mpsc::UnboundedReceiver<Seen>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
-        let (seen, sight) = mpsc::unbounded_channel();
+        let (sender, seen) = mpsc::unbounded_channel();
         spawn_local(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let seen = seen.clone();
-                let accept = service_fn(move |request| accept(request, seen.clone()));
-                let server = http2::Builder::new(Local);
+                let sender = sender.clone();
+                let accept = service_fn(move |request| accept(request, sender.clone()));
+                let server = http2::Builder::new(LocalExecutor);
                 spawn_local(server.serve_connection(TokioIo::new(stream), accept));
             }
         });
         let url = format!("http://{address}").parse().expect("a URL");
-        (url, sight)
+        (url, seen)
     }
 
     async fn accept(
         request: Request<Incoming>,
         seen: mpsc::UnboundedSender<Seen>,
-    ) -> io::Result<http::Response<Outgoing>> {
-        // Whoever looks may have seen enough.
+    ) -> io::Result<http::Response<OutgoingFrames>> {
+        // The test may have ended.
         let _ = seen.send(Seen::Accepted);
-        let mut letters = request.into_body();
+        let mut frames = request.into_body();
         spawn_local(async move {
-            let next = poll_fn(|cx| Pin::new(&mut letters).poll_frame(cx)).await;
-            assert!(!matches!(next, Some(Ok(_))), "there are no letters");
+            let next = poll_fn(|cx| Pin::new(&mut frames).poll_frame(cx)).await;
+            assert!(!matches!(next, Some(Ok(_))), "no message is sent");
             let _ = seen.send(Seen::Ended);
         });
-        // Its receipts are as silent as letters before the gate opens.
-        let lane = Rc::new(RefCell::new(Lane::new()));
+        // The response has a body that never sends anything, behind a gate that stays closed.
+        let queue = Rc::new(RefCell::new(SendQueue::new()));
         let gate = Rc::default();
-        Ok(http::Response::new(Outgoing { lane, gate }))
+        Ok(http::Response::new(OutgoingFrames { queue, gate }))
     }
 
-    async fn attempt(url: &Url) -> Result<Conversation, DialError> {
-        attempt_with(url, &Rc::new(RefCell::new(Lane::new()))).await
+    async fn attempt(url: &Url) -> Result<AcceptedStream, DialError> {
+        attempt_with(url, &Rc::new(RefCell::new(SendQueue::new()))).await
     }
 
-    async fn attempt_with(url: &Url, lane: &SharedLane) -> Result<Conversation, DialError> {
-        let introduction = Introduction {
+    async fn attempt_with(url: &Url, queue: &SharedSendQueue) -> Result<AcceptedStream, DialError> {
+        let handshake = Handshake {
             cluster_id: 1,
             from: 2,
             to: 3,
             peer_urls: Vec::new(),
         };
         let stream = connect(url).await.expect("a listener");
-        introduce((stream, ()), url, &introduction, Rc::clone(lane), PATIENCE).await
+        shake_hands((stream, ()), url, &handshake, Rc::clone(queue), TIMEOUT).await
     }
 
-    async fn within_a_second(sight: &mut mpsc::UnboundedReceiver<Seen>) -> Option<Seen> {
-        timeout(Duration::from_secs(1), sight.recv())
+    async fn within_a_second(seen: &mut mpsc::UnboundedReceiver<Seen>) -> Option<Seen> {
+        timeout(Duration::from_secs(1), seen.recv())
             .await
             .ok()
             .flatten()
@@ -297,47 +297,47 @@ mod tests {
     #[test]
     fn an_accepted_connection_that_is_not_used_ends_at_the_receiver_too() {
         on_one_thread(async {
-            let (url, mut sight) = receiver().await;
+            let (url, mut seen) = receiver().await;
             let _used = attempt(&url).await.expect("accepted");
             let spare = attempt(&url).await.expect("accepted");
             for _ in 0..2 {
-                assert_eq!(within_a_second(&mut sight).await, Some(Seen::Accepted));
+                assert_eq!(within_a_second(&mut seen).await, Some(Seen::Accepted));
             }
             drop(spare);
-            assert_eq!(within_a_second(&mut sight).await, Some(Seen::Ended));
+            assert_eq!(within_a_second(&mut seen).await, Some(Seen::Ended));
         });
     }
 
     #[test]
-    fn a_connection_in_use_that_is_given_up_ends_at_the_receiver_too() {
+    fn a_used_connection_that_is_dropped_ends_at_the_receiver_too() {
         on_one_thread(async {
-            let (url, mut sight) = receiver().await;
-            let lane = Rc::new(RefCell::new(Lane::new()));
-            let used = attempt_with(&url, &lane).await.expect("accepted");
-            assert_eq!(within_a_second(&mut sight).await, Some(Seen::Accepted));
-            let number = lane.borrow_mut().connect();
+            let (url, mut seen) = receiver().await;
+            let queue = Rc::new(RefCell::new(SendQueue::new()));
+            let used = attempt_with(&url, &queue).await.expect("accepted");
+            assert_eq!(within_a_second(&mut seen).await, Some(Seen::Accepted));
+            let number = queue.borrow_mut().connect();
             used.gate.open(number);
             sleep(Duration::from_millis(50)).await;
             drop(used);
-            assert_eq!(within_a_second(&mut sight).await, Some(Seen::Ended));
+            assert_eq!(within_a_second(&mut seen).await, Some(Seen::Ended));
         });
     }
 
     #[test]
-    fn an_attempt_that_was_accepted_unnoticed_ends_at_the_receiver_too() {
+    fn an_attempt_that_is_cancelled_after_its_acceptance_ends_at_the_receiver_too() {
         on_one_thread(async {
-            let (url, mut sight) = receiver().await;
+            let (url, mut seen) = receiver().await;
             {
                 let mut attempt = pin!(attempt(&url));
                 tokio::select! {
                     biased;
-                    seen = sight.recv() => assert_eq!(seen, Some(Seen::Accepted)),
-                    _ = attempt.as_mut() => panic!("the receiver was to be heard first"),
+                    seen = seen.recv() => assert_eq!(seen, Some(Seen::Accepted)),
+                    _ = attempt.as_mut() => panic!("the receiver accepts first"),
                 }
-                // The answer arrives, and nobody looks at it.
+                // The response arrives, and the attempt is not polled again.
                 sleep(Duration::from_millis(200)).await;
             }
-            assert_eq!(within_a_second(&mut sight).await, Some(Seen::Ended));
+            assert_eq!(within_a_second(&mut seen).await, Some(Seen::Ended));
         });
     }
 }

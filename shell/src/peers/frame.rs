@@ -1,46 +1,47 @@
-//! Letters in gRPC's frames: a flag, a length, one message.
+//! Frames of the peer connections: each is one gRPC message (a flag, a length, the message) with a batch of peer
+//! messages.
 
 use bytes::{Buf, Bytes, BytesMut};
 use metastore_core::raft::PeerMessage;
-use metastore_proto::peer::Letters;
+use metastore_proto::peer::MessageBatch;
 use prost::Message;
 use tonic::Status;
 
 /// Flag and length.
 const PREFIX_BYTES: usize = 5;
 
-/// The longest message that is taken in, in bytes: above every letter, and what goes before it in one message.
-const MESSAGE_BYTES_MAX: usize = 256 << 20;
+/// The longest frame that is accepted, in bytes: more than the longest message and the messages before it in a frame.
+const FRAME_BYTES_MAX: usize = 256 << 20;
 
-/// The longest letter, in bytes, far above the bound on requests.
-const LETTER_BYTES_MAX: usize = 240 << 20;
+/// The longest peer message, in bytes, far above the limit of requests.
+const MESSAGE_BYTES_MAX: usize = 240 << 20;
 
-/// A message under construction: [`Letters`], written letter by letter so that nothing is copied.
-pub(super) struct Parcel(Vec<u8>);
+/// A frame under construction. It writes the fields of [`MessageBatch`] message by message, so that nothing is copied.
+pub(super) struct FrameBuilder(Vec<u8>);
 
-/// The key of the only field of [`Letters`].
-const LETTERS_KEY: u8 = 1 << 3 | 2;
+/// The key of the only field of [`MessageBatch`].
+const MESSAGES_KEY: u8 = 1 << 3 | 2;
 
-/// Bytes for the length of a letter. It is known only when the letter is written, so it is padded to this.
+/// Bytes for the length of a message. It is known only after the message is written, so it is padded to this.
 const LENGTH_BYTES: usize = 4;
 
-impl Parcel {
-    /// An empty one with room for so many bytes.
+impl FrameBuilder {
+    /// An empty frame with room for so many bytes.
     pub(super) fn with_capacity(bytes: usize) -> Self {
-        let mut parcel = Vec::with_capacity(PREFIX_BYTES + bytes);
-        parcel.extend_from_slice(&[0; PREFIX_BYTES]);
-        Self(parcel)
+        let mut frame = Vec::with_capacity(PREFIX_BYTES + bytes);
+        frame.extend_from_slice(&[0; PREFIX_BYTES]);
+        Self(frame)
     }
 
-    /// Adds a letter; answers false, and leaves it out, if it is longer than any may be.
+    /// Adds a message. Returns false, and leaves the message out, if it is longer than [`MESSAGE_BYTES_MAX`].
     pub(super) fn add(&mut self, message: &PeerMessage) -> bool {
         let begin = self.0.len();
-        self.0.push(LETTERS_KEY);
+        self.0.push(MESSAGES_KEY);
         let length_at = self.0.len();
         self.0.extend_from_slice(&[0; LENGTH_BYTES]);
         message.encode(&mut self.0);
         let length = self.0.len() - length_at - LENGTH_BYTES;
-        if length > LETTER_BYTES_MAX {
+        if length > MESSAGE_BYTES_MAX {
             self.0.truncate(begin);
             return false;
         }
@@ -52,64 +53,65 @@ impl Parcel {
         true
     }
 
-    /// The frame.
-    pub(super) fn seal(self) -> Bytes {
-        seal(self.0)
+    /// The finished frame.
+    pub(super) fn finish(self) -> Bytes {
+        write_length(self.0)
     }
 }
 
-/// A message of any kind as a frame.
-pub(super) fn of(message: &impl Message) -> Bytes {
+/// Any protobuf message as a frame.
+pub(super) fn encode(message: &impl Message) -> Bytes {
     let mut bytes = vec![0; PREFIX_BYTES];
     message
         .encode(&mut bytes)
         .expect("a vector grows as far as it has to");
-    seal(bytes)
+    write_length(bytes)
 }
 
-fn seal(mut bytes: Vec<u8>) -> Bytes {
+fn write_length(mut bytes: Vec<u8>) -> Bytes {
     let length = u32::try_from(bytes.len() - PREFIX_BYTES).expect("a frame is far below 4 GiB");
     bytes[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
     bytes.into()
 }
 
-/// Messages out of what arrives in pieces.
+/// Finds the frames in the data of a stream.
 #[derive(Default)]
-pub(super) struct Frames {
+pub(super) struct FrameDecoder {
     bytes: BytesMut,
-    /// Bytes still to come of a message that is not taken in.
+    /// Bytes still to come of a frame that is skipped.
     skipped: usize,
 }
 
-/// What comes next in a stream.
+/// The next frame of a stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next {
-    /// A whole message.
-    Message(Bytes),
-    /// A message that is longer than this sender's may be: nothing of it is kept.
+pub(super) enum NextFrame {
+    /// The contents of a whole frame.
+    Contents(Bytes),
+    /// The frame is longer than this sender's may be, and is skipped.
     TooLong,
 }
 
-/// The longest message that is taken in from whoever is no member, in bytes. Nothing that it may say is longer.
-pub(super) const STRANGERS_BYTES_MAX: usize = 64 << 10;
+/// The longest frame that is accepted from a sender that is no member, in bytes. No message that such a sender may send
+/// is longer.
+pub(super) const NON_MEMBER_FRAME_BYTES_MAX: usize = 64 << 10;
 
-impl Frames {
-    pub(super) fn push(&mut self, piece: &[u8]) {
-        let skipped = self.skipped.min(piece.len());
+impl FrameDecoder {
+    pub(super) fn push(&mut self, data: &[u8]) {
+        let skipped = self.skipped.min(data.len());
         self.skipped -= skipped;
-        self.bytes.extend_from_slice(&piece[skipped..]);
+        self.bytes.extend_from_slice(&data[skipped..]);
     }
 
-    /// The next message, if it is whole.
+    /// The contents of the next frame, if all of it has arrived.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        Ok(match self.next_of(true)? {
-            Some(Next::Message(message)) => Some(message),
-            Some(Next::TooLong) | None => None,
+        Ok(match self.next_from(true)? {
+            Some(NextFrame::Contents(contents)) => Some(contents),
+            Some(NextFrame::TooLong) | None => None,
         })
     }
 
-    /// What comes next, if it is there, of a sender that is a member or is not.
-    pub(super) fn next_of(&mut self, is_member: bool) -> Result<Option<Next>, Status> {
+    /// The next frame of a sender that is a member or not, if enough of it has arrived.
+    pub(super) fn next_from(&mut self, is_member: bool) -> Result<Option<NextFrame>, Status> {
         let Some(prefix) = self.bytes.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
@@ -120,37 +122,36 @@ impl Frames {
             ));
         }
         let length = u32::from_be_bytes(length) as usize;
-        if length > MESSAGE_BYTES_MAX {
+        if length > FRAME_BYTES_MAX {
             return Err(Status::resource_exhausted(format!(
-                "a message of {length} bytes is longer than any letter"
+                "a frame of {length} bytes is longer than any may be"
             )));
         }
-        if !is_member && length > STRANGERS_BYTES_MAX {
+        if !is_member && length > NON_MEMBER_FRAME_BYTES_MAX {
             let here = self.bytes.len().min(PREFIX_BYTES + length);
             self.skipped = PREFIX_BYTES + length - here;
             self.bytes = self.bytes.split_off(here);
-            return Ok(Some(Next::TooLong));
+            return Ok(Some(NextFrame::TooLong));
         }
         if self.bytes.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
         self.bytes.advance(PREFIX_BYTES);
-        Ok(Some(Next::Message(self.bytes.split_to(length).freeze())))
+        let contents = self.bytes.split_to(length).freeze();
+        Ok(Some(NextFrame::Contents(contents)))
     }
 }
 
-/// The letters of a message, and how many of them cannot be read. Such a letter is as good as lost: if it ended the
-/// connection, it would be the first on the next one, and nothing would come through any more.
-pub(super) fn letters(message: Bytes) -> Result<(Vec<PeerMessage>, usize), Status> {
-    let letters =
-        Letters::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let decoded = letters
-        .letters
-        .iter()
-        .filter_map(|letter| PeerMessage::decode(letter).ok());
+/// The peer messages of a frame, and how many of them cannot be decoded. Those count as lost. If one of them ended the
+/// connection, it would be the first on the next connection, and no message would ever get through.
+pub(super) fn decode_messages(contents: Bytes) -> Result<(Vec<PeerMessage>, usize), Status> {
+    let encoded = MessageBatch::decode(contents)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let encoded = encoded.messages;
+    let decoded = encoded.iter().filter_map(|it| PeerMessage::decode(it).ok());
     let decoded: Vec<PeerMessage> = decoded.collect();
-    let unreadable = letters.letters.len() - decoded.len();
-    Ok((decoded, unreadable))
+    let undecodable = encoded.len() - decoded.len();
+    Ok((decoded, undecodable))
 }
 
 #[cfg(test)]
@@ -158,51 +159,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_long_message_of_a_stranger_nothing_is_kept() {
-        let message = |bytes: usize| {
+    fn nothing_is_buffered_of_a_long_frame_whose_sender_is_no_member() {
+        let frame = |bytes: usize| {
             let mut frame = vec![7; PREFIX_BYTES + bytes];
             frame[0] = 0;
-            seal(frame)
+            write_length(frame)
         };
-        let long = message(1 << 20);
-        let (mut frames, mut kept, mut skipped) = (Frames::default(), 0, 0);
+        let long = frame(1 << 20);
+        let (mut decoder, mut decoded, mut skipped) = (FrameDecoder::default(), 0, 0);
         for _ in 0..3 {
-            for piece in [&long[..], &message(9)[..]].concat().chunks(1 << 14) {
-                frames.push(piece);
-                while let Some(next) = frames.next_of(false).expect("good frames") {
+            for data in [&long[..], &frame(9)[..]].concat().chunks(1 << 14) {
+                decoder.push(data);
+                while let Some(next) = decoder.next_from(false).expect("good frames") {
                     match next {
-                        Next::Message(message) => {
-                            assert_eq!(*message, [7; 9]);
-                            kept += 1;
+                        NextFrame::Contents(contents) => {
+                            assert_eq!(*contents, [7; 9]);
+                            decoded += 1;
                         }
-                        Next::TooLong => skipped += 1,
+                        NextFrame::TooLong => skipped += 1,
                     }
                 }
-                assert!(frames.bytes.len() <= 1 << 14);
+                assert!(decoder.bytes.len() <= 1 << 14);
             }
         }
-        assert_eq!((kept, skipped), (3, 3));
-        frames.push(&long);
-        let next = frames.next().expect("a good frame");
-        assert_eq!(next.map(|message| message.len()), Some(1 << 20));
+        assert_eq!((decoded, skipped), (3, 3));
+        decoder.push(&long);
+        let next = decoder.next().expect("a good frame");
+        assert_eq!(next.map(|contents| contents.len()), Some(1 << 20));
     }
 
     #[test]
-    fn a_letter_that_cannot_be_read_is_left_out_and_the_others_arrive() {
-        // Answers that say no more than that something was taken, and what is none.
-        let of = |letters: [&[u8]; 3]| {
-            let letters = letters.map(|letter| letter.to_vec().into()).into();
-            let bytes: Bytes = Letters { letters }.encode_to_vec().into();
-            let (readable, unreadable) = super::letters(bytes).expect("letters");
-            let readable: Vec<String> = readable.iter().map(|it| format!("{it:?}")).collect();
-            (readable, unreadable)
+    fn an_undecodable_message_is_left_out_and_the_others_of_its_frame_arrive() {
+        // The good ones are replies that say only that something was taken.
+        let decode = |messages: [&[u8]; 3]| {
+            let messages = messages.map(|message| message.to_vec().into()).into();
+            let contents: Bytes = MessageBatch { messages }.encode_to_vec().into();
+            let (decoded, undecodable) = decode_messages(contents).expect("a good frame");
+            let decoded: Vec<String> = decoded.iter().map(|it| format!("{it:?}")).collect();
+            (decoded, undecodable)
         };
         let both = ["#7 taken".to_owned(), "#8 taken".to_owned()];
         assert_eq!(
-            of([&[7, 1, 4], &[0xff; 30], &[8, 1, 4]]),
+            decode([&[7, 1, 4], &[0xff; 30], &[8, 1, 4]]),
             (both.to_vec(), 1)
         );
-        assert_eq!(of([&[], &[7, 1, 4, 0], &[1]]), (Vec::new(), 3));
-        assert!(super::letters(Bytes::from_static(&[0xff; 9])).is_err());
+        assert_eq!(decode([&[], &[7, 1, 4, 0], &[1]]), (Vec::new(), 3));
+        assert!(decode_messages(Bytes::from_static(&[0xff; 9])).is_err());
     }
 }

@@ -1,13 +1,14 @@
-//! Carries the plan out.
+//! Injects the planned faults.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use metastore_judges::Failure;
+use metastore_checkers::Failure;
 use metastore_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
     StatusRequest,
 };
+use metastore_test_support::connection::Connection;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,10 +18,9 @@ use super::client::Client;
 use super::links::Condition;
 use super::plan::{Fault, Plan, Planned, Target};
 use super::run::Run;
-use crate::cluster::connection::Connection;
 
-/// Begins both schedules; they end, each with the fault it is at, when the first act does.
-pub(crate) fn unleash(run: &Rc<Run>, plan: Plan) -> [JoinHandle<()>; 2] {
+/// Starts both schedules. Each ends after its current fault once the fault phase is over.
+pub(crate) fn start(run: &Rc<Run>, plan: Plan) -> [JoinHandle<()>; 2] {
     [plan.processes, plan.links].map(|schedule| {
         let run = Rc::clone(run);
         spawn_local(async move {
@@ -29,60 +29,60 @@ pub(crate) fn unleash(run: &Rc<Run>, plan: Plan) -> [JoinHandle<()>; 2] {
                 if !run.faulty.get() {
                     return;
                 }
-                happen(&run, &planned).await;
+                inject(&run, &planned).await;
             }
         })
     })
 }
 
-async fn happen(run: &Rc<Run>, planned: &Planned) {
-    run.say(&planned.to_string());
+async fn inject(run: &Rc<Run>, planned: &Planned) {
+    run.log(&planned.to_string());
     let members = &run.members;
     let all = 0..members.count();
     match planned.fault {
         Fault::Kill(target) => {
-            let place = who(run, target).await;
-            members.kill(place);
+            let index = index_of(run, target).await;
+            members.kill(index);
             sleep(planned.lasts).await;
-            members.start(place);
+            members.start(index);
         }
         Fault::KillAll => {
-            all.clone().for_each(|place| members.kill(place));
+            all.clone().for_each(|index| members.kill(index));
             sleep(planned.lasts.min(POWER_CUT_MAX)).await;
-            all.for_each(|place| members.start(place));
+            all.for_each(|index| members.start(index));
         }
         Fault::Pause(target) => {
-            let place = who(run, target).await;
-            members.pause(place);
+            let index = index_of(run, target).await;
+            members.pause(index);
             sleep(planned.lasts).await;
-            members.go_on(place);
+            members.go_on(index);
         }
         Fault::Restart(target) => {
-            let place = who(run, target).await;
-            if let Err(why) = members.stop(place).await {
+            let index = index_of(run, target).await;
+            if let Err(why) = members.stop(index).await {
                 run.fail(Failure::new("stop", why));
             }
-            members.start(place);
+            members.start(index);
         }
         Fault::Replace(target) => {
-            let place = who(run, target).await;
-            replace(run, place).await;
+            let index = index_of(run, target).await;
+            replace(run, index).await;
         }
         Fault::Transfer => transfer(run).await,
-        _ => bend(run, planned).await,
+        _ => inject_on_links(run, planned).await,
     }
 }
 
-/// A fault of the links.
-async fn bend(run: &Run, planned: &Planned) {
+/// Injects a network fault.
+async fn inject_on_links(run: &Run, planned: &Planned) {
     let cut = Condition {
         cut: true,
         ..Condition::default()
     };
     let (pairs, condition) = match planned.fault {
-        Fault::Isolate(target) => (both(around(run, who(run, target).await)), cut),
+        Fault::Isolate(target) => (both(links_of(run, index_of(run, target).await)), cut),
         Fault::HalfIsolate { target, outgoing } => {
-            let pairs = around(run, who(run, target).await);
+            let pairs = links_of(run, index_of(run, target).await);
             let pairs = match outgoing {
                 true => pairs,
                 false => pairs.into_iter().map(|(from, to)| (to, from)).collect(),
@@ -95,7 +95,7 @@ async fn bend(run: &Run, planned: &Planned) {
                 delay: by,
                 ..Condition::default()
             };
-            (both(around(run, who(run, target).await)), late)
+            (both(links_of(run, index_of(run, target).await)), late)
         }
         Fault::Throttle {
             target,
@@ -105,7 +105,7 @@ async fn bend(run: &Run, planned: &Planned) {
                 bytes_per_second: Some(bytes_per_second),
                 ..Condition::default()
             };
-            (both(around(run, who(run, target).await)), narrow)
+            (both(links_of(run, index_of(run, target).await)), narrow)
         }
         _ => return,
     };
@@ -122,10 +122,10 @@ async fn bend(run: &Run, planned: &Planned) {
     }
 }
 
-/// The ways from one member to all others.
-fn around(run: &Run, place: usize) -> Vec<(usize, usize)> {
-    let others = (0..run.members.count()).filter(|other| *other != place);
-    others.map(|other| (place, other)).collect()
+/// The links from one member to all others.
+fn links_of(run: &Run, index: usize) -> Vec<(usize, usize)> {
+    let others = (0..run.members.count()).filter(|other| *other != index);
+    others.map(|other| (index, other)).collect()
 }
 
 fn both(pairs: Vec<(usize, usize)>) -> Vec<(usize, usize)> {
@@ -133,46 +133,46 @@ fn both(pairs: Vec<(usize, usize)>) -> Vec<(usize, usize)> {
     pairs.into_iter().chain(back).collect()
 }
 
-async fn who(run: &Run, target: Target) -> usize {
+async fn index_of(run: &Run, target: Target) -> usize {
     match target {
-        Target::Place(place) => place,
+        Target::Member(index) => index,
         Target::Leader => leader(run).await.unwrap_or(0),
     }
 }
 
-/// The place of the member that says it leads.
+/// The index of the member that reports itself as the leader.
 async fn leader(run: &Run) -> Option<usize> {
-    for place in 0..run.members.count() {
-        let Some(mut connection) = connect(run, place).await else {
+    for index in 0..run.members.count() {
+        let Some(mut connection) = connect(run, index).await else {
             continue;
         };
-        let asked = connection.maintenance.status(StatusRequest {});
-        let Ok(Ok(status)) = timeout(GLANCE, asked).await else {
+        let result = connection.maintenance.status(StatusRequest {});
+        let Ok(Ok(status)) = timeout(CONNECT_TIMEOUT, result).await else {
             continue;
         };
         let status = status.into_inner();
         let own = status.header.map(|header| header.member_id);
         if own == Some(status.leader) && status.leader != 0 {
-            return Some(place);
+            return Some(index);
         }
     }
     None
 }
 
-async fn connect(run: &Run, place: usize) -> Option<Connection> {
-    let opened = Connection::open(run.members.client_address(place));
-    timeout(GLANCE, opened).await.ok()?.ok()
+async fn connect(run: &Run, index: usize) -> Option<Connection> {
+    let opened = Connection::open(run.members.client_address(index));
+    timeout(CONNECT_TIMEOUT, opened).await.ok()?.ok()
 }
 
-/// Asks the leader to hand over to somebody else. It may refuse.
+/// Asks the leader to transfer leadership. It may refuse.
 async fn transfer(run: &Run) {
-    let Some(place) = leader(run).await else {
+    let Some(index) = leader(run).await else {
         return;
     };
-    let Some(mut connection) = connect(run, place).await else {
+    let Some(mut connection) = connect(run, index).await else {
         return;
     };
-    let own = run.members.name(place);
+    let own = run.members.name(index);
     let Some(members) = members_known(&mut connection).await else {
         return;
     };
@@ -183,74 +183,79 @@ async fn transfer(run: &Run) {
         let request = MoveLeaderRequest {
             target_id: other.id,
         };
-        let asked = timeout(PATIENCE, connection.maintenance.move_leader(request)).await;
-        run.say(&format!(
+        let result = timeout(TIMEOUT, connection.maintenance.move_leader(request)).await;
+        run.log(&format!(
             "asked to hand over to {}: {}",
             other.name,
-            outcome(asked)
+            outcome(result)
         ));
     }
 }
 
 async fn members_known(connection: &mut Connection) -> Option<Vec<Member>> {
     let request = MemberListRequest { linearizable: true };
-    let asked = timeout(PATIENCE, connection.cluster.member_list(request)).await;
-    asked.ok()?.ok().map(|list| list.into_inner().members)
+    let result = timeout(TIMEOUT, connection.cluster.member_list(request)).await;
+    result.ok()?.ok().map(|list| list.into_inner().members)
 }
 
-/// Its disk is lost: the others remove it, and a new one takes its place. Whatever the cluster refuses because of the
-/// other faults is asked for again; in the end the member must be back.
-async fn replace(run: &Rc<Run>, place: usize) {
-    run.members.kill(place);
+/// Replaces a member that lost its disk: removes it and adds a new one. Retries what fails because of the other
+/// faults. In the end there must be a new member.
+async fn replace(run: &Rc<Run>, index: usize) {
+    run.members.kill(index);
     let mut removed = false;
     for number in 0..REPLACE_TRIES {
-        let other = (place + 1 + number % (run.members.count() - 1)) % run.members.count();
-        let step = replace_by(run, place, other, &mut removed).await;
+        let other = (index + 1 + number % (run.members.count() - 1)) % run.members.count();
+        let step = replace_by(run, index, other, &mut removed).await;
         if let Some(true) = step {
-            until_it_votes(run, place).await;
+            until_it_votes(run, index).await;
             return;
         }
         sleep(Duration::from_millis(100)).await;
     }
     if removed {
-        let story = format!("the member in place {place} was removed and could not be added again");
+        let story = format!("member {index} was removed and could not be added again");
         run.fail(Failure::new("membership", story));
     } else {
-        run.say("never removed: it comes back as if it had only been down");
-        run.members.start(place);
+        run.log("never removed: it comes back as if it had only been down");
+        run.members.start(index);
     }
 }
 
-/// Starts a new member, as often as that takes, until it serves, and so has caught up; from then on it votes. Before
-/// that another member's disk must not be lost: two of three would be.
-async fn until_it_votes(run: &Rc<Run>, place: usize) {
-    // A number of its own, so that no value is written twice.
+/// Starts a new member, again if it exits, until it serves a write: then it has caught up and votes. No other member
+/// may lose its disk before that, or two of three disks would be lost.
+async fn until_it_votes(run: &Rc<Run>, index: usize) {
+    // A new client number keeps its values unique.
     let number = PROBES + run.moment().ordinal;
     let mut probe = Client::new(Rc::clone(run), number);
     let deadline = Instant::now() + JOIN_LIMIT;
     while Instant::now() < deadline {
-        run.members.start(place);
-        if probe.is_served_by(place).await {
-            run.members.joined(place);
+        run.members.start(index);
+        if probe.is_served_by(index).await {
+            run.members.joined(index);
             sleep(Duration::from_secs(1)).await;
             return;
         }
         sleep(Duration::from_millis(100)).await;
     }
-    let story = format!("the new member in place {place} serves nothing after {JOIN_LIMIT:?}");
+    let story = format!("new member {index} serves nothing after {JOIN_LIMIT:?}");
     run.fail(Failure::new("liveness", story));
 }
 
-/// The next step, asked of another member. Whether the new member can start; none where nobody answered.
-async fn replace_by(run: &Run, place: usize, other: usize, removed: &mut bool) -> Option<bool> {
-    let url = run.members.peer_url(place);
+/// The next step of a replacement, through another member. True if the new member can start; `None` without a
+/// response.
+async fn replace_by(run: &Run, index: usize, other: usize, removed: &mut bool) -> Option<bool> {
+    let url = run.members.peer_url(index);
     let mut connection = connect(run, other).await?;
     let known = members_known(&mut connection).await?;
     match known.iter().find(|it| it.peer_ur_ls.contains(&url)) {
         Some(old) if !*removed => {
             let request = MemberRemoveRequest { id: old.id };
-            let asked = timeout(PATIENCE, connection.cluster.member_remove(request)).await;
-            run.say(&format!("asked to remove {}: {}", old.name, outcome(asked)));
+            let result = timeout(TIMEOUT, connection.cluster.member_remove(request)).await;
+            run.log(&format!(
+                "asked to remove {}: {}",
+                old.name,
+                outcome(result)
+            ));
             Some(false)
         }
         Some(_) => {
@@ -258,7 +263,7 @@ async fn replace_by(run: &Run, place: usize, other: usize, removed: &mut bool) -
             let others: Vec<(String, String)> = others
                 .map(|it| (it.name.clone(), it.peer_ur_ls.join(",")))
                 .collect();
-            run.members.replace(place, &others);
+            run.members.replace(index, &others);
             Some(true)
         }
         None => {
@@ -267,26 +272,26 @@ async fn replace_by(run: &Run, place: usize, other: usize, removed: &mut bool) -
                 peer_ur_ls: vec![url],
                 is_learner: false,
             };
-            let asked = timeout(PATIENCE, connection.cluster.member_add(request)).await;
-            run.say(&format!("asked to add a new one: {}", outcome(asked)));
+            let result = timeout(TIMEOUT, connection.cluster.member_add(request)).await;
+            run.log(&format!("asked to add a new one: {}", outcome(result)));
             Some(false)
         }
     }
 }
 
-fn outcome<T>(asked: Result<Result<T, Status>, Elapsed>) -> String {
-    match asked {
+fn outcome<T>(result: Result<Result<T, Status>, Elapsed>) -> String {
+    match result {
         Ok(Ok(_)) => "done".to_owned(),
         Ok(Err(status)) => status.message().to_owned(),
-        Err(_) => "no answer".to_owned(),
+        Err(_) => "no response".to_owned(),
     }
 }
 
-/// The first number of the clients that ask whether a new member serves.
+/// The first number of the clients that probe new members.
 const PROBES: u64 = 10_000;
-/// With other faults in its way meanwhile.
+/// Includes the time of other faults.
 const JOIN_LIMIT: Duration = Duration::from_secs(90);
-const GLANCE: Duration = Duration::from_millis(500);
-const PATIENCE: Duration = Duration::from_secs(8);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_secs(8);
 const POWER_CUT_MAX: Duration = Duration::from_millis(500);
 const REPLACE_TRIES: usize = 300;

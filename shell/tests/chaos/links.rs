@@ -1,7 +1,7 @@
-//! Every link between two members, as a proxy that can cut it, delay it or make it narrow, each direction for itself.
+//! A proxy for every link between two members. It can cut, delay or throttle each direction.
 //!
-//! Members know each other by the addresses of these proxies. Who has opened a connection is found out from the
-//! kernel's table of sockets, so the members need not say it.
+//! Members advertise the addresses of these proxies. The kernel's socket table tells which member opened a
+//! connection.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
+use metastore_test_support::connection::single_threaded_runtime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,9 +20,8 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::sockets;
-use crate::cluster::connection::single_threaded_runtime;
 
-/// What a link does to what passes it, in one direction.
+/// The fault of a link in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Condition {
     pub(crate) cut: bool,
@@ -34,31 +34,31 @@ pub(crate) struct Condition {
 pub(crate) struct Links(Arc<Shared>);
 
 struct Shared {
-    /// Where the proxies before each member listen.
+    /// The address of the proxy of each member.
     addresses: Vec<SocketAddr>,
-    /// The process in each place; 0 for none.
+    /// The process id of each member; 0 for none.
     pids: Vec<AtomicU32>,
-    /// The place of the process that has a socket, as of the last look.
+    /// The member that owns each socket, when last read.
     owners: Mutex<BTreeMap<u32, usize>>,
-    /// From one place to another; without an entry, all is well.
+    /// By sender and receiver; no entry means no fault.
     conditions: Mutex<BTreeMap<(usize, usize), Condition>>,
     changed: Notify,
-    /// Connections of a link that was reset before this number are to end.
+    /// The number of resets of each link. Connections from before a reset are closed.
     resets: Mutex<BTreeMap<(usize, usize), u64>>,
 }
 
-/// A connection that stands, or wants to.
+/// A connection that is open or being opened.
 #[derive(Clone, Copy)]
 struct Between {
     from: usize,
     to: usize,
-    /// The number of resets when it began.
+    /// The number of resets when it was opened.
     born: u64,
 }
 
 impl Links {
-    /// Opens a proxy before each of these addresses of members. All of them have a thread of their own, so that
-    /// whatever the caller does the network goes on.
+    /// Opens a proxy for each member. The proxies share a thread of their own, so that a caller that blocks does not
+    /// stop the network.
     pub(crate) fn open(members: &[SocketAddr]) -> Self {
         let listeners: Vec<std::net::TcpListener> = members
             .iter()
@@ -84,9 +84,9 @@ impl Links {
         let (shared, members) = (links.clone(), members.to_vec());
         thread::spawn(move || {
             LocalSet::new().block_on(&single_threaded_runtime(), async {
-                for (place, (listener, member)) in listeners.into_iter().zip(members).enumerate() {
+                for (index, (listener, member)) in listeners.into_iter().zip(members).enumerate() {
                     let listener = TcpListener::from_std(listener).expect("within a runtime");
-                    spawn_local(shared.clone().serve(listener, place, member));
+                    spawn_local(shared.clone().serve(listener, index, member));
                 }
                 pending::<()>().await;
             });
@@ -94,30 +94,30 @@ impl Links {
         links
     }
 
-    /// Where the others reach the member in this place.
-    pub(crate) fn address(&self, place: usize) -> SocketAddr {
-        self.0.addresses[place]
+    /// The address of a member's proxy.
+    pub(crate) fn address(&self, index: usize) -> SocketAddr {
+        self.0.addresses[index]
     }
 
-    /// The process in a place has changed.
-    pub(crate) fn runs(&self, place: usize, pid: u32) {
-        self.0.pids[place].store(pid, Ordering::Relaxed);
+    /// Sets the process id of a member.
+    pub(crate) fn set_pid(&self, index: usize, pid: u32) {
+        self.0.pids[index].store(pid, Ordering::Relaxed);
     }
 
-    /// Changes what a link does in the direction from one place to another.
+    /// Sets the fault of a link in one direction.
     pub(crate) fn set(&self, from: usize, to: usize, condition: Condition) {
         locked(&self.0.conditions).insert((from, to), condition);
         self.0.changed.notify_waiters();
     }
 
-    /// Closes all connections between the two.
+    /// Closes all connections between two members.
     pub(crate) fn reset(&self, one: usize, other: usize) {
         let link = (one.min(other), one.max(other));
         *locked(&self.0.resets).entry(link).or_default() += 1;
         self.0.changed.notify_waiters();
     }
 
-    /// All is well again.
+    /// Ends all faults.
     pub(crate) fn heal(&self) {
         locked(&self.0.conditions).clear();
         self.0.changed.notify_waiters();
@@ -139,16 +139,16 @@ impl Links {
                 sleep(Duration::from_millis(10)).await;
                 continue;
             };
-            let Some(from) = self.place_of(&caller) else {
-                // Its process is gone already.
+            let Some(from) = self.index_of(&caller) else {
+                // Its process has already exited.
                 continue;
             };
             spawn_local(self.clone().join(caller, from, to, member));
         }
     }
 
-    /// The place whose process has opened this connection.
-    fn place_of(&self, caller: &TcpStream) -> Option<usize> {
+    /// The member that opened this connection.
+    fn index_of(&self, caller: &TcpStream) -> Option<usize> {
         let (Ok(SocketAddr::V4(from)), Ok(SocketAddr::V4(to))) =
             (caller.peer_addr(), caller.local_addr())
         else {
@@ -156,14 +156,14 @@ impl Links {
         };
         let inode = sockets::inode(from, to).ok()?;
         let mut owners = locked(&self.0.owners);
-        if let Some(place) = owners.get(&inode) {
-            return Some(*place);
+        if let Some(index) = owners.get(&inode) {
+            return Some(*index);
         }
-        // One look at a process tells of all its connections, those to come here next included.
+        // Reading a process once finds all its connections, including the next ones to be accepted here.
         owners.clear();
-        for (place, pid) in self.0.pids.iter().enumerate() {
+        for (index, pid) in self.0.pids.iter().enumerate() {
             let open = sockets::open_in(pid.load(Ordering::Relaxed));
-            owners.extend(open.into_iter().map(|inode| (inode, place)));
+            owners.extend(open.into_iter().map(|inode| (inode, index)));
         }
         owners.get(&inode).copied()
     }
@@ -196,7 +196,7 @@ impl Links {
         }
     }
 
-    /// Carries bytes in one direction until an end closes.
+    /// Copies bytes in one direction until either end closes.
     async fn pump(
         self,
         mut reads: OwnedReadHalf,
@@ -262,13 +262,13 @@ impl Links {
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nobody panics while holding it")
+    mutex.lock().expect("no thread panics while holding it")
 }
 
-/// Bytes that pass at once, and how many such pieces a direction holds.
+/// The size of a chunk, and the number of chunks that a direction buffers.
 const PIECE_BYTES: usize = 16 << 10;
 const PIECES_MAX: usize = 64;
-/// No piece takes longer, so that a link that was narrow is not stuck long after.
+/// Longest delay of a chunk, so that a link recovers soon after throttling ends.
 const NARROWNESS_MAX: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
@@ -279,7 +279,7 @@ mod tests {
 
     use super::*;
 
-    /// A member in place 0 that says everything back, and a caller in place 1.
+    /// Member 0 echoes everything; this process is member 1.
     async fn with_an_echo<F: Future<Output = ()>>(test: impl FnOnce(Links, TcpStream) -> F) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
         let listener = listener.expect("a free port");
@@ -291,19 +291,19 @@ mod tests {
             }
         });
         let links = Links::open(&[address, address]);
-        links.runs(1, std::process::id());
+        links.set_pid(1, std::process::id());
         let caller = TcpStream::connect(links.address(0)).await;
         test(links, caller.expect("the proxy listens")).await;
     }
 
-    /// How long a word takes there and back; none if it does not come back for a while.
+    /// The round trip time of four bytes; `None` on a timeout.
     async fn echo(caller: &mut TcpStream) -> Option<Duration> {
-        let asked = Instant::now();
+        let start = Instant::now();
         caller.write_all(b"word").await.ok()?;
         let mut word = [0; 4];
-        let answer = timeout(Duration::from_millis(300), caller.read_exact(&mut word)).await;
-        answer.ok()?.ok()?;
-        Some(asked.elapsed())
+        let response = timeout(Duration::from_millis(300), caller.read_exact(&mut word)).await;
+        response.ok()?.ok()?;
+        Some(start.elapsed())
     }
 
     fn run<F: Future<Output = ()>>(test: impl FnOnce(Links, TcpStream) -> F) {
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_cut_in_one_direction_loses_nothing_but_time() {
+    fn a_link_that_is_cut_in_one_direction_loses_no_bytes() {
         run(|links, mut caller| async move {
             assert!(echo(&mut caller).await.is_some());
             let cut = Condition {
@@ -330,14 +330,14 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_late_is_late_in_its_direction() {
+    fn a_delayed_link_is_delayed_in_its_direction() {
         run(|links, mut caller| async move {
             let late = Condition {
                 delay: Duration::from_millis(60),
                 ..Condition::default()
             };
             links.set(1, 0, late);
-            let took = echo(&mut caller).await.expect("an answer");
+            let took = echo(&mut caller).await.expect("a response");
             assert!(took >= Duration::from_millis(60), "{took:?}");
         });
     }

@@ -1,38 +1,39 @@
-//! The members of a cluster as processes behind their links: started, killed, paused, replaced.
+//! The members of a cluster as processes behind proxies.
 
 use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use metastore_test_support::etcd_programs::clean_command;
+use metastore_test_support::server_process::{
+    free_addresses, kill_with_parent_thread, program_under_test, spawn,
+};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::links::Links;
-use crate::cluster::etcd_programs::clean_command;
-use crate::cluster::ports;
-use crate::cluster::server_process::{die_with_the_test, program_under_test};
 
-/// All places of a cluster, each with a process or without.
+/// The members by their index. Each may be running or not.
 pub(crate) struct Members {
     program: PathBuf,
     folder: TempDir,
     kept: Cell<bool>,
-    places: Vec<RefCell<Place>>,
+    members: Vec<RefCell<Member>>,
     pub(crate) links: Links,
 }
 
-struct Place {
+struct Member {
     client: SocketAddr,
     peer: SocketAddr,
-    /// Grows with each replacement; the name and the data directory have it.
+    /// Number of replacements. It is part of the name and of the data directory.
     generation: u32,
-    /// The clusters' members as the current generation was told them, and whether the cluster existed.
+    /// `--initial-cluster` of the current generation, and whether the cluster already existed.
     initial_cluster: String,
     existing: bool,
-    /// Whether it has still to find the cluster.
+    /// Whether it has not joined the cluster yet.
     joins: bool,
     starts: u32,
     child: Option<Child>,
@@ -40,18 +41,18 @@ struct Place {
 }
 
 impl Members {
-    /// A cluster of so many members that has not started yet.
+    /// A cluster that is not yet started.
     pub(crate) fn new(count: usize) -> Self {
         let addresses = free_addresses(2 * count);
         let peers = &addresses[count..];
         let links = Links::open(peers);
         let initial_cluster: Vec<String> = (0..count)
-            .map(|place| format!("{}=http://{}", name(place, 0), links.address(place)))
+            .map(|index| format!("{}=http://{}", name(index, 0), links.address(index)))
             .collect();
-        let place = |place: usize| {
-            RefCell::new(Place {
-                client: addresses[place],
-                peer: peers[place],
+        let member = |index: usize| {
+            RefCell::new(Member {
+                client: addresses[index],
+                peer: peers[index],
                 generation: 0,
                 initial_cluster: initial_cluster.join(","),
                 existing: false,
@@ -65,82 +66,82 @@ impl Members {
             program: program_under_test(),
             folder: TempDir::new().expect("a temporary folder"),
             kept: Cell::new(false),
-            places: (0..count).map(place).collect(),
+            members: (0..count).map(member).collect(),
             links,
         }
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.places.len()
+        self.members.len()
     }
 
-    /// Where clients reach the member in a place.
-    pub(crate) fn client_address(&self, place: usize) -> SocketAddr {
-        self.places[place].borrow().client
+    /// The client address of a member.
+    pub(crate) fn client_address(&self, index: usize) -> SocketAddr {
+        self.members[index].borrow().client
     }
 
-    /// Its name as of now.
-    pub(crate) fn name(&self, place: usize) -> String {
-        name(place, self.places[place].borrow().generation)
+    /// The current name of a member.
+    pub(crate) fn name(&self, index: usize) -> String {
+        name(index, self.members[index].borrow().generation)
     }
 
-    /// Where the others reach it.
-    pub(crate) fn peer_url(&self, place: usize) -> String {
-        format!("http://{}", self.links.address(place))
+    /// The peer URL that a member advertises.
+    pub(crate) fn peer_url(&self, index: usize) -> String {
+        format!("http://{}", self.links.address(index))
     }
 
-    /// Starts the member in a place, unless it runs.
-    pub(crate) fn start(&self, number: usize) {
-        let mut place = self.places[number].borrow_mut();
-        if place.child.is_some() {
+    /// Starts a member, unless it is running.
+    pub(crate) fn start(&self, index: usize) {
+        let mut member = self.members[index].borrow_mut();
+        if member.child.is_some() {
             return;
         }
-        place.starts += 1;
-        let data = self.data(number, place.generation);
+        member.starts += 1;
+        let data = self.data(index, member.generation);
         let stderr = self
             .folder
             .path()
-            .join(format!("stderr.{number}.{}", place.starts));
-        let state = if place.existing { "existing" } else { "new" };
-        let (client, peer) = (place.client, place.peer);
+            .join(format!("stderr.{index}.{}", member.starts));
+        let state = if member.existing { "existing" } else { "new" };
+        let (client, peer) = (member.client, member.peer);
         let mut command = clean_command(&self.program);
         command
-            .arg(format!("--name={}", name(number, place.generation)))
+            .arg(format!("--name={}", name(index, member.generation)))
             .arg(format!("--data-dir={}", data.display()))
             .arg(format!("--listen-client-urls=http://{client}"))
             .arg(format!("--advertise-client-urls=http://{client}"))
             .arg(format!("--listen-peer-urls=http://{peer}"))
             .arg(format!(
                 "--initial-advertise-peer-urls={}",
-                self.peer_url(number)
+                self.peer_url(index)
             ))
-            .arg(format!("--initial-cluster={}", place.initial_cluster))
+            .arg(format!("--initial-cluster={}", member.initial_cluster))
             .arg(format!("--initial-cluster-state={state}"))
             .arg("--initial-cluster-token=chaos")
             .arg("--snapshot-count=500")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(stderr).expect("a file for stderr"));
-        die_with_the_test(&mut command);
-        let child = command.spawn();
+        kill_with_parent_thread(&mut command);
+        let child = spawn(&mut command);
         let child = child.unwrap_or_else(|error| panic!("{}: {error}", self.program.display()));
-        self.links.runs(number, child.id());
-        place.child = Some(child);
-        place.paused = false;
+        self.links.set_pid(index, child.id());
+        member.child = Some(child);
+        member.paused = false;
     }
 
-    /// SIGKILL, unless nothing runs there.
-    pub(crate) fn kill(&self, place: usize) {
-        let mut place = self.places[place].borrow_mut();
-        if let Some(mut child) = place.child.take() {
+    /// Sends SIGKILL, if it is running.
+    pub(crate) fn kill(&self, index: usize) {
+        let mut member = self.members[index].borrow_mut();
+        if let Some(mut child) = member.child.take() {
             child.kill().expect("the child can be killed");
             child.wait().expect("the child can be awaited");
         }
     }
 
-    /// SIGTERM, and the end awaited; one that takes too long is a failure, in words.
-    pub(crate) async fn stop(&self, place: usize) -> Result<(), String> {
-        let child = self.places[place].borrow_mut().child.take();
+    /// Sends SIGTERM and waits until it exits. An error describes a timeout.
+    pub(crate) async fn stop(&self, index: usize) -> Result<(), String> {
+        let child = self.members[index].borrow_mut().child.take();
         let Some(mut child) = child else {
             return Ok(());
         };
@@ -150,101 +151,101 @@ impl Members {
             if Instant::now() > deadline {
                 child.kill().expect("the child can be killed");
                 child.wait().expect("the child can be awaited");
-                return Err(format!("{place} did not stop within {STOP_LIMIT:?}"));
+                return Err(format!("{index} did not stop within {STOP_LIMIT:?}"));
             }
             sleep(Duration::from_millis(5)).await;
         }
         Ok(())
     }
 
-    /// SIGSTOP, unless nothing runs there.
-    pub(crate) fn pause(&self, place: usize) {
-        let mut place = self.places[place].borrow_mut();
-        if let Some(child) = &place.child {
+    /// Sends SIGSTOP, if it is running.
+    pub(crate) fn pause(&self, index: usize) {
+        let mut member = self.members[index].borrow_mut();
+        if let Some(child) = &member.child {
             signal(child, libc::SIGSTOP);
-            place.paused = true;
+            member.paused = true;
         }
     }
 
-    /// SIGCONT, if it was paused.
-    pub(crate) fn go_on(&self, place: usize) {
-        let mut place = self.places[place].borrow_mut();
-        if let (Some(child), true) = (&place.child, place.paused) {
+    /// Sends SIGCONT, if it was paused.
+    pub(crate) fn go_on(&self, index: usize) {
+        let mut member = self.members[index].borrow_mut();
+        if let (Some(child), true) = (&member.child, member.paused) {
             signal(child, libc::SIGCONT);
-            place.paused = false;
+            member.paused = false;
         }
     }
 
-    /// Another member, which has not started yet, takes the place, with nothing on its disk. `others` are the names
-    /// and addresses of those that it is to join.
-    pub(crate) fn replace(&self, number: usize, others: &[(String, String)]) {
-        self.kill(number);
-        let mut place = self.places[number].borrow_mut();
-        let _ = fs::remove_dir_all(self.data(number, place.generation));
-        place.generation += 1;
-        place.existing = true;
-        place.joins = true;
-        let own = (name(number, place.generation), self.peer_url(number));
+    /// Replaces a member by a new one with an empty disk, which is not yet started. `others` are the names and URLs
+    /// of the members that it joins.
+    pub(crate) fn replace(&self, index: usize, others: &[(String, String)]) {
+        self.kill(index);
+        let mut member = self.members[index].borrow_mut();
+        let _ = fs::remove_dir_all(self.data(index, member.generation));
+        member.generation += 1;
+        member.existing = true;
+        member.joins = true;
+        let own = (name(index, member.generation), self.peer_url(index));
         let all = others.iter().chain([&own]);
         let all: Vec<String> = all.map(|(name, url)| format!("{name}={url}")).collect();
-        place.initial_cluster = all.join(",");
+        member.initial_cluster = all.join(",");
     }
 
-    /// The member in a place has found the cluster.
-    pub(crate) fn joined(&self, place: usize) {
-        self.places[place].borrow_mut().joins = false;
+    /// Marks a member as joined.
+    pub(crate) fn joined(&self, index: usize) {
+        self.members[index].borrow_mut().joins = false;
     }
 
-    /// Those that have ended without having been told to, with the end of what they wrote. A new member that reaches
-    /// nobody ends by itself, and has to be started again.
-    pub(crate) fn fallen(&self) -> Vec<String> {
-        let mut fallen = Vec::new();
-        for (number, place) in self.places.iter().enumerate() {
-            let mut place = place.borrow_mut();
-            let Some(child) = &mut place.child else {
+    /// The members that exited unexpectedly, with the end of their stderr. A new member that reaches no other exits
+    /// by design, and has to be started again.
+    pub(crate) fn crashed(&self) -> Vec<String> {
+        let mut crashed = Vec::new();
+        for (index, member) in self.members.iter().enumerate() {
+            let mut member = member.borrow_mut();
+            let Some(child) = &mut member.child else {
                 continue;
             };
             if let Some(status) = child.try_wait().expect("the child can be asked") {
-                place.child = None;
-                let stderr = format!("stderr.{number}.{}", place.starts);
+                member.child = None;
+                let stderr = format!("stderr.{index}.{}", member.starts);
                 let text = fs::read_to_string(self.folder.path().join(stderr));
                 let text = text.unwrap_or_default();
-                if place.joins && text.contains(REACHES_NOBODY) {
+                if member.joins && text.contains(REACHES_NOBODY) {
                     continue;
                 }
                 let lines: Vec<&str> = text.lines().rev().take(LINES_SHOWN).collect();
                 let lines: Vec<&str> = lines.into_iter().rev().collect();
-                fallen.push(format!(
-                    "{number} ended with {status}:\n{}",
+                crashed.push(format!(
+                    "{index} ended with {status}:\n{}",
                     lines.join("\n")
                 ));
             }
         }
-        fallen
+        crashed
     }
 
-    /// Keeps what the members wrote and have on their disks, and says where.
+    /// Keeps the logs and data of the members; returns their folder.
     pub(crate) fn keep(&self) -> PathBuf {
         self.kept.set(true);
         self.folder.path().to_owned()
     }
 
-    fn data(&self, place: usize, generation: u32) -> PathBuf {
-        self.folder.path().join(name(place, generation))
+    fn data(&self, index: usize, generation: u32) -> PathBuf {
+        self.folder.path().join(name(index, generation))
     }
 }
 
 impl Drop for Members {
     fn drop(&mut self) {
-        for place in 0..self.count() {
-            self.kill(place);
+        for index in 0..self.count() {
+            self.kill(index);
         }
         self.folder.disable_cleanup(self.kept.get());
     }
 }
 
-fn name(place: usize, generation: u32) -> String {
-    format!("m{place}g{generation}")
+fn name(index: usize, generation: u32) -> String {
+    format!("m{index}g{generation}")
 }
 
 fn signal(child: &Child, signal: i32) {
@@ -254,14 +255,7 @@ fn signal(child: &Child, signal: i32) {
     assert_eq!(sent, 0, "the child can be signalled");
 }
 
-/// Loopback addresses that nobody listens on now. They differ, and no outgoing connection takes them meanwhile.
-fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    let listeners = ports::reserve(count).expect("free ports");
-    let address = |listener: &TcpListener| listener.local_addr().expect("a bound socket");
-    listeners.iter().map(address).collect()
-}
-
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 const LINES_SHOWN: usize = 30;
-/// What a new member says when it ends because it cannot find the cluster.
+/// The error of a new member that cannot reach the cluster.
 const REACHES_NOBODY: &str = "cannot fetch cluster info from peer urls";

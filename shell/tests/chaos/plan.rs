@@ -1,162 +1,162 @@
-//! What goes wrong and when, drawn from a seed before anything starts: a schedule as data.
+//! The fault schedule, drawn from a seed before the cluster starts.
 
 use std::fmt;
 use std::time::Duration;
 
-use crate::cluster::random::Random;
+use metastore_test_support::random::Random;
 
-/// Whom a fault meets.
+/// The member that a fault hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// The member in this place.
-    Place(usize),
-    /// Whoever leads when the fault begins.
+    /// The member with this index.
+    Member(usize),
+    /// The leader at the start of the fault.
     Leader,
 }
 
-/// One fault, and how long it lasts.
+/// A fault.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Fault {
-    /// SIGKILL, and a start after a while.
+    /// SIGKILL, and a restart after a while.
     Kill(Target),
     /// SIGKILL for all at once: a power cut.
     KillAll,
-    /// SIGSTOP, and SIGCONT after a while: the process notices nothing but the time.
+    /// SIGSTOP, and SIGCONT after a while.
     Pause(Target),
-    /// SIGTERM, and a start as soon as it has ended.
+    /// SIGTERM, and a restart as soon as it has exited.
     Restart(Target),
-    /// Its disk is lost: it is removed from the cluster, and a new member with an empty disk takes its place.
+    /// The member loses its disk and is replaced by a new one.
     Replace(Target),
-    /// Leadership is asked to go elsewhere.
+    /// A leader transfer.
     Transfer,
-    /// Nothing goes in or out.
+    /// Drops all messages from and to the member.
     Isolate(Target),
-    /// Nothing goes out, or nothing comes in.
+    /// Drops all messages from the member, or all messages to it.
     HalfIsolate {
         /// The member.
         target: Target,
-        /// Whether it is what it says that is lost.
+        /// True for the messages from it.
         outgoing: bool,
     },
-    /// Nothing goes from one to the other.
+    /// Drops all messages from one member to another.
     Cut {
-        /// Who speaks.
+        /// The sender.
         from: usize,
-        /// Who does not hear.
+        /// The receiver.
         to: usize,
     },
-    /// All that this member says and hears comes late.
+    /// Delays all messages from and to the member.
     Delay {
         /// The member.
         target: Target,
-        /// How late.
+        /// The delay.
         by: Duration,
     },
-    /// All that this member says and hears goes through a narrow pipe.
+    /// Limits the bandwidth from and to the member.
     Throttle {
         /// The member.
         target: Target,
-        /// How narrow, in each direction and to each other member.
+        /// The bandwidth of each link in each direction.
         bytes_per_second: u64,
     },
 }
 
-/// A fault in its place of the schedule.
+/// An entry of the schedule.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Planned {
-    /// Rest before it.
+    /// Time since the end of the fault before it.
     pub(crate) after: Duration,
     pub(crate) fault: Fault,
-    /// How long it lasts.
+    /// Its duration.
     pub(crate) lasts: Duration,
-    /// Whether connections that stood still are closed when it is over.
+    /// Whether the affected connections are closed at its end.
     pub(crate) resets: bool,
 }
 
-/// Two schedules that run side by side, each one fault after the other.
+/// Two schedules that run in parallel.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
-    /// Of the processes.
+    /// Faults of processes.
     pub(crate) processes: Vec<Planned>,
-    /// Of the links between them.
+    /// Faults of links.
     pub(crate) links: Vec<Planned>,
 }
 
 impl Plan {
-    /// A plan for so many members that goes on for at least so long.
+    /// Draws a plan that lasts at least `length`.
     pub(crate) fn draw(seed: u64, members: usize, length: Duration) -> Self {
-        let mut dice = Random::seeded(seed);
+        let mut rng = Random::seeded(seed);
         Self {
-            processes: schedule(&mut dice, length, |dice| of_processes(dice, members)),
-            links: schedule(&mut dice, length, |dice| of_links(dice, members)),
+            processes: schedule(&mut rng, length, |rng| of_processes(rng, members)),
+            links: schedule(&mut rng, length, |rng| of_links(rng, members)),
         }
     }
 }
 
 fn schedule(
-    dice: &mut Random,
+    rng: &mut Random,
     length: Duration,
     mut draw: impl FnMut(&mut Random) -> Fault,
 ) -> Vec<Planned> {
     let mut planned = Vec::new();
     let mut time = Duration::ZERO;
     while time < length {
-        let after = Duration::from_millis(300 + dice.below(3000));
-        let lasts = match dice.below(3) {
-            0 => 20 + dice.below(300),
-            1 => 300 + dice.below(2000),
-            _ => 2000 + dice.below(5000),
+        let after = Duration::from_millis(300 + rng.below(3000));
+        let lasts = match rng.below(3) {
+            0 => 20 + rng.below(300),
+            1 => 300 + rng.below(2000),
+            _ => 2000 + rng.below(5000),
         };
         let lasts = Duration::from_millis(lasts);
         time += after + lasts;
         planned.push(Planned {
             after,
-            fault: draw(dice),
+            fault: draw(rng),
             lasts,
-            resets: dice.percent(50),
+            resets: rng.percent(50),
         });
     }
     planned
 }
 
-fn of_processes(dice: &mut Random, members: usize) -> Fault {
-    match dice.below(100) {
-        0..=29 => Fault::Kill(target(dice, members)),
+fn of_processes(rng: &mut Random, members: usize) -> Fault {
+    match rng.below(100) {
+        0..=29 => Fault::Kill(target(rng, members)),
         30..=34 => Fault::KillAll,
-        35..=59 => Fault::Pause(target(dice, members)),
-        60..=74 => Fault::Restart(target(dice, members)),
-        75..=84 => Fault::Replace(target(dice, members)),
+        35..=59 => Fault::Pause(target(rng, members)),
+        60..=74 => Fault::Restart(target(rng, members)),
+        75..=84 => Fault::Replace(target(rng, members)),
         _ => Fault::Transfer,
     }
 }
 
-fn of_links(dice: &mut Random, members: usize) -> Fault {
-    match dice.below(100) {
-        0..=29 => Fault::Isolate(target(dice, members)),
+fn of_links(rng: &mut Random, members: usize) -> Fault {
+    match rng.below(100) {
+        0..=29 => Fault::Isolate(target(rng, members)),
         30..=49 => Fault::HalfIsolate {
-            target: target(dice, members),
-            outgoing: dice.percent(50),
+            target: target(rng, members),
+            outgoing: rng.percent(50),
         },
         50..=74 => {
-            let from = dice.index(members);
-            let to = (from + 1 + dice.index(members - 1)) % members;
+            let from = rng.index(members);
+            let to = (from + 1 + rng.index(members - 1)) % members;
             Fault::Cut { from, to }
         }
         75..=89 => Fault::Delay {
-            target: target(dice, members),
-            by: Duration::from_millis(5 + dice.below(200)),
+            target: target(rng, members),
+            by: Duration::from_millis(5 + rng.below(200)),
         },
         _ => Fault::Throttle {
-            target: target(dice, members),
-            bytes_per_second: 2_000 << dice.below(6),
+            target: target(rng, members),
+            bytes_per_second: 2_000 << rng.below(6),
         },
     }
 }
 
-fn target(dice: &mut Random, members: usize) -> Target {
-    match dice.percent(50) {
+fn target(rng: &mut Random, members: usize) -> Target {
+    match rng.percent(50) {
         true => Target::Leader,
-        false => Target::Place(dice.index(members)),
+        false => Target::Member(rng.index(members)),
     }
 }
 

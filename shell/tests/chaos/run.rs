@@ -1,29 +1,29 @@
-//! One run: its members, its clients' history, and what is known of it so far.
+//! The state of a run.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use metastore_judges::Failure;
-use metastore_judges::chronicle::Chronicle;
-use metastore_judges::history::{Moment, Record};
-use metastore_judges::watches::Stretch;
+use metastore_checkers::Failure;
+use metastore_checkers::history::{Moment, Record};
+use metastore_checkers::revision_history::RevisionHistory;
+use metastore_checkers::watches::WatchSession;
 use tokio::time::Instant;
 
 use super::members::Members;
 
-/// What all that takes part in a run shares.
+/// State that all tasks of a run share.
 pub(crate) struct Run {
     pub(crate) seed: u64,
     pub(crate) members: Members,
     pub(crate) history: RefCell<Vec<Record>>,
-    pub(crate) chronicle: RefCell<Chronicle>,
-    pub(crate) stretches: RefCell<Vec<Stretch>>,
-    /// The first broken promise that was seen while it ran.
+    pub(crate) revision_history: RefCell<RevisionHistory>,
+    pub(crate) watch_sessions: RefCell<Vec<WatchSession>>,
+    /// The first failure that was found during the run.
     pub(crate) failure: RefCell<Option<Failure>>,
-    /// Whether faults go on, and with them the clients' work.
+    /// Whether faults are still injected. The clients stop with them.
     pub(crate) faulty: Cell<bool>,
-    /// Whether nothing is written any more.
+    /// Whether all writes have ended.
     pub(crate) at_rest: Cell<bool>,
     ordinal: Cell<u64>,
     begun: Instant,
@@ -35,8 +35,8 @@ impl Run {
             seed,
             members,
             history: RefCell::default(),
-            chronicle: RefCell::default(),
-            stretches: RefCell::default(),
+            revision_history: RefCell::default(),
+            watch_sessions: RefCell::default(),
             failure: RefCell::new(None),
             faulty: Cell::new(true),
             at_rest: Cell::new(false),
@@ -45,7 +45,7 @@ impl Run {
         })
     }
 
-    /// The next place in the order of all that is seen.
+    /// The next position in the order of all events.
     pub(crate) fn moment(&self) -> Moment {
         let ordinal = self.ordinal.get() + 1;
         self.ordinal.set(ordinal);
@@ -59,14 +59,14 @@ impl Run {
         self.begun.elapsed()
     }
 
-    /// Says what happens, with the time.
-    pub(crate) fn say(&self, what: &str) {
+    /// Prints a message with the time.
+    pub(crate) fn log(&self, what: &str) {
         println!("{:9.3} {what}", self.time().as_secs_f64());
     }
 
-    /// Keeps the first failure; the run ends soon after.
+    /// Records a failure. The first one ends the run.
     pub(crate) fn fail(&self, failure: Failure) {
-        self.say(&format!("FAILED {}: {}", failure.judge, failure.story));
+        self.log(&format!("FAILED {}: {}", failure.checker, failure.details));
         self.failure.borrow_mut().get_or_insert(failure);
     }
 

@@ -1,18 +1,18 @@
-//! Which process a connection comes from: the kernel is asked for the one socket, since its table of all of them takes
-//! milliseconds to read.
+//! Finds the process that opened a connection. Asks the kernel for a single socket, since reading its table of all
+//! sockets takes milliseconds.
 
 use std::fs;
 use std::io;
 use std::net::SocketAddrV4;
 
-/// The number of the open socket with this local address and this remote one.
+/// The inode of the open socket with these addresses.
 ///
 /// # Errors
 ///
-/// When there is none, or the kernel does not answer such questions.
+/// If there is none, or the kernel has no socket diagnosis.
 pub(crate) fn inode(local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<u32> {
     let question = question(local, remote);
-    let mut answer = [0_u8; 512];
+    let mut response = [0_u8; 512];
     // SAFETY: each call is given a buffer and its length, and the descriptor is closed before the function returns.
     let length = unsafe {
         let socket = libc::socket(
@@ -26,21 +26,21 @@ pub(crate) fn inode(local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<u32
         let sent = libc::send(socket, question.as_ptr().cast(), question.len(), 0);
         let length = match sent {
             ..0 => sent,
-            _ => libc::recv(socket, answer.as_mut_ptr().cast(), answer.len(), 0),
+            _ => libc::recv(socket, response.as_mut_ptr().cast(), response.len(), 0),
         };
         let error = io::Error::last_os_error();
         libc::close(socket);
         usize::try_from(length).map_err(|_| error)?
     };
-    let kind = u16::from_ne_bytes([answer[4], answer[5]]);
+    let kind = u16::from_ne_bytes([response[4], response[5]]);
     if length < INODE_AT + 4 || kind != BY_FAMILY {
         return Err(io::ErrorKind::NotFound.into());
     }
-    let inode = answer[INODE_AT..INODE_AT + 4].try_into();
+    let inode = response[INODE_AT..INODE_AT + 4].try_into();
     Ok(u32::from_ne_bytes(inode.expect("four bytes")))
 }
 
-/// The numbers of all sockets that a process has open.
+/// The inodes of all open sockets of a process.
 pub(crate) fn open_in(pid: u32) -> Vec<u32> {
     let Ok(open) = fs::read_dir(format!("/proc/{pid}/fd")) else {
         return Vec::new();
@@ -53,18 +53,17 @@ pub(crate) fn open_in(pid: u32) -> Vec<u32> {
     inodes.collect()
 }
 
-/// A message of the kernel's socket diagnosis (`sock_diag(7)`): its header, a request, and the two ends of the
-/// connection.
+/// A request of the kernel's socket diagnosis (`sock_diag(7)`): the header, the request, and the two addresses.
 fn question(local: SocketAddrV4, remote: SocketAddrV4) -> Vec<u8> {
     const LENGTH: u32 = 72;
     let mut message = Vec::with_capacity(LENGTH as usize);
     message.extend(LENGTH.to_ne_bytes());
     message.extend(BY_FAMILY.to_ne_bytes());
     message.extend(1_u16.to_ne_bytes());
-    // No number, no sender.
+    // No sequence number, no sender.
     message.extend([0; 8]);
     message.extend([2, 6, 0, 0]);
-    // In whatever state.
+    // In any state.
     message.extend(u32::MAX.to_ne_bytes());
     message.extend(local.port().to_be_bytes());
     message.extend(remote.port().to_be_bytes());
@@ -72,15 +71,15 @@ fn question(local: SocketAddrV4, remote: SocketAddrV4) -> Vec<u8> {
         message.extend(end.ip().octets());
         message.extend([0; 12]);
     }
-    // On whatever interface, with whatever cookie.
+    // On any interface, with any cookie.
     message.extend(0_u32.to_ne_bytes());
     message.extend([u8::MAX; 8]);
     message
 }
 
-/// The kind of such a message, and of its answer.
+/// The type of the request and of its response.
 const BY_FAMILY: u16 = 20;
-/// Where in the answer the inode is: behind a header, four bytes, the two ends, and four numbers.
+/// Offset of the inode in the response: after the header, four bytes, the two addresses, and four numbers.
 const INODE_AT: usize = 16 + 4 + 48 + 16;
 
 #[test]

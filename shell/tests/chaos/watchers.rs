@@ -1,74 +1,74 @@
-//! Those who watch: clients that resume on any member, and the chronicler, who writes down the one history.
+//! Watch clients that resume on any member, and the client that records the revision history.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use metastore_judges::Failure;
-use metastore_judges::chronicle::Chronicle;
-use metastore_judges::model::KeyChange;
-use metastore_judges::watches::{Notes, Stretch, resume_at};
+use metastore_checkers::Failure;
+use metastore_checkers::model::KeyChange;
+use metastore_checkers::revision_history::RevisionHistory;
+use metastore_checkers::watches::{Notes, WatchSession, resume_at};
 use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
+use metastore_test_support::watch_stream::{WatchStream, create};
 use tokio::time::{Instant, sleep};
 
 use super::client::Client;
 use super::run::Run;
-use crate::cluster::watch_stream::{WatchStream, create};
 
-/// Watches until everything is at rest.
+/// Watches until all writes have ended.
 pub(crate) async fn watch(mut client: Client) {
     let mut request = interval(&mut client);
     while !client.run.at_rest.get() {
-        client.go_anywhere();
-        let stretch = follow(&mut client, &request).await;
-        request.start_revision = resume_at(&request, &stretch.responses);
-        client.run.stretches.borrow_mut().push(stretch);
+        client.reconnect_anywhere();
+        let watch_session = follow(&mut client, &request).await;
+        request.start_revision = resume_at(&request, &watch_session.responses);
+        client.run.watch_sessions.borrow_mut().push(watch_session);
     }
 }
 
-/// Watches on one member, until it is gone, the client has had enough of it, or everything is at rest.
-async fn follow(client: &mut Client, request: &WatchCreateRequest) -> Stretch {
-    let mut stretch = Stretch {
+/// Watches on one member, until it fails, a random time is over, or all writes have ended.
+async fn follow(client: &mut Client, request: &WatchCreateRequest) -> WatchSession {
+    let mut watch_session = WatchSession {
         client: client.number,
-        member: client.place as u64,
+        member: client.index as u64,
         create: request.clone(),
         revision_at_creation: None,
         responses: Vec::new(),
         notes: Notes::default(),
         to_the_end: false,
     };
-    let Some(mut connection) = client.connected().await else {
-        return stretch;
+    let Some(mut connection) = client.connection().await else {
+        return watch_session;
     };
-    stretch.member = client.place as u64;
+    watch_session.member = client.index as u64;
     let opening = WatchStream::open(&mut connection, create(request.clone()));
-    let Ok(Ok(mut stream)) = tokio::time::timeout(GLANCE, opening).await else {
-        return stretch;
+    let Ok(Ok(mut stream)) = tokio::time::timeout(RESPONSE_TIMEOUT, opening).await else {
+        return watch_session;
     };
-    let enough = Instant::now() + Duration::from_millis(100 + client.dice.below(10_000));
-    let slow = client.dice.percent(20);
+    let deadline = Instant::now() + Duration::from_millis(100 + client.rng.below(10_000));
+    let slow = client.rng.percent(20);
     loop {
-        match stream.next(Instant::now() + GLANCE).await {
-            Err(_) => return stretch,
+        match stream.next(Instant::now() + RESPONSE_TIMEOUT).await {
+            Err(_) => return watch_session,
             Ok(Some(response)) => {
                 let ended = response.canceled;
-                stretch.responses.push(response);
+                watch_session.responses.push(response);
                 if ended {
-                    return stretch;
+                    return watch_session;
                 }
             }
             Ok(None) if client.run.at_rest.get() => {
-                stretch.to_the_end = !stretch.responses.is_empty();
-                return stretch;
+                watch_session.to_the_end = !watch_session.responses.is_empty();
+                return watch_session;
             }
             Ok(None) => {}
         }
-        if client.goes_on() && Instant::now() > enough {
-            return stretch;
+        if client.is_active() && Instant::now() > deadline {
+            return watch_session;
         }
-        if slow && client.goes_on() {
-            sleep(Duration::from_millis(client.dice.below(300))).await;
+        if slow && client.is_active() {
+            sleep(Duration::from_millis(client.rng.below(300))).await;
         }
     }
 }
@@ -80,41 +80,41 @@ fn interval(client: &mut Client) -> WatchCreateRequest {
         (b"h/", b"k04"),
         (b"\0", b"\0"),
     ];
-    let (key, range_end) = *client.dice.pick(&intervals);
+    let (key, range_end) = *client.rng.pick(&intervals);
     WatchCreateRequest {
         key: key.to_vec(),
         range_end: range_end.to_vec(),
-        start_revision: i64::from(client.dice.percent(50)),
-        progress_notify: client.dice.percent(50),
-        prev_kv: client.dice.percent(30),
-        fragment: client.dice.percent(30),
+        start_revision: i64::from(client.rng.percent(50)),
+        progress_notify: client.rng.percent(50),
+        prev_kv: client.rng.percent(30),
+        fragment: client.rng.percent(30),
         ..WatchCreateRequest::default()
     }
 }
 
-/// Reads all changes of all keys into the chronicle, from whichever member serves them, until everything is at rest.
-/// The members must all tell the same.
-pub(crate) async fn chronicle(mut client: Client) {
+/// Records the changes of all keys, from any member, until all writes have ended. All members must report the same
+/// changes.
+pub(crate) async fn revision_history(mut client: Client) {
     let run = Rc::clone(&client.run);
     while !run.at_rest.get() && !run.has_failed() {
-        let next = run.chronicle.borrow().last() + 1;
+        let next = run.revision_history.borrow().last() + 1;
         let until = |run: &Run| run.at_rest.get() || run.has_failed();
         if let Err(failure) = read_on(&mut client, next, until).await {
             run.fail(failure);
         }
-        client.go_anywhere();
+        client.reconnect_anywhere();
     }
 }
 
-/// Reads what one member tells from a revision on, and holds it against the chronicle, which learns what is new. Ends
-/// when the member does, or as soon as nothing comes for a while and `until` says so.
+/// Reads the changes from a revision on from one member. Compares them with the revision history and adds the new
+/// ones. Ends when the stream fails, or when it is silent and `until` is true.
 pub(crate) async fn read_on(
     client: &mut Client,
     from: i64,
     until: impl Fn(&Run) -> bool,
 ) -> Result<(), Failure> {
     let run = Rc::clone(&client.run);
-    let Some(mut connection) = client.connected().await else {
+    let Some(mut connection) = client.connection().await else {
         return Ok(());
     };
     let request = WatchCreateRequest {
@@ -124,15 +124,19 @@ pub(crate) async fn read_on(
         ..WatchCreateRequest::default()
     };
     let opening = WatchStream::open(&mut connection, create(request));
-    let Ok(Ok(mut stream)) = tokio::time::timeout(GLANCE, opening).await else {
+    let Ok(Ok(mut stream)) = tokio::time::timeout(RESPONSE_TIMEOUT, opening).await else {
         return Ok(());
     };
     let mut silent = 0;
-    while silent < GLANCES_MAX && !(silent > 0 && until(&run)) {
-        match stream.next(Instant::now() + GLANCE).await {
+    while silent < TIMEOUTS_MAX && !(silent > 0 && until(&run)) {
+        match stream.next(Instant::now() + RESPONSE_TIMEOUT).await {
             Ok(Some(response)) => {
                 silent = 0;
-                learn(&mut run.chronicle.borrow_mut(), &response, run.time())?;
+                learn(
+                    &mut run.revision_history.borrow_mut(),
+                    &response,
+                    run.time(),
+                )?;
             }
             Ok(None) => silent += 1,
             Err(_) => return Ok(()),
@@ -142,12 +146,12 @@ pub(crate) async fn read_on(
 }
 
 fn learn(
-    chronicle: &mut Chronicle,
+    revision_history: &mut RevisionHistory,
     response: &WatchResponse,
     time: Duration,
 ) -> Result<(), Failure> {
     if response.canceled {
-        let story = format!("the chronicler was cut short: {response:?}");
+        let story = format!("the recording watch was cancelled: {response:?}");
         return Err(Failure::new("compaction", story));
     }
     let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -156,11 +160,11 @@ fn learn(
         .chunk_by(|one, next| revision_of(one) == revision_of(next))
     {
         let revision = revision_of(&events[0]);
-        if revision > chronicle.last() + 1 {
-            let story = format!("revision {revision} follows {}", chronicle.last());
+        if revision > revision_history.last() + 1 {
+            let story = format!("revision {revision} follows {}", revision_history.last());
             return Err(Failure::new("revisions", story));
         }
-        chronicle.learn_revision(revision, events.iter().map(change).collect(), time)?;
+        revision_history.learn_revision(revision, events.iter().map(change).collect(), time)?;
     }
     Ok(())
 }
@@ -174,7 +178,7 @@ fn change(event: &Event) -> KeyChange {
     }
 }
 
-/// How long a stream is listened to before one looks around.
-const GLANCE: Duration = Duration::from_millis(1000);
-/// Glances at a silent stream: then another member may know more.
-const GLANCES_MAX: u32 = 3;
+/// Timeout for the next response of a stream.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1000);
+/// The number of such timeouts after which the client tries another member.
+const TIMEOUTS_MAX: u32 = 3;

@@ -1,4 +1,4 @@
-//! What a server does with a log that somebody else changed: an unfinished end is cut, damage is refused.
+//! Damaged log files: an unfinished last write is cut off, any other damage is a start error.
 
 use std::{
     fs::{self, OpenOptions},
@@ -7,27 +7,23 @@ use std::{
 };
 
 use metastore_proto::etcdserverpb::PutRequest;
+use metastore_test_support::{random::Random, server_process::ServerProcess};
 
-use crate::{
-    cluster::{random::Random, server_process::ServerProcess},
-    in_one_session,
-    ledger::Ledger,
-    load,
-};
+use crate::{acknowledged_writes::AcknowledgedWrites, load, with_connection};
 
-/// A killed server with some acknowledged writes, and what was acknowledged.
-fn killed_server() -> (ServerProcess, Ledger) {
+/// A killed server and its acknowledged writes.
+fn killed_server() -> (ServerProcess, AcknowledgedWrites) {
     let mut server = ServerProcess::metastore(&[]);
-    let mut ledger = Ledger::default();
+    let mut writes = AcknowledgedWrites::default();
     server.start();
-    in_one_session(&server, async |connection| {
-        load::open_accounts(connection, &mut ledger).await;
+    with_connection(&server, async |connection| {
+        load::open_accounts(connection, &mut writes).await;
     });
     server.kill();
-    (server, ledger)
+    (server, writes)
 }
 
-/// The segments of the log, oldest first. A spare that is prepared ahead is not one yet.
+/// The segments of the log, oldest first, without the one that is prepared.
 fn segments(server: &ServerProcess) -> Vec<PathBuf> {
     let dir = server.data_dir().join("member/wal");
     let mut segments: Vec<_> = fs::read_dir(&dir)
@@ -41,8 +37,8 @@ fn segments(server: &ServerProcess) -> Vec<PathBuf> {
 }
 
 #[test]
-fn an_unfinished_last_write_is_cut_and_nothing_before_it() {
-    let (mut server, mut ledger) = killed_server();
+fn an_unfinished_last_write_is_cut_off_and_nothing_before_it() {
+    let (mut server, mut writes) = killed_server();
     let newest = segments(&server).pop().expect("there is one");
     let bytes = fs::read(&newest).expect("a readable segment");
     let used = bytes
@@ -65,15 +61,15 @@ fn an_unfinished_last_write_is_cut_and_nothing_before_it() {
             .any(|line| line.contains("torn") || line.contains("unfinished")),
         "the log must say that an unfinished write was cut:\n{log}"
     );
-    in_one_session(&server, async |connection| {
-        ledger
+    with_connection(&server, async |connection| {
+        writes
             .check_and_adopt(connection, &mut Random::seeded(1))
             .await;
     });
 }
 
 #[test]
-fn a_flipped_byte_in_the_middle_of_the_log_stops_the_start() {
+fn a_flipped_byte_in_the_middle_of_the_log_is_a_start_error() {
     let (mut server, _) = killed_server();
     let oldest = segments(&server).remove(0);
     let file = OpenOptions::new()
@@ -88,44 +84,44 @@ fn a_flipped_byte_in_the_middle_of_the_log_stops_the_start() {
         .expect("a write");
     let before = fs::read(&oldest).expect("a readable segment");
 
-    let ending = server.run_to_refusal();
+    let output = server.run_to_error();
     let name = oldest.file_name().expect("a name").to_string_lossy();
-    assert_eq!(ending.status.code(), Some(1), "{ending:?}");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(
-        ending.stderr.contains(&*name) && ending.stderr.contains("offset"),
+        output.stderr.contains(&*name) && output.stderr.contains("offset"),
         "the message must name {name} and the offset:\n{}",
-        ending.stderr
+        output.stderr
     );
     assert!(
         fs::read(&oldest).expect("a readable segment") == before,
-        "a refused log must stay as it was"
+        "a rejected log must stay unchanged"
     );
 }
 
-/// Puts large values until the log has two segments and both are in use, and kills the server.
-fn killed_with_two_segments() -> (ServerProcess, Ledger) {
-    let (mut server, mut ledger) = killed_server();
+/// A killed server whose log uses two segments.
+fn killed_server_with_two_segments() -> (ServerProcess, AcknowledgedWrites) {
+    let (mut server, mut writes) = killed_server();
     server.start();
-    in_one_session(&server, async |connection| {
+    with_connection(&server, async |connection| {
         let mut in_use = 0;
         while in_use < 3 {
-            let answer = connection.kv.put(PutRequest {
+            let response = connection.kv.put(PutRequest {
                 key: b"large".to_vec(),
                 value: vec![b'x'; 100_000],
                 ..PutRequest::default()
             });
-            let header = answer.await.expect("a put").into_inner().header;
-            ledger.acknowledge_other(header.expect("a header").revision);
+            let header = response.await.expect("a put").into_inner().header;
+            writes.acknowledge_other(header.expect("a header").revision);
             in_use += usize::from(segments(&server).len() > 1);
         }
     });
     server.kill();
-    (server, ledger)
+    (server, writes)
 }
 
 #[test]
-fn a_log_whose_files_are_cut_gone_or_mixed_up_stops_the_start() {
-    let (mut server, mut ledger) = killed_with_two_segments();
+fn a_log_with_truncated_missing_or_swapped_files_is_a_start_error() {
+    let (mut server, mut writes) = killed_server_with_two_segments();
     let files = segments(&server);
     let [first, second] = &files[..] else {
         panic!("the log has more than two segments: {files:?}");
@@ -169,26 +165,26 @@ fn a_log_whose_files_are_cut_gone_or_mixed_up_stops_the_start() {
             },
         ),
     ];
-    for (what, named, reason, befall) in cases {
-        befall();
-        let ending = server.run_to_refusal();
-        assert_eq!(ending.status.code(), Some(1), "{what}: {ending:?}");
-        let mut lines = ending.stderr.lines();
+    for (what, named, reason, damage) in cases {
+        damage();
+        let output = server.run_to_error();
+        assert_eq!(output.status.code(), Some(1), "{what}: {output:?}");
+        let mut lines = output.stderr.lines();
         let named = format!("{}: ", named.display());
-        let told = lines.any(|line| line.contains(&named) && line.contains(reason));
-        assert!(told, "{what}: {named}{reason}: {}", ending.stderr);
+        let reported = lines.any(|line| line.contains(&named) && line.contains(reason));
+        assert!(reported, "{what}: {named}{reason}: {}", output.stderr);
         for path in &files {
             fs::copy(kept(path), path).expect("a copy");
         }
     }
     server.start();
-    in_one_session(&server, async |connection| {
-        ledger
+    with_connection(&server, async |connection| {
+        writes
             .check_and_adopt(connection, &mut Random::seeded(1))
             .await;
     });
 }
 
-/// After the 64 bytes of the segment's header, in the payload of the first batch.
+/// In the payload of the first batch, after the 64 bytes of the segment's header.
 const IN_THE_FIRST_BATCH: u64 = 64 + 32 + 5;
 const BATCH_ALIGNMENT: usize = 8;

@@ -1,4 +1,4 @@
-//! Writers that keep a server busy until it is killed, and report to the ledger what was acknowledged.
+//! Clients that write until the server is killed, and record what was acknowledged.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -12,42 +12,40 @@ use metastore_proto::{
     },
     mvccpb::KeyValue,
 };
+use metastore_test_support::{
+    connection::{Connection, single_threaded_runtime},
+    random::Random,
+    server_process::ServerProcess,
+};
 use tokio::task::LocalSet;
 
-use crate::{
-    cluster::{
-        connection::{Connection, single_threaded_runtime},
-        random::Random,
-        server_process::ServerProcess,
-    },
-    ledger::{ACCOUNTS, Ledger, Write, account_key},
-};
+use crate::acknowledged_writes::{ACCOUNTS, AcknowledgedWrites, Write, account_key};
 
 /// Creates the accounts whose sum never changes.
-pub(crate) async fn open_accounts(connection: &mut Connection, ledger: &mut Ledger) {
+pub(crate) async fn open_accounts(connection: &mut Connection, writes: &mut AcknowledgedWrites) {
     for account in 0..ACCOUNTS {
         let request = put(account_key(account), BALANCE.to_string().into_bytes());
-        let answer = connection
+        let response = connection
             .kv
             .put(request)
             .await
             .expect("a put into an empty store");
-        ledger.acknowledge_other(answer.into_inner().header.expect("a header").revision);
+        writes.acknowledge_other(response.into_inner().header.expect("a header").revision);
     }
-    ledger.sum = BALANCE * i64::try_from(ACCOUNTS).expect("few accounts");
+    writes.sum = BALANCE * i64::try_from(ACCOUNTS).expect("few accounts");
 }
 
-/// Loads the server for about `load_time`, kills it in the middle of that, and returns when every
-/// writer has met the end of its connection.
+/// Runs the clients for about `load_time`, kills the server meanwhile, and waits until every client has lost its
+/// connection.
 pub(crate) fn run_until_killed(
     server: &mut ServerProcess,
-    ledger: &mut Ledger,
+    writes: &mut AcknowledgedWrites,
     random: &mut Random,
     round: u64,
     load_time: Duration,
 ) {
     let address = server.client_address();
-    let shared = Rc::new(RefCell::new(std::mem::take(ledger)));
+    let shared = Rc::new(RefCell::new(std::mem::take(writes)));
     let local = LocalSet::new();
     single_threaded_runtime().block_on(local.run_until(async {
         let mut writers = Vec::new();
@@ -56,12 +54,12 @@ pub(crate) fn run_until_killed(
                 .await
                 .expect("the server is ready");
             let mut random = Random::seeded(random.next_u64());
-            let ledger = Rc::clone(&shared);
+            let writes = Rc::clone(&shared);
             writers.push(tokio::task::spawn_local(async move {
                 match writer {
-                    0 => move_money(&mut connection, &ledger, &mut random).await,
-                    1 => compact_now_and_then(&mut connection, &ledger, &mut random).await,
-                    _ => write_own_keys(&mut connection, &ledger, &mut random, writer, round).await,
+                    0 => move_money(&mut connection, &writes, &mut random).await,
+                    1 => compact_now_and_then(&mut connection, &writes, &mut random).await,
+                    _ => write_own_keys(&mut connection, &writes, &mut random, writer, round).await,
                 }
             }));
         }
@@ -71,13 +69,13 @@ pub(crate) fn run_until_killed(
             writer.await.expect("a writer never panics");
         }
     }));
-    *ledger = shared.take();
+    *writes = shared.take();
 }
 
-/// Puts and deletes under keys nobody else writes, each value unique, until the server is gone.
+/// Puts and deletes keys of this writer, with unique values, until the connection is lost.
 async fn write_own_keys(
     connection: &mut Connection,
-    ledger: &RefCell<Ledger>,
+    writes: &RefCell<AcknowledgedWrites>,
     random: &mut Random,
     writer: u64,
     round: u64,
@@ -85,37 +83,37 @@ async fn write_own_keys(
     for number in 0_u64.. {
         let key = format!("own/{writer}/{}", random.below(KEYS_OF_A_WRITER)).into_bytes();
         let value = (!random.percent(10)).then(|| unique_value(random, writer, round, number));
-        ledger.borrow_mut().begin(Write {
+        writes.borrow_mut().begin(Write {
             key: key.clone(),
             value: value.clone(),
         });
         let revision = match value {
             Some(value) => {
-                let answer = connection.kv.put(put(key.clone(), value)).await;
-                answer.map(|answer| (answer.into_inner().header, true))
+                let response = connection.kv.put(put(key.clone(), value)).await;
+                response.map(|response| (response.into_inner().header, true))
             }
             None => {
                 let request = DeleteRangeRequest {
                     key: key.clone(),
                     ..DeleteRangeRequest::default()
                 };
-                let answer = connection
+                let response = connection
                     .kv
                     .delete_range(request)
                     .await
                     .map(tonic::Response::into_inner);
-                answer.map(|answer| (answer.header, answer.deleted > 0))
+                response.map(|response| (response.header, response.deleted > 0))
             }
         };
         let Ok((header, changed)) = revision else {
             return;
         };
         let revision = header.expect("a header").revision;
-        ledger.borrow_mut().acknowledge(&key, revision, changed);
+        writes.borrow_mut().acknowledge(&key, revision, changed);
     }
 }
 
-/// A unique value, sometimes large, and in some rounds always, so that the log rotates and is checkpointed.
+/// A unique value. Some are large, and in some rounds all are, so that the log gets new segments and checkpoints.
 fn unique_value(random: &mut Random, writer: u64, round: u64, number: u64) -> Vec<u8> {
     let length = match random.below(20) {
         _ if round.is_multiple_of(ROUNDS_TO_A_HEAVY_ONE) => 512 * 1024,
@@ -128,8 +126,12 @@ fn unique_value(random: &mut Random, writer: u64, round: u64, number: u64) -> Ve
     value
 }
 
-/// Moves one coin at a time between two accounts, only if neither changed meanwhile.
-async fn move_money(connection: &mut Connection, ledger: &RefCell<Ledger>, random: &mut Random) {
+/// Moves one coin at a time between two accounts, in a transaction that compares their revisions.
+async fn move_money(
+    connection: &mut Connection,
+    writes: &RefCell<AcknowledgedWrites>,
+    random: &mut Random,
+) {
     loop {
         let from = random.below(ACCOUNTS);
         let to = (from + 1 + random.below(ACCOUNTS - 1)) % ACCOUNTS;
@@ -137,10 +139,10 @@ async fn move_money(connection: &mut Connection, ledger: &RefCell<Ledger>, rando
             success: vec![get(account_key(from)), get(account_key(to))],
             ..TxnRequest::default()
         };
-        let Ok(answer) = connection.kv.txn(read).await else {
+        let Ok(response) = connection.kv.txn(read).await else {
             return;
         };
-        let records: Vec<_> = answer
+        let records: Vec<_> = response
             .into_inner()
             .responses
             .into_iter()
@@ -152,31 +154,31 @@ async fn move_money(connection: &mut Connection, ledger: &RefCell<Ledger>, rando
             success: vec![put_balance(from, -1), put_balance(to, 1)],
             failure: Vec::new(),
         };
-        let Ok(answer) = connection.kv.txn(moved).await else {
+        let Ok(response) = connection.kv.txn(moved).await else {
             return;
         };
-        let answer = answer.into_inner();
-        assert!(answer.succeeded, "nobody else moves money");
-        ledger
+        let response = response.into_inner();
+        assert!(response.succeeded, "only this client moves money");
+        writes
             .borrow_mut()
-            .acknowledge_other(answer.header.expect("a header").revision);
+            .acknowledge_other(response.header.expect("a header").revision);
     }
 }
 
 async fn compact_now_and_then(
     connection: &mut Connection,
-    ledger: &RefCell<Ledger>,
+    writes: &RefCell<AcknowledgedWrites>,
     random: &mut Random,
 ) {
     loop {
         tokio::time::sleep(Duration::from_millis(random.below(100))).await;
         let (newest, compacted) = {
-            let ledger = ledger.borrow();
-            (ledger.newest_revision, ledger.compaction_tried)
+            let writes = writes.borrow();
+            (writes.newest_revision, writes.compaction_tried)
         };
         let revision = newest - HISTORY_KEPT;
         if revision <= compacted {
-            // Keeps asking, so that this writer too notices the end.
+            // Keeps reading, so that this client also notices the end of the connection.
             if connection
                 .kv
                 .range(RangeRequest {
@@ -190,7 +192,7 @@ async fn compact_now_and_then(
             }
             continue;
         }
-        ledger.borrow_mut().compaction_tried = revision;
+        writes.borrow_mut().compaction_tried = revision;
         let request = CompactionRequest {
             revision,
             physical: random.percent(50),
@@ -198,7 +200,7 @@ async fn compact_now_and_then(
         if connection.kv.compact(request).await.is_err() {
             return;
         }
-        ledger.borrow_mut().compacted = revision;
+        writes.borrow_mut().compacted = revision;
     }
 }
 
@@ -219,8 +221,8 @@ fn get(key: Vec<u8>) -> RequestOp {
     }
 }
 
-fn only_record(answer: ResponseOp) -> KeyValue {
-    match answer.response {
+fn only_record(response: ResponseOp) -> KeyValue {
+    match response.response {
         Some(Response::ResponseRange(mut range)) if range.kvs.len() == 1 => range.kvs.remove(0),
         other => panic!("an account is one record, not {other:?}"),
     }

@@ -1,22 +1,20 @@
-//! Kill -9 at random moments under load: nothing acknowledged is lost, nothing half done stays.
+//! `kill -9` at random moments under load: no acknowledged write is lost, and no write is half done.
 //!
-//! `METASTORE_TEST_CRASHES` sets the number of kills, `METASTORE_TEST_SEED` replays the drawn times
-//! (though not what the machine does meanwhile).
+//! `METASTORE_TEST_CRASHES` sets the number of kills, and `METASTORE_TEST_SEED` their times. The same seed does not
+//! give the same run.
 
-#[path = "../cluster/mod.rs"]
-mod cluster;
+mod acknowledged_writes;
 mod damage;
-mod ledger;
 mod load;
 
 use std::{fs, thread, time::Duration};
 
-use cluster::{
+use acknowledged_writes::AcknowledgedWrites;
+use metastore_test_support::{
     connection::{Connection, single_threaded_runtime},
     random::{Random, number_from_environment, seed_of_this_run},
     server_process::ServerProcess,
 };
-use ledger::Ledger;
 
 #[test]
 fn a_killed_server_keeps_every_acknowledged_write() {
@@ -25,42 +23,42 @@ fn a_killed_server_keeps_every_acknowledged_write() {
     println!("a_killed_server_keeps_every_acknowledged_write: seed {seed}, {rounds} rounds");
     let mut random = Random::seeded(seed);
     let mut server = ServerProcess::metastore(&FLAGS);
-    let mut ledger = Ledger::default();
+    let mut writes = AcknowledgedWrites::default();
     let mut survived = 0;
     server.start();
-    in_one_session(&server, async |connection| {
-        load::open_accounts(connection, &mut ledger).await;
+    with_connection(&server, async |connection| {
+        load::open_accounts(connection, &mut writes).await;
     });
     for round in 1..=rounds {
         let load_time = Duration::from_millis(random.below(390) + 10);
-        load::run_until_killed(&mut server, &mut ledger, &mut random, round, load_time);
-        // Recovery is a bad moment to die, too; no load, so nothing may change.
+        load::run_until_killed(&mut server, &mut writes, &mut random, round, load_time);
+        // Kills during recovery. There is no load, so nothing may change.
         while random.percent(30) {
             server.spawn();
             thread::sleep(Duration::from_micros(random.below(60_000)));
             server.kill();
         }
         server.start();
-        in_one_session(&server, async |connection| {
-            ledger.check_and_adopt(connection, &mut random).await;
+        with_connection(&server, async |connection| {
+            writes.check_and_adopt(connection, &mut random).await;
         });
         survived += 1;
         println!(
             "round {round}: killed after {load_time:?}; {}",
-            ledger.summary()
+            writes.summary()
         );
     }
     assert!(
-        ledger.acknowledged() > rounds * ACKNOWLEDGED_PER_ROUND_MIN,
+        writes.acknowledged() > rounds * ACKNOWLEDGED_PER_ROUND_MIN,
         "hardly anything was acknowledged between the kills, so this run proves little"
     );
     let snapshots = server.data_dir().join("member/snap");
     let made = fs::read_dir(&snapshots).is_ok_and(|mut entries| entries.next().is_some());
     assert!(
-        made || ledger.bytes_acknowledged < LOG_BYTES_THAT_MAKE_A_SNAPSHOT,
+        made || writes.bytes_acknowledged < LOG_BYTES_THAT_MAKE_A_SNAPSHOT,
         "no snapshot in {} after {}",
         snapshots.display(),
-        ledger.summary()
+        writes.summary()
     );
     println!("{survived} kills survived");
 }
@@ -69,40 +67,38 @@ fn a_killed_server_keeps_every_acknowledged_write() {
 fn a_stopped_server_ends_by_the_signal_and_keeps_its_state() {
     let mut random = Random::seeded(1);
     let mut server = ServerProcess::metastore(&FLAGS);
-    let mut ledger = Ledger::default();
+    let mut writes = AcknowledgedWrites::default();
     server.start();
-    in_one_session(&server, async |connection| {
-        load::open_accounts(connection, &mut ledger).await;
+    with_connection(&server, async |connection| {
+        load::open_accounts(connection, &mut writes).await;
     });
     let status = server.stop();
     assert_eq!(
         std::os::unix::process::ExitStatusExt::signal(&status),
         Some(libc::SIGTERM),
-        "a graceful stop ends with the signal that asked for it, not with {status}"
+        "a graceful stop ends with the signal that stopped it, not with {status}"
     );
     server.start();
-    in_one_session(&server, async |connection| {
-        ledger.check_and_adopt(connection, &mut random).await;
+    with_connection(&server, async |connection| {
+        writes.check_and_adopt(connection, &mut random).await;
     });
 }
 
-/// Runs `talk` over a fresh connection to a server that is ready.
-fn in_one_session<T>(server: &ServerProcess, talk: impl AsyncFnOnce(&mut Connection) -> T) -> T {
+/// Runs `test` with a new connection to a ready server.
+fn with_connection<T>(server: &ServerProcess, test: impl AsyncFnOnce(&mut Connection) -> T) -> T {
     single_threaded_runtime().block_on(async {
-        let mut connection = Connection::open(server.client_address())
-            .await
-            .expect("the server is ready");
-        talk(&mut connection).await
+        let mut connection = server.connect().await;
+        test(&mut connection).await
     })
 }
 
-/// Short elections, so that a round is mostly load; frequent snapshots, so that kills meet them.
+/// Short elections make a round mostly load. Frequent snapshots make kills hit them.
 const FLAGS: [&str; 3] = [
     "--snapshot-count=500",
     "--heartbeat-interval=20",
     "--election-timeout=200",
 ];
-/// Well above the 64 MiB of log after which a snapshot is due.
+/// Well above the 64 MiB of log after which a checkpoint is due.
 const LOG_BYTES_THAT_MAKE_A_SNAPSHOT: u64 = 4 * (64 << 20);
 const ROUNDS: u64 = 5;
 const ACKNOWLEDGED_PER_ROUND_MIN: u64 = 5;

@@ -1,94 +1,93 @@
-//! When two servers' answers to one request count as the same.
+//! When the responses of two servers to one request count as equal.
 //!
-//! Everything in an answer is compared, after steps that remove only what no client may rely on:
+//! Everything in a response is compared, after steps that remove only what no client may rely on:
 //!
-//! - The ids of cluster and member and the raft term belong to a cluster; here only whether they are
-//!   filled in is compared. The revision in a header is compared like all data.
-//! - Keys that tie in a sort by something other than the key have no specified order: within such a
-//!   tie both answers are put in key order. If the answer was cut by a limit inside a tie, which of
-//!   the tied keys were returned is unspecified too: then their number and the attribute they tie in
-//!   must agree, and everything before the tie exactly.
-//! - The seconds a lease has left may differ by as much as the two countdowns may be apart; the keys of a
-//!   lease and the list of leases have no order to rely on. A chosen ID is compared only in being positive.
+//! - The ids of cluster and member and the raft term belong to a cluster; only whether they are set is compared. The
+//!   revision in a header is compared like all data.
+//! - Keys that tie in a sort by something other than the key have no specified order: within such a tie both
+//!   responses are put in key order. If a limit cut the response inside a tie, which of the tied keys were returned
+//!   is unspecified, too: then their number and the attribute they tie in must agree, and everything before the tie
+//!   exactly.
+//! - The remaining seconds of a lease may differ by as much as the two countdowns may be apart. The keys of a lease
+//!   and the list of leases have no specified order. An ID that the server chose only has to be positive.
 
 use metastore_proto::{
     etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, range_request::SortTarget},
     mvccpb::KeyValue,
 };
+use metastore_test_support::operation::{Operation, Response, for_each_range};
 
-use crate::cluster::operation::{Answer, Operation, for_each_range};
-
-/// What the two servers said, as it was compared, where it differs.
+/// The parts of the two responses that differ, as they were compared.
 #[derive(Debug)]
 pub(crate) struct Difference {
     pub(crate) expected: String,
-    pub(crate) answered: String,
+    pub(crate) actual: String,
 }
 
 impl Difference {
-    /// The same, with what it is about in front.
+    /// The same, with a prefix that names the subject.
     pub(crate) fn about(self, what: &str) -> Self {
         Self {
             expected: format!("of {what}\n{}", self.expected),
-            answered: self.answered,
+            actual: self.actual,
         }
     }
 }
 
-/// `None` when `answered` is what `reference` demands. `seconds_apart` is how far the countdowns of one lease may be
-/// apart on the two servers.
+/// `None` if the responses are equal. `seconds_apart` is how far the countdowns of one lease may be apart on the two
+/// servers.
 pub(crate) fn difference(
     operation: &Operation,
-    answered: &Answer,
-    reference: &Answer,
+    actual: &Response,
+    reference: &Response,
     seconds_apart: i64,
 ) -> Option<Difference> {
-    let (mut answered, mut expected) = (answered.clone(), reference.clone());
-    for answer in [&mut answered, &mut expected] {
-        for header in answer.headers_mut() {
+    let (mut actual, mut expected) = (actual.clone(), reference.clone());
+    for response in [&mut actual, &mut expected] {
+        for header in response.headers_mut() {
             keep_only_whether_ids_are_filled(header);
         }
-        forget_order_and_choice_of_leases(operation, answer);
+        forget_order_and_choice_of_leases(operation, response);
     }
-    forgive_seconds_apart(&mut answered, &mut expected, seconds_apart);
+    forgive_seconds_apart(&mut actual, &mut expected, seconds_apart);
     for_each_range(
         operation,
-        &mut answered,
+        &mut actual,
         &mut expected,
         &mut put_ties_in_key_order,
     );
-    (answered != expected).then(|| Difference {
+    (actual != expected).then(|| Difference {
         expected: format!("{expected:#?}"),
-        answered: format!("{answered:#?}"),
+        actual: format!("{actual:#?}"),
     })
 }
 
-/// A sub-answer's header has no ids, so only the outermost header is ever given to this.
+/// Only for the outermost header: those of nested responses have no ids.
 pub(crate) fn keep_only_whether_ids_are_filled(header: &mut ResponseHeader) {
     header.cluster_id = header.cluster_id.min(1);
     header.member_id = header.member_id.min(1);
     header.raft_term = header.raft_term.min(1);
 }
 
-fn forget_order_and_choice_of_leases(operation: &Operation, answer: &mut Answer) {
-    match answer {
-        Answer::TimeToLive(answer) => answer.keys.sort(),
-        Answer::Leases(answer) => answer.leases.sort_by_key(|lease| lease.id),
-        Answer::Grant(answer) if matches!(operation, Operation::GrantAnyId { .. }) => {
-            answer.id = answer.id.signum();
+fn forget_order_and_choice_of_leases(operation: &Operation, response: &mut Response) {
+    match response {
+        Response::TimeToLive(response) => response.keys.sort(),
+        Response::Leases(response) => response.leases.sort_by_key(|lease| lease.id),
+        Response::Grant(response) if matches!(operation, Operation::GrantAnyId { .. }) => {
+            response.id = response.id.signum();
         }
         _ => {}
     }
 }
 
-fn forgive_seconds_apart(answered: &mut Answer, expected: &mut Answer, most: i64) {
-    if let (Answer::TimeToLive(answered), Answer::TimeToLive(expected)) = (answered, expected) {
-        let left = 0..=answered.granted_ttl;
-        if left.contains(&answered.ttl)
+fn forgive_seconds_apart(actual: &mut Response, expected: &mut Response, most: i64) {
+    if let (Response::TimeToLive(actual), Response::TimeToLive(expected)) = (actual, expected) {
+        let left = 0..=actual.granted_ttl;
+        if left.contains(&actual.ttl)
             && left.contains(&expected.ttl)
-            && answered.ttl.abs_diff(expected.ttl) <= most.unsigned_abs()
+            && actual.ttl.abs_diff(expected.ttl) <= most.unsigned_abs()
         {
-            answered.ttl = expected.ttl;
+            actual.ttl = expected.ttl;
         }
     }
 }
@@ -102,8 +101,8 @@ fn put_ties_in_key_order(
         return;
     };
     let hidden = target == SortTarget::Value && request.keys_only;
-    for answer in [&mut *left, &mut *right] {
-        for tie in ties(&mut answer.kvs, target, hidden) {
+    for response in [&mut *left, &mut *right] {
+        for tie in ties(&mut response.kvs, target, hidden) {
             tie.sort_by(|a, b| a.key.cmp(&b.key));
         }
     }
@@ -123,7 +122,7 @@ fn put_ties_in_key_order(
     }
 }
 
-/// The attribute a range is sorted by, where two keys can be equal in it.
+/// The attribute that a range is sorted by, if two keys can be equal in it.
 fn tying_target(request: &RangeRequest) -> Option<SortTarget> {
     match SortTarget::try_from(request.sort_target) {
         Ok(SortTarget::Key) | Err(_) => None,
@@ -131,8 +130,8 @@ fn tying_target(request: &RangeRequest) -> Option<SortTarget> {
     }
 }
 
-/// Cuts sorted records into runs of equal attribute. With `hidden` the answer does not show the
-/// attribute (values sorted by, but left out), so all records are one run.
+/// Splits sorted records into runs with an equal attribute. With `hidden` the response does not have the attribute (a
+/// sort by value without the values), so all records are one run.
 fn ties(kvs: &mut [KeyValue], target: SortTarget, hidden: bool) -> Vec<&mut [KeyValue]> {
     kvs.chunk_by_mut(|a, b| hidden || attribute(a, target) == attribute(b, target))
         .collect()

@@ -1,4 +1,4 @@
-//! What the comparison lets pass and what it catches, on answers made by hand.
+//! What the comparison accepts and what it finds, on handmade responses.
 
 use metastore_proto::{
     etcdserverpb::{
@@ -8,10 +8,10 @@ use metastore_proto::{
     },
     mvccpb::KeyValue,
 };
+use metastore_test_support::operation::{Operation, Response};
 use tonic::Code;
 
 use super::comparison::difference;
-use crate::cluster::operation::{Answer, Operation};
 
 fn kv(key: &str, version: i64, lease: i64) -> KeyValue {
     KeyValue {
@@ -24,7 +24,7 @@ fn kv(key: &str, version: i64, lease: i64) -> KeyValue {
     }
 }
 
-fn answer(kvs: &[KeyValue], more: bool) -> RangeResponse {
+fn response(kvs: &[KeyValue], more: bool) -> RangeResponse {
     RangeResponse {
         header: Some(ResponseHeader {
             cluster_id: 11,
@@ -38,14 +38,14 @@ fn answer(kvs: &[KeyValue], more: bool) -> RangeResponse {
     }
 }
 
-fn same(request: &RangeRequest, answered: &RangeResponse, reference: &RangeResponse) -> bool {
-    let (answered, reference) = (
-        Answer::Range(answered.clone()),
-        Answer::Range(reference.clone()),
+fn same(request: &RangeRequest, actual: &RangeResponse, reference: &RangeResponse) -> bool {
+    let (actual, reference) = (
+        Response::Range(actual.clone()),
+        Response::Range(reference.clone()),
     );
     difference(
         &Operation::Range(request.clone()),
-        &answered,
+        &actual,
         &reference,
         SECONDS_APART,
     )
@@ -61,8 +61,8 @@ fn by_version(limit: i64) -> RangeRequest {
 }
 
 #[test]
-fn each_changed_field_of_an_answer_is_a_difference() {
-    let good = answer(&[kv("a", 1, 0), kv("b", 1, 0)], false);
+fn each_changed_field_of_a_response_is_a_difference() {
+    let good = response(&[kv("a", 1, 0), kv("b", 1, 0)], false);
     let changes: [fn(&mut RangeResponse); 13] = [
         |a| a.count += 1,
         |a| a.more = true,
@@ -91,51 +91,55 @@ fn each_changed_field_of_an_answer_is_a_difference() {
 
 #[test]
 fn other_ids_of_cluster_and_member_are_no_difference() {
-    let mut other = answer(&[], false);
+    let mut other = response(&[], false);
     let header = other.header.as_mut().expect("a header");
     (header.cluster_id, header.member_id, header.raft_term) = (1, 2, 3);
-    assert!(same(&RangeRequest::default(), &other, &answer(&[], false)));
+    assert!(same(
+        &RangeRequest::default(),
+        &other,
+        &response(&[], false)
+    ));
 }
 
 #[test]
-fn refusals_are_compared_by_code_and_by_text() {
-    let refused = |code, message: &str| Answer::Refused {
+fn errors_are_compared_by_code_and_by_text() {
+    let rejected = |code, message: &str| Response::Error {
         code,
         message: message.to_owned(),
     };
-    let good = refused(Code::NotFound, "gone");
+    let good = rejected(Code::NotFound, "gone");
     let operation = Operation::Range(RangeRequest::default());
-    let differs = |other: &Answer| difference(&operation, other, &good, SECONDS_APART).is_some();
+    let differs = |other: &Response| difference(&operation, other, &good, SECONDS_APART).is_some();
     assert!(!differs(&good));
-    assert!(differs(&refused(Code::NotFound, "gone.")));
-    assert!(differs(&refused(Code::Unknown, "gone")));
-    assert!(differs(&Answer::Range(RangeResponse::default())));
+    assert!(differs(&rejected(Code::NotFound, "gone.")));
+    assert!(differs(&rejected(Code::Unknown, "gone")));
+    assert!(differs(&Response::Range(RangeResponse::default())));
 }
 
 #[test]
 fn tied_keys_may_come_in_any_order_but_untied_ones_may_not() {
-    let reference = answer(&[kv("a", 1, 0), kv("b", 1, 0), kv("c", 2, 0)], false);
-    let ties_swapped = answer(&[kv("b", 1, 0), kv("a", 1, 0), kv("c", 2, 0)], false);
-    let order_broken = answer(&[kv("a", 1, 0), kv("c", 2, 0), kv("b", 1, 0)], false);
+    let reference = response(&[kv("a", 1, 0), kv("b", 1, 0), kv("c", 2, 0)], false);
+    let ties_swapped = response(&[kv("b", 1, 0), kv("a", 1, 0), kv("c", 2, 0)], false);
+    let order_broken = response(&[kv("a", 1, 0), kv("c", 2, 0), kv("b", 1, 0)], false);
     assert!(same(&by_version(0), &ties_swapped, &reference));
     assert!(!same(&by_version(0), &order_broken, &reference));
 }
 
 #[test]
 fn a_limit_may_cut_a_tie_anywhere_but_nothing_before_it() {
-    let reference = answer(&[kv("a", 1, 0), kv("b", 2, 0)], true);
-    let other_of_the_tie = answer(&[kv("a", 1, 0), kv("c", 2, 0)], true);
-    let other_before_it = answer(&[kv("c", 1, 0), kv("b", 2, 0)], true);
-    let not_of_the_tie = answer(&[kv("a", 1, 0), kv("c", 3, 0)], true);
+    let reference = response(&[kv("a", 1, 0), kv("b", 2, 0)], true);
+    let other_of_the_tie = response(&[kv("a", 1, 0), kv("c", 2, 0)], true);
+    let other_before_it = response(&[kv("c", 1, 0), kv("b", 2, 0)], true);
+    let not_of_the_tie = response(&[kv("a", 1, 0), kv("c", 3, 0)], true);
     assert!(same(&by_version(2), &other_of_the_tie, &reference));
     assert!(!same(&by_version(2), &other_before_it, &reference));
     assert!(!same(&by_version(2), &not_of_the_tie, &reference));
 }
 
 #[test]
-fn a_lease_is_compared_but_for_the_order_of_its_keys_and_a_few_seconds() {
+fn a_lease_is_compared_except_for_the_order_of_its_keys_and_a_few_seconds() {
     let good = LeaseTimeToLiveResponse {
-        header: answer(&[], false).header,
+        header: response(&[], false).header,
         id: 7,
         ttl: 90,
         granted_ttl: 100,
@@ -145,7 +149,10 @@ fn a_lease_is_compared_but_for_the_order_of_its_keys_and_a_few_seconds() {
     let passes = |change: fn(&mut LeaseTimeToLiveResponse)| {
         let mut other = good.clone();
         change(&mut other);
-        let (other, good) = (Answer::TimeToLive(other), Answer::TimeToLive(good.clone()));
+        let (other, good) = (
+            Response::TimeToLive(other),
+            Response::TimeToLive(good.clone()),
+        );
         let operation = Operation::TimeToLive(request);
         difference(&operation, &other, &good, SECONDS_APART).is_none()
     };
@@ -169,7 +176,7 @@ fn a_lease_is_compared_but_for_the_order_of_its_keys_and_a_few_seconds() {
 #[test]
 fn more_seconds_than_were_granted_are_a_difference() {
     let lease = |ttl| {
-        Answer::TimeToLive(LeaseTimeToLiveResponse {
+        Response::TimeToLive(LeaseTimeToLiveResponse {
             ttl,
             granted_ttl: 100,
             ..LeaseTimeToLiveResponse::default()
@@ -184,12 +191,12 @@ fn more_seconds_than_were_granted_are_a_difference() {
 #[test]
 fn a_list_of_leases_is_a_set_and_every_renewal_counts() {
     let list = |ids: &[i64]| {
-        Answer::Leases(LeaseLeasesResponse {
+        Response::Leases(LeaseLeasesResponse {
             header: None,
             leases: ids.iter().map(|id| LeaseStatus { id: *id }).collect(),
         })
     };
-    let differs = |operation: &Operation, left: &Answer, right: &Answer| {
+    let differs = |operation: &Operation, left: &Response, right: &Response| {
         difference(operation, left, right, SECONDS_APART).is_some()
     };
     assert!(!differs(
@@ -203,7 +210,7 @@ fn a_list_of_leases_is_a_set_and_every_renewal_counts() {
         id: 7,
         ttl,
     };
-    let renewals = |ttls: &[i64]| Answer::KeepAlive(ttls.iter().copied().map(renewal).collect());
+    let renewals = |ttls: &[i64]| Response::KeepAlive(ttls.iter().copied().map(renewal).collect());
     let operation = Operation::KeepAlive(Vec::new());
     assert!(differs(&operation, &renewals(&[9, 0]), &renewals(&[0, 9])));
     assert!(differs(&operation, &renewals(&[9]), &renewals(&[9, 9])));
@@ -212,7 +219,7 @@ fn a_list_of_leases_is_a_set_and_every_renewal_counts() {
 #[test]
 fn a_chosen_id_must_be_positive_and_a_given_one_the_same() {
     let granted = |id| {
-        Answer::Grant(LeaseGrantResponse {
+        Response::Grant(LeaseGrantResponse {
             id,
             ..LeaseGrantResponse::default()
         })

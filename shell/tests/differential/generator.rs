@@ -1,8 +1,12 @@
-//! Draws requests that collide: few keys, many of them prefixes of each other, and every option.
+//! Random requests that collide: few keys, many of them prefixes of each other, and every option.
 
 use metastore_proto::{
     etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest},
     mvccpb::KeyValue,
+};
+use metastore_test_support::{
+    operation::{Operation, Response},
+    random::Random,
 };
 
 use super::{
@@ -11,19 +15,15 @@ use super::{
     txn_generator,
     watch_generator::{self, Rhythm},
 };
-use crate::cluster::{
-    operation::{Answer, Operation},
-    random::Random,
-};
 
-/// Draws one request after another, led by what the reference answered so far.
+/// Generates requests, based on the responses of the reference so far.
 pub(crate) struct Generator {
     pub(crate) random: Random,
-    /// The newest revision any answer named.
+    /// The newest revision in any response.
     pub(crate) revision: i64,
-    /// The boundary of the last compaction that was carried out, -1 before the first.
+    /// The compact revision, -1 before the first compaction.
     pub(crate) compacted: i64,
-    /// Records seen lately, so that compares are often true.
+    /// Recently read records, so that compares are often true.
     pub(crate) seen: Vec<KeyValue>,
     rhythm: Rhythm,
 }
@@ -64,16 +64,18 @@ impl Generator {
         }
     }
 
-    /// Learns from the reference's answer.
-    pub(crate) fn observe(&mut self, operation: &Operation, answer: &Answer) {
-        if let Some(revision) = answer.revision() {
+    /// Learns from the response of the reference.
+    pub(crate) fn observe(&mut self, operation: &Operation, response: &Response) {
+        if let Some(revision) = response.revision() {
             self.revision = self.revision.max(revision);
         }
-        match (operation, answer) {
-            (Operation::Compact(request), Answer::Compact(_)) => self.compacted = request.revision,
-            (_, Answer::Range(answer)) => {
+        match (operation, response) {
+            (Operation::Compact(request), Response::Compact(_)) => {
+                self.compacted = request.revision
+            }
+            (_, Response::Range(response)) => {
                 self.seen
-                    .extend(answer.kvs.iter().take(SEEN_OF_ONE_ANSWER).cloned());
+                    .extend(response.kvs.iter().take(SEEN_OF_ONE_ANSWER).cloned());
                 let surplus = self.seen.len().saturating_sub(SEEN_MAX);
                 self.seen.drain(..surplus);
             }
@@ -179,7 +181,7 @@ impl Generator {
         }
     }
 
-    /// Every kind of end: none, from the key on, the key as a prefix, and one that may lie before the key.
+    /// Any kind of `range_end`: none, from the key on, the key as a prefix, and one that may be less than the key.
     pub(crate) fn range_end(&mut self, key: &[u8]) -> Vec<u8> {
         match self.random.below(100) {
             0..=34 => Vec::new(),
@@ -228,7 +230,7 @@ impl Generator {
     }
 }
 
-/// The first key after all keys that begin with `prefix`, or "from the key on" where there is none.
+/// The first key after all keys that begin with `prefix`, or "from the key on" if there is none.
 pub(crate) fn end_of_prefix(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {

@@ -1,7 +1,7 @@
-//! Leases that really end: on both servers their keys are gone afterwards, with the same events.
+//! Leases that expire: on both servers their keys are deleted, with the same events.
 //!
-//! Which of two leases ends first depends on the clock, so the deletions are compared as a set, one
-//! revision for each lease that has keys.
+//! Which of two leases expires first depends on the clock, so the deletes are compared as a set, with one revision
+//! for each lease that has keys.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -13,44 +13,44 @@ use metastore_proto::{
     },
     mvccpb::{Event, KeyValue},
 };
+use metastore_test_support::{
+    connection::Connection,
+    operation::{Operation, Response},
+    watch_stream::{WatchStream, create},
+};
 use tokio::time::{Instant, sleep_until};
 
 use super::transcript::{is_delete, key_and_revision};
-use crate::cluster::{
-    connection::Connection,
-    operation::{Answer, Operation},
-    watch_stream::{WatchStream, create},
-};
 
-/// What one server did with leases that ended.
+/// What one server did with expired leases.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Expiry {
-    /// The answers that depend on no clock.
-    pub(crate) answers: Vec<Answer>,
-    /// The keys deleted in one revision, with the records they had.
+    /// The responses that do not depend on a clock.
+    pub(crate) responses: Vec<Response>,
+    /// The keys deleted in each revision, with their previous records.
     pub(crate) deletions: BTreeSet<Vec<(Vec<u8>, Option<Record>)>>,
-    /// The revisions that deleted something.
+    /// The revisions with deletes.
     pub(crate) revisions: i64,
-    /// What is left.
+    /// The remaining keys.
     pub(crate) kept: Vec<KeyValue>,
 }
 
-/// A record without what depends on which lease ended first.
+/// A record without the fields that depend on which lease expired first.
 type Record = (i64, i64, i64, Vec<u8>, i64);
 
-/// Grants, attaches, moves and detaches, then waits until every lease that is not renewed is gone.
-/// `after_the_writes` may do to the server what the leases must survive; it returns the way to it.
-pub(crate) async fn let_leases_expire(
+/// Grants leases, attaches, moves and detaches keys, then waits until every lease that is not renewed has expired.
+/// `after_the_writes` may restart the server, which the leases must survive; it returns a connection.
+pub(crate) async fn expire_leases(
     mut server: Connection,
     after_the_writes: impl AsyncFnOnce(Connection) -> Connection,
 ) -> Expiry {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let granted = Instant::now();
     for operation in writes() {
-        answers.push(without_ids(operation.send(&mut server).await));
+        responses.push(without_ids(operation.send(&mut server).await));
     }
-    let written = answers.last().and_then(Answer::revision);
-    let written = written.expect("the last write is answered");
+    let written = responses.last().and_then(Response::revision);
+    let written = written.expect("the last write has a response");
     server = after_the_writes(server).await;
     let everything = WatchCreateRequest {
         key: vec![0],
@@ -61,19 +61,19 @@ pub(crate) async fn let_leases_expire(
     };
     let mut stream = WatchStream::open(&mut server, create(everything)).await;
     let stream = stream.as_mut().expect("the server can be watched");
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let renewal = [LeaseKeepAliveRequest { id: RENEWED }].to_vec();
-    while leases(&mut server).await != [RENEWED] || heard.len() < KEYS_OF_ENDING_LEASES {
+    while leases(&mut server).await != [RENEWED] || received.len() < KEYS_OF_ENDING_LEASES {
         assert!(
             granted.elapsed() < EXPIRY_LIMIT,
-            "not all leases are gone: {:?}, {heard:?}",
+            "not all leases are gone: {:?}, {received:?}",
             leases(&mut server).await
         );
         let renewed = Operation::KeepAlive(renewal.clone())
             .send(&mut server)
             .await;
         assert!(
-            matches!(&renewed, Answer::KeepAlive(answers) if answers[0].ttl == TTL),
+            matches!(&renewed, Response::KeepAlive(responses) if responses[0].ttl == TTL),
             "a lease that is renewed in time: {renewed:?}"
         );
         let next = Instant::now() + Duration::from_millis(100);
@@ -83,22 +83,22 @@ pub(crate) async fn let_leases_expire(
                 let ttl =
                     Duration::from_secs(u64::try_from(shortest_ttl(&event)).expect("positive"));
                 assert!(age >= ttl, "{event:?} is gone after {age:?}");
-                heard.push(event);
+                received.push(event);
             }
         }
         sleep_until(next).await;
     }
     for operation in questions_about_ended_leases() {
-        answers.push(without_ids(operation.send(&mut server).await));
+        responses.push(without_ids(operation.send(&mut server).await));
     }
     let kept = Operation::Range(all_keys()).send(&mut server).await;
-    let Answer::Range(kept) = kept else {
+    let Response::Range(kept) = kept else {
         panic!("the keys can be read: {kept:?}");
     };
     let revision = kept.header.expect("a header").revision;
     Expiry {
-        answers,
-        deletions: by_revision(&heard),
+        responses,
+        deletions: by_revision(&received),
         revisions: revision - written,
         kept: kept.kvs,
     }
@@ -154,18 +154,18 @@ fn questions_about_ended_leases() -> Vec<Operation> {
 
 async fn leases(server: &mut Connection) -> Vec<i64> {
     match Operation::Leases.send(server).await {
-        Answer::Leases(answer) => answer.leases.iter().map(|lease| lease.id).collect(),
+        Response::Leases(response) => response.leases.iter().map(|lease| lease.id).collect(),
         other => panic!("the leases can be listed: {other:?}"),
     }
 }
 
-/// The deletions of each revision, which is not itself part of the result.
+/// The deletes of each revision, without the revisions.
 fn by_revision(events: &[Event]) -> BTreeSet<Vec<(Vec<u8>, Option<Record>)>> {
     let revisions = events.chunk_by(|a, b| key_and_revision(a).1 == key_and_revision(b).1);
     revisions
         .map(|events| {
             let shown = |event: &Event| {
-                assert!(is_delete(event), "nobody writes now: {event:?}");
+                assert!(is_delete(event), "an event without a write: {event:?}");
                 let record = event.prev_kv.clone().map(|kv| {
                     (
                         kv.create_revision,
@@ -182,7 +182,7 @@ fn by_revision(events: &[Event]) -> BTreeSet<Vec<(Vec<u8>, Option<Record>)>> {
         .collect()
 }
 
-/// The least time to live of the leases that `event` may be about.
+/// The least TTL of the leases that may have caused `event`.
 fn shortest_ttl(event: &Event) -> i64 {
     match key_and_revision(event).0 {
         b"below" => 1,
@@ -191,11 +191,11 @@ fn shortest_ttl(event: &Event) -> i64 {
     }
 }
 
-fn without_ids(mut answer: Answer) -> Answer {
-    for header in answer.headers_mut() {
+fn without_ids(mut response: Response) -> Response {
+    for header in response.headers_mut() {
         super::comparison::keep_only_whether_ids_are_filled(header);
     }
-    answer
+    response
 }
 
 fn put(key: &str, lease: i64) -> Operation {

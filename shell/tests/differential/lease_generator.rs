@@ -1,12 +1,12 @@
-//! Draws requests about leases that never expire during a run: few IDs, so that grants collide and
-//! revocations meet leases with keys.
+//! Random requests about leases that never expire during a run: few IDs, so that grants collide and revokes hit
+//! leases with keys.
 
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
+use metastore_test_support::operation::Operation;
 
 use super::generator::Generator;
-use crate::cluster::operation::Operation;
 
 pub(crate) fn lease_operation(generator: &mut Generator) -> Operation {
     match generator.random.below(100) {
@@ -38,7 +38,7 @@ pub(crate) fn lease_operation(generator: &mut Generator) -> Operation {
     }
 }
 
-/// An ID that a put may name: mostly one that is granted at some time of the run.
+/// The lease of a put: mostly one that is granted at some time of the run.
 pub(crate) fn any_id(generator: &mut Generator) -> i64 {
     if generator.random.percent(4) {
         return 0;
@@ -50,7 +50,7 @@ pub(crate) fn any_id(generator: &mut Generator) -> i64 {
     }
 }
 
-/// Far longer than a run, or longer than is allowed.
+/// A TTL far longer than a run, or longer than allowed.
 fn ttl(generator: &mut Generator) -> i64 {
     match generator.random.below(20) {
         0 => TTL_MAX + 1,
@@ -63,5 +63,5 @@ fn ttl(generator: &mut Generator) -> i64 {
 
 const LEASES: [i64; 5] = [7, 0x1234_5678_9abc_def0, -5, i64::MIN, 8];
 const NEVER_GRANTED: [i64; 3] = [1, -1, i64::MAX];
-/// The longest that may be asked for, in seconds.
+/// The longest TTL that is allowed, in seconds.
 const TTL_MAX: i64 = 9_000_000_000;

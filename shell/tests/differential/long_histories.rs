@@ -1,4 +1,4 @@
-//! Watchers led through a long past: more revisions than one batch holds, and more bytes than one response.
+//! Watches of a long history: more revisions than a batch holds, and more bytes than a response.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -6,32 +6,32 @@ use metastore_proto::{
     etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse},
     mvccpb::Event,
 };
+use metastore_test_support::{
+    connection::Connection,
+    operation::{Operation, Response},
+    watch_stream::{WatchStream, create},
+};
 use prost::Message;
 use tokio::time::Instant;
 
 use super::transcript::{Creation, Transcript, key_and_revision};
-use crate::cluster::{
-    connection::Connection,
-    operation::{Answer, Operation},
-    watch_stream::{WatchStream, create},
-};
 
-/// What one watcher was told, beside its events.
+/// The responses to one watcher, beside their events.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct WatchResult {
     pub(crate) events: Vec<Event>,
-    /// How many responses said that more parts follow.
+    /// The number of fragments that were not the last.
     pub(crate) parts: usize,
-    /// The most bytes of a response with more than one event.
+    /// The size of the largest response with more than one event.
     pub(crate) bytes_max: usize,
-    /// How many responses had events.
+    /// The number of responses with events.
     pub(crate) responses: usize,
-    /// The most revisions whose events came in one response.
+    /// The largest number of revisions in one response.
     pub(crate) revisions_max: usize,
     more_parts: bool,
 }
 
-/// Puts `count` values of `bytes` bytes, one revision each, and deletes all keys in one more.
+/// Puts `count` values of `bytes` bytes, one revision each, and then deletes all keys in one revision.
 pub(crate) async fn fill(server: &mut Connection, count: usize, bytes: usize) {
     for number in 0..count {
         let put = Operation::Put(PutRequest {
@@ -39,20 +39,25 @@ pub(crate) async fn fill(server: &mut Connection, count: usize, bytes: usize) {
             value: vec![b'v'; bytes],
             ..PutRequest::default()
         });
-        let answer = put.send(server).await;
-        assert!(matches!(answer, Answer::Put(_)), "{answer:?}");
+        let response = put.send(server).await;
+        assert!(matches!(response, Response::Put(_)), "{response:?}");
     }
     let delete = Operation::Delete(DeleteRangeRequest {
         key: b"key/".to_vec(),
         range_end: b"key0".to_vec(),
         ..DeleteRangeRequest::default()
     });
-    let answer = delete.send(server).await;
-    assert!(matches!(answer, Answer::Delete(_)), "{answer:?}");
+    let response = delete.send(server).await;
+    assert!(matches!(response, Response::Delete(_)), "{response:?}");
 }
 
 /// Watches everything from revision `from` to revision `until`.
-pub(crate) async fn watch(server: &mut Connection, from: i64, until: i64, fragment: bool) -> Told {
+pub(crate) async fn watch(
+    server: &mut Connection,
+    from: i64,
+    until: i64,
+    fragment: bool,
+) -> WatchResult {
     let request = WatchCreateRequest {
         key: vec![0],
         range_end: vec![0],
@@ -65,13 +70,13 @@ pub(crate) async fn watch(server: &mut Connection, from: i64, until: i64, fragme
         .await
         .expect("a watch stream");
     let mut transcript = Transcript::new();
-    transcript.ask(Creation {
+    transcript.add_request(Creation {
         request,
         newest: until,
         compacted: -1,
         kept_at_start: Vec::new(),
     });
-    let mut told = Told {
+    let mut result = WatchResult {
         events: Vec::new(),
         parts: 0,
         bytes_max: 0,
@@ -80,17 +85,17 @@ pub(crate) async fn watch(server: &mut Connection, from: i64, until: i64, fragme
         more_parts: false,
     };
     let deadline = Instant::now() + Duration::from_secs(30);
-    while told.more_parts || told.last_revision() < until {
+    while result.more_parts || result.last_revision() < until {
         let response = stream.next(deadline).await.expect("the stream goes on");
         let response = response.expect("all events come in time");
-        told.note(&response);
+        result.note(&response);
         let promise = transcript.take(response, until);
         promise.expect("every promise is kept");
     }
-    told
+    result
 }
 
-impl Told {
+impl WatchResult {
     fn last_revision(&self) -> i64 {
         self.events
             .last()

@@ -1,10 +1,8 @@
-//! The same requests go to this server and to a real etcd, and every answer must be the same.
+//! Sends the same requests to this server and to a real etcd, and compares every response.
 //!
 //! The etcd is the one that `cargo x etcd` builds, or the one that `METASTORE_TEST_ETCD` names;
 //! `METASTORE_TEST_SEED` replays a run, `METASTORE_TEST_OPS` sets its length.
 
-#[path = "../cluster/mod.rs"]
-mod cluster;
 mod comparison;
 mod comparison_tests;
 mod generator;
@@ -22,18 +20,18 @@ mod watch_generator;
 mod watch_tests;
 mod watchers;
 
-use cluster::{etcd_programs::etcd, random::seed_of_this_run};
 use long_histories::KEYS;
+use metastore_test_support::{etcd_programs::etcd, random::seed_of_this_run};
 use notifications::{BUSY, FUTURE, IDLE, UNASKED};
 use pair::{Pair, Subject};
 use run::{Run, operations_of_this_run};
 
 #[test]
 #[ignore = "needs a real etcd: `cargo x etcd` builds one"]
-fn every_answer_equals_etcds() {
+fn every_response_equals_etcds() {
     let etcd = etcd();
     let run = Run {
-        test: "every_answer_equals_etcds",
+        test: "every_response_equals_etcds",
         subject: Subject::Metastore,
         etcd: &etcd,
         seed: seed_of_this_run(),
@@ -53,16 +51,16 @@ fn etcd_never_differs_from_itself() {
         etcd: &etcd,
         seed: seed_of_this_run(),
         operations: operations_of_this_run().min(OPERATIONS_OF_THE_SELF_CHECK),
-        // Told not to sync, etcd keeps writes in its own memory, and they die with it.
+        // Without syncs etcd loses writes when it is killed, since it buffers them in its own memory.
         restart_every: u64::MAX,
     };
     run.compare();
 }
 
-/// Both ways of the reference against itself would do the same; one shows that the test is sound.
+/// One run of the reference against itself is enough to show that the test finds no false differences.
 #[test]
 #[ignore = "needs a real etcd: `cargo x etcd` builds one"]
-fn leases_end_with_their_keys_as_etcds_do() {
+fn leases_expire_with_their_keys_as_on_etcd() {
     let etcd = etcd();
     for (subject, restart) in [
         (Subject::Reference(&etcd), false),
@@ -70,8 +68,8 @@ fn leases_end_with_their_keys_as_etcds_do() {
         (Subject::Metastore, true),
     ] {
         let mut pair = Pair::start(subject, &etcd);
-        let [answered, reference] = pair.let_leases_expire(restart);
-        assert_eq!(answered, reference, "with a restart: {restart}");
+        let [actual, reference] = pair.expire_leases(restart);
+        assert_eq!(actual, reference, "with a restart: {restart}");
         assert_eq!(reference.revisions, LEASES_THAT_END_WITH_KEYS);
         assert_eq!(reference.deletions.len(), 4);
     }
@@ -83,15 +81,15 @@ fn a_long_history_is_watched_as_on_etcd() {
     let etcd = etcd();
     for subject in [Subject::Reference(&etcd), Subject::Metastore] {
         let mut pair = Pair::start(subject, &etcd);
-        let [answered, reference] = pair.watch_a_long_history(PUTS, 1, false);
-        assert_eq!(answered.events, reference.events);
+        let [actual, reference] = pair.watch_a_long_history(PUTS, 1, false);
+        assert_eq!(actual.events, reference.events);
         assert_eq!(reference.events.len(), PUTS + KEYS);
-        for told in [answered, reference] {
-            assert!(told.responses > 1, "{} with events", told.responses);
+        for reported in [actual, reference] {
+            assert!(reported.responses > 1, "{} with events", reported.responses);
             assert!(
-                told.revisions_max <= REVISIONS_OF_A_RESPONSE,
+                reported.revisions_max <= REVISIONS_OF_A_RESPONSE,
                 "{} revisions in one response",
-                told.revisions_max
+                reported.revisions_max
             );
         }
     }
@@ -99,17 +97,22 @@ fn a_long_history_is_watched_as_on_etcd() {
 
 #[test]
 #[ignore = "needs a real etcd: `cargo x etcd` builds one"]
-fn a_response_too_large_comes_in_parts_where_that_was_asked_for() {
+fn a_large_response_is_sent_in_fragments_if_requested() {
     let etcd = etcd();
     for subject in [Subject::Reference(&etcd), Subject::Metastore] {
         for fragment in [true, false] {
             let mut pair = Pair::start(subject, &etcd);
-            let told = pair.watch_a_long_history(KEYS, 1_000_000, fragment);
-            assert_eq!(told[0].events, told[1].events);
-            for (name, told) in ["the subject", "etcd"].into_iter().zip(told) {
-                assert_eq!(told.events.len(), 2 * KEYS);
-                assert_eq!(told.parts > 0, fragment, "{name}: {} parts", told.parts);
-                assert!(!fragment || told.bytes_max < PART_BYTES_MAX);
+            let reported = pair.watch_a_long_history(KEYS, 1_000_000, fragment);
+            assert_eq!(reported[0].events, reported[1].events);
+            for (name, reported) in ["the subject", "etcd"].into_iter().zip(reported) {
+                assert_eq!(reported.events.len(), 2 * KEYS);
+                assert_eq!(
+                    reported.parts > 0,
+                    fragment,
+                    "{name}: {} parts",
+                    reported.parts
+                );
+                assert!(!fragment || reported.bytes_max < PART_BYTES_MAX);
             }
         }
     }
@@ -117,27 +120,27 @@ fn a_response_too_large_comes_in_parts_where_that_was_asked_for() {
 
 #[test]
 #[ignore = "needs a real etcd: `cargo x etcd` builds one"]
-fn progress_is_notified_as_etcd_does_it() {
+fn progress_is_notified_as_on_etcd() {
     let etcd = etcd();
     for subject in [Subject::Reference(&etcd), Subject::Metastore] {
         let mut pair = Pair::start_notifying(subject, &etcd);
-        let [answered, reference] = pair.be_notified();
+        let [actual, reference] = pair.read_notifications();
         for id in [IDLE, BUSY] {
-            assert_eq!(answered[&id].last(), reference[&id].last());
+            assert_eq!(actual[&id].last(), reference[&id].last());
         }
-        for heard in [&answered, &reference] {
-            assert!(!heard.contains_key(&UNASKED), "{heard:?}");
-            // Its start has not come.
-            assert!(!heard.contains_key(&FUTURE), "{heard:?}");
+        for received in [&actual, &reference] {
+            assert!(!received.contains_key(&UNASKED), "{received:?}");
+            // Its start revision is in the future.
+            assert!(!received.contains_key(&FUTURE), "{received:?}");
         }
     }
 }
 
-/// As many revisions as a server bundles into one response at most, and more than that.
+/// The largest number of revisions in one response, and more than that.
 const REVISIONS_OF_A_RESPONSE: usize = 1_000;
 const PUTS: usize = 1_200;
 const LEASES_THAT_END_WITH_KEYS: i64 = 4;
-/// Of a response with several events: the largest request and half a MiB.
+/// The largest response with several events: the largest request plus half a MiB.
 const PART_BYTES_MAX: usize = (1024 + 512 + 512) * 1024;
 const OPERATIONS_BETWEEN_RESTARTS: u64 = 900;
 const OPERATIONS_OF_THE_SELF_CHECK: u64 = 2_000;

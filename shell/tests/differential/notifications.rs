@@ -1,26 +1,26 @@
-//! Progress that is notified by itself, every tenth of a second: who gets it, and what it says.
+//! Periodic progress notifications, every tenth of a second.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use metastore_proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchResponse};
+use metastore_test_support::{
+    connection::Connection,
+    operation::{Operation, Response},
+    watch_stream::{WatchStream, create},
+};
 use tokio::time::Instant;
 
 use super::{
     comparison::keep_only_whether_ids_are_filled,
     transcript::{Creation, Transcript},
 };
-use crate::cluster::{
-    connection::Connection,
-    operation::{Answer, Operation},
-    watch_stream::{WatchStream, create},
-};
 
-/// By the id of the watcher they are about: the notifications, without the ids of the cluster.
+/// The notifications by watch id, without the ids of cluster and member.
 pub(crate) type Notifications = BTreeMap<i64, Vec<WatchResponse>>;
 
-/// Watches on one stream a key that is written, keys that are not and a revision that never comes, with and
-/// without notifications. Writes for a while, then is still until both watchers that can be notified were.
-pub(crate) async fn be_notified(mut server: Connection) -> Notifications {
+/// Watches on one stream a key that is written, keys that are not, and a future revision, with and without
+/// notifications. Writes for a while, then waits until both watchers that can be notified were.
+pub(crate) async fn read_notifications(mut server: Connection) -> Notifications {
     let creations = creations();
     let first = create(creations[0].request.clone());
     let mut stream = WatchStream::open(&mut server, first)
@@ -29,15 +29,15 @@ pub(crate) async fn be_notified(mut server: Connection) -> Notifications {
     let mut transcript = Transcript::new();
     for creation in creations {
         if creation.request.watch_id != IDLE {
-            stream.say(create(creation.request.clone()));
+            stream.send(create(creation.request.clone()));
         }
-        transcript.ask(creation);
+        transcript.add_request(creation);
     }
-    let mut heard = Notifications::new();
+    let mut received = Notifications::new();
     let mut newest = 1;
     let deadline = Instant::now() + LIMIT;
-    while newest < LAST_REVISION || !are_notified_of(&heard, newest) {
-        assert!(Instant::now() < deadline, "revision {newest}, {heard:?}");
+    while newest < LAST_REVISION || !are_notified_of(&received, newest) {
+        assert!(Instant::now() < deadline, "revision {newest}, {received:?}");
         if newest < LAST_REVISION {
             newest = put_busy(&mut server).await;
         }
@@ -47,16 +47,19 @@ pub(crate) async fn be_notified(mut server: Connection) -> Notifications {
             kept.expect("every promise is kept");
             if !response.created && !response.canceled && response.events.is_empty() {
                 keep_only_whether_ids_are_filled(response.header.as_mut().expect("a header"));
-                heard.entry(response.watch_id).or_default().push(response);
+                received
+                    .entry(response.watch_id)
+                    .or_default()
+                    .push(response);
             }
         }
     }
-    heard
+    received
 }
 
-fn are_notified_of(heard: &Notifications, newest: i64) -> bool {
+fn are_notified_of(received: &Notifications, newest: i64) -> bool {
     [IDLE, BUSY].iter().all(|id| {
-        let last = heard.get(id).and_then(|responses| responses.last());
+        let last = received.get(id).and_then(|responses| responses.last());
         let header = last.and_then(|last| last.header.as_ref());
         header.is_some_and(|header| header.revision == newest)
     })
@@ -88,9 +91,9 @@ async fn put_busy(server: &mut Connection) -> i64 {
         key: b"busy".to_vec(),
         ..PutRequest::default()
     });
-    let answer = put.send(server).await;
-    assert!(matches!(answer, Answer::Put(_)), "{answer:?}");
-    answer.revision().expect("a header")
+    let response = put.send(server).await;
+    assert!(matches!(response, Response::Put(_)), "{response:?}");
+    response.revision().expect("a header")
 }
 
 pub(crate) const IDLE: i64 = 11;

@@ -1,4 +1,4 @@
-//! Two servers side by side: each request goes to both at once.
+//! Two servers that get each request at the same time.
 
 use std::{
     path::Path,
@@ -9,30 +9,30 @@ use metastore_proto::etcdserverpb::{
     RangeRequest, RangeResponse,
     range_request::{SortOrder, SortTarget},
 };
-
-use super::{
-    comparison::Difference,
-    lease_expiry::{Expiry, let_leases_expire},
-    long_histories::{Told, fill, watch},
-    notifications::{Notifications, be_notified},
-    watch_generator::WatchStep,
-    watchers::Watchers,
-};
-use crate::cluster::{
+use metastore_test_support::{
     connection::{Connection, single_threaded_runtime},
-    operation::{Answer, Operation},
+    operation::{Operation, Response},
     server_process::{ServerProcess, program_under_test},
 };
 
-/// What a run does next.
+use super::{
+    comparison::Difference,
+    lease_expiry::{Expiry, expire_leases},
+    long_histories::{WatchResult, fill, watch},
+    notifications::{Notifications, read_notifications},
+    watch_generator::WatchStep,
+    watchers::Watchers,
+};
+
+/// A step of a run.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Send(Operation),
     Watch(WatchStep),
-    /// Stops the subject, by SIGKILL or SIGTERM, and starts it on the same data.
+    /// Restarts the subject, by SIGKILL or SIGTERM.
     Restart {
         kill: bool,
-        /// Waits first until all watchers have delivered what is due.
+        /// Waits first until all watchers have all their events.
         settled: bool,
     },
 }
@@ -51,20 +51,20 @@ impl Step {
 #[derive(Clone, Copy)]
 pub(crate) enum Subject<'a> {
     Metastore,
-    /// A server that must equal the reference, to show that the test sees no differences where there are none.
+    /// A second reference, to show that the test finds no false differences.
     Reference(&'a Path),
 }
 
-/// A fresh subject and a fresh reference, both empty.
+/// A new subject and a new reference, both empty.
 pub(crate) struct Pair {
     pub(crate) subject: Connection,
     pub(crate) reference: Connection,
     pub(crate) watchers: Watchers,
-    /// Since when the countdown of one lease may differ: since the start, if the subject was restarted.
+    /// The time since which the countdowns of one lease may differ: since the start, if the subject was restarted.
     started: Instant,
     restarted: bool,
     runtime: tokio::runtime::Runtime,
-    // Dropped last: the connections above belong to them.
+    // Dropped last, after the connections above.
     subject_process: ServerProcess,
     reference_process: ServerProcess,
 }
@@ -74,7 +74,7 @@ impl Pair {
         Self::start_with(subject, etcd, [&FLAGS, &FLAGS])
     }
 
-    /// Both servers notify watchers of their progress every tenth of a second.
+    /// Both servers send progress notifications every tenth of a second.
     pub(crate) fn start_notifying(subject: Subject<'_>, etcd: &Path) -> Self {
         let interval = "--watch-progress-notify-interval=100ms";
         Self::start_with(subject, etcd, [&[interval]; 2])
@@ -93,11 +93,10 @@ impl Pair {
         reference_process.wait_until_healthy();
         let runtime = single_threaded_runtime();
         let (subject, reference, watchers) = runtime.block_on(async {
-            let subject = Connection::open(subject_process.client_address()).await;
-            let reference = Connection::open(reference_process.client_address()).await;
-            let mut reference = reference.expect("etcd is ready");
+            let subject = subject_process.connect().await;
+            let mut reference = reference_process.connect().await;
             let watchers = Watchers::start(&mut reference).await;
-            (subject.expect("the subject is ready"), reference, watchers)
+            (subject, reference, watchers)
         });
         Self {
             subject,
@@ -111,21 +110,20 @@ impl Pair {
         }
     }
 
-    /// Carries out one step. An operation has two answers, to be compared; of everything else the difference
-    /// is found here.
+    /// Runs one step. Returns the two responses to an operation; compares the results of other steps itself.
     ///
     /// # Errors
     ///
-    /// A difference in what was watched.
-    pub(crate) fn take(&mut self, step: &Step) -> Result<Option<(Answer, Answer)>, Difference> {
+    /// A difference between the watchers.
+    pub(crate) fn take(&mut self, step: &Step) -> Result<Option<(Response, Response)>, Difference> {
         let servers = [&mut self.subject, &mut self.reference];
         match step {
             Step::Send(operation) => {
                 let ready = self.watchers.prepare_for(operation, servers);
                 self.runtime.block_on(ready)?;
-                let answers = self.send(operation);
-                self.watchers.observe(operation, &answers.1);
-                Ok(Some(answers))
+                let responses = self.send(operation);
+                self.watchers.observe(operation, &responses.1);
+                Ok(Some(responses))
             }
             Step::Watch(step) => {
                 let taken = self.watchers.take(step, servers);
@@ -135,7 +133,7 @@ impl Pair {
         }
     }
 
-    /// The subject must come back as if nothing had happened.
+    /// Restarts the subject. Its clients must see no other difference.
     fn restart_subject(&mut self, kill: bool, settled: bool) -> Result<(), Difference> {
         self.runtime
             .block_on(self.watchers.before_restart(settled))?;
@@ -153,17 +151,17 @@ impl Pair {
         self.runtime.block_on(self.watchers.after_restart(servers))
     }
 
-    /// Compares what was watched and not yet compared.
+    /// Compares all watch responses that are not yet compared.
     ///
     /// # Errors
     ///
-    /// A difference in what was watched.
+    /// A difference between the watchers.
     pub(crate) fn finish(&mut self) -> Result<(), Difference> {
         let servers = [&mut self.subject, &mut self.reference];
         self.runtime.block_on(self.watchers.finish(servers))
     }
 
-    /// How far the countdowns of one lease may be apart: a server that starts again counts from the beginning.
+    /// How far the countdowns of one lease may be apart. A restarted server starts the countdown anew.
     pub(crate) fn seconds_apart(&self) -> i64 {
         let since_start = if self.restarted {
             self.started.elapsed().as_secs()
@@ -173,8 +171,8 @@ impl Pair {
         SECONDS_APART + i64::try_from(since_start).expect("a run is short")
     }
 
-    /// Lets leases end on both servers at once; with `restart` the subject is killed while they count down.
-    pub(crate) fn let_leases_expire(&mut self, restart: bool) -> [Expiry; 2] {
+    /// Lets leases expire on both servers. With `restart` the subject is killed meanwhile.
+    pub(crate) fn expire_leases(&mut self, restart: bool) -> [Expiry; 2] {
         let address = self.subject_process.client_address();
         let process = &mut self.subject_process;
         let after_the_writes = async |connection| {
@@ -187,55 +185,55 @@ impl Pair {
                 .await
                 .expect("the subject is back")
         };
-        let subject = let_leases_expire(self.subject.clone(), after_the_writes);
-        let reference = let_leases_expire(self.reference.clone(), async |connection| connection);
+        let subject = expire_leases(self.subject.clone(), after_the_writes);
+        let reference = expire_leases(self.reference.clone(), async |connection| connection);
         let both = async { tokio::join!(subject, reference) };
         self.runtime.block_on(both).into()
     }
 
-    pub(crate) fn be_notified(&mut self) -> [Notifications; 2] {
-        let subject = be_notified(self.subject.clone());
-        let reference = be_notified(self.reference.clone());
+    pub(crate) fn read_notifications(&mut self) -> [Notifications; 2] {
+        let subject = read_notifications(self.subject.clone());
+        let reference = read_notifications(self.reference.clone());
         let both = async { tokio::join!(subject, reference) };
         self.runtime.block_on(both).into()
     }
 
-    /// Fills both servers with `count` values of `bytes` bytes, deletes them in one revision, then watches
-    /// all of it.
+    /// Puts `count` values of `bytes` bytes on both servers, deletes them in one revision, then watches the whole
+    /// history.
     pub(crate) fn watch_a_long_history(
         &mut self,
         count: usize,
         bytes: usize,
         fragment: bool,
-    ) -> [Told; 2] {
+    ) -> [WatchResult; 2] {
         let until = 2 + i64::try_from(count).expect("a small count");
         let (subject, reference) = (&mut self.subject, &mut self.reference);
         self.runtime.block_on(async {
             tokio::join!(fill(subject, count, bytes), fill(reference, count, bytes));
-            let told = tokio::join!(
+            let reported = tokio::join!(
                 watch(subject, 2, until, fragment),
                 watch(reference, 2, until, fragment)
             );
-            told.into()
+            reported.into()
         })
     }
 
-    /// The answers of subject and reference to a range in chunks, put together.
-    pub(crate) fn range_in_chunks(&mut self, request: &RangeRequest) -> (Answer, Answer) {
+    /// The merged range streams of subject and reference.
+    pub(crate) fn range_in_chunks(&mut self, request: &RangeRequest) -> (Response, Response) {
         let (subject, reference) = (&mut self.subject, &mut self.reference);
         self.runtime.block_on(async {
             tokio::join!(in_chunks(subject, request), in_chunks(reference, request))
         })
     }
 
-    /// Whether etcd has ended by itself, and the server that is compared with it runs on.
+    /// Whether etcd has crashed while the other server still runs.
     pub(crate) fn only_the_reference_has_ended(&mut self) -> bool {
-        // A connection breaks a moment before its process is gone.
+        // A connection breaks shortly before its process exits.
         std::thread::sleep(Duration::from_secs(1));
         self.subject_process.is_running() && !self.reference_process.is_running()
     }
 
-    /// Prints the end of what a server said that has ended by itself, which explains a lost answer.
+    /// Prints the end of the log of a crashed server, which explains a missing response.
     pub(crate) fn print_last_words(&mut self) {
         for process in [&mut self.subject_process, &mut self.reference_process] {
             if !process.is_running() {
@@ -254,15 +252,15 @@ impl Pair {
         }
     }
 
-    /// The answers of subject and reference.
-    pub(crate) fn send(&mut self, operation: &Operation) -> (Answer, Answer) {
+    /// The responses of subject and reference.
+    pub(crate) fn send(&mut self, operation: &Operation) -> (Response, Response) {
         let (subject, reference) = (&mut self.subject, &mut self.reference);
         self.runtime
             .block_on(async { tokio::join!(operation.send(subject), operation.send(reference)) })
     }
 }
 
-/// Whether a range can be asked for in chunks: one that would have to be read whole first is refused.
+/// Whether `RangeStream` accepts this range. It rejects a range that it would have to read as a whole first.
 pub(crate) fn comes_in_chunks(request: &RangeRequest) -> bool {
     let filters = [
         request.min_mod_revision,
@@ -275,23 +273,26 @@ pub(crate) fn comes_in_chunks(request: &RangeRequest) -> bool {
     filters == [0; 4] && (by_key || request.sort_order == SortOrder::None as i32)
 }
 
-/// Without an order but with a target, etcd sorts each chunk by itself and goes on after the key that is last in it: then
-/// keys are missing or come twice.
+/// With a sort target but no order, etcd sorts each chunk and continues after its last key, so that keys are missing
+/// or come twice.
 pub(crate) fn loses_keys_in_chunks(request: &RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         && request.sort_target != SortTarget::Key as i32
         && !request.count_only
 }
 
-async fn in_chunks(to: &mut Connection, request: &RangeRequest) -> Answer {
+async fn in_chunks(to: &mut Connection, request: &RangeRequest) -> Response {
     let whole = put_together(to, request.clone()).await;
-    whole.unwrap_or_else(|status| Answer::Refused {
+    whole.unwrap_or_else(|status| Response::Error {
         code: status.code(),
         message: status.message().to_owned(),
     })
 }
 
-async fn put_together(to: &mut Connection, request: RangeRequest) -> Result<Answer, tonic::Status> {
+async fn put_together(
+    to: &mut Connection,
+    request: RangeRequest,
+) -> Result<Response, tonic::Status> {
     let mut stream = to.kv.range_stream(request).await?.into_inner();
     let mut whole = RangeResponse::default();
     while let Some(chunk) = stream.message().await? {
@@ -301,21 +302,21 @@ async fn put_together(to: &mut Connection, request: RangeRequest) -> Result<Answ
         );
         let chunk = chunk
             .range_response
-            .expect("a chunk is a part of an answer");
+            .expect("a chunk is a part of a response");
         whole.kvs.extend(chunk.kvs);
         (whole.header, whole.more, whole.count) = (chunk.header, chunk.more, chunk.count);
     }
-    Ok(Answer::Range(whole))
+    Ok(Response::Range(whole))
 }
 
-/// No machine crashes here, so nothing needs to reach the disk. Frequent snapshots make restarts begin with one,
-/// and short elections make them quick.
+/// No machine crashes here, so syncs are not needed. Frequent snapshots make restarts begin with one, and short
+/// elections make them quick.
 const FLAGS: [&str; 4] = [
     "--unsafe-no-fsync",
     "--snapshot-count=500",
     "--heartbeat-interval=20",
     "--election-timeout=200",
 ];
-/// Two countdowns that were started by one request.
+/// How far two countdowns that one request started may be apart.
 const SECONDS_APART: i64 = 2;
 const LAST_WORDS_LINES: usize = 20;

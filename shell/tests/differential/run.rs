@@ -1,4 +1,4 @@
-//! One comparison from its seed to its report.
+//! A run of the comparison, from its seed to its report.
 
 use std::{
     collections::BTreeMap,
@@ -7,6 +7,10 @@ use std::{
 };
 
 use metastore_proto::etcdserverpb::RangeRequest;
+use metastore_test_support::{
+    operation::{Operation, Response},
+    random::number_from_environment,
+};
 
 use super::{
     comparison::{Difference, difference},
@@ -14,35 +18,31 @@ use super::{
     pair::{Pair, Step, Subject, comes_in_chunks, loses_keys_in_chunks},
     shrink,
 };
-use crate::cluster::{
-    operation::{Answer, Operation},
-    random::number_from_environment,
-};
 
-/// One comparison of two servers, all of it drawn from one seed.
+/// A comparison of two servers with random requests from one seed.
 pub(crate) struct Run<'a> {
     pub(crate) test: &'a str,
     pub(crate) subject: Subject<'a>,
     pub(crate) etcd: &'a Path,
     pub(crate) seed: u64,
     pub(crate) operations: u64,
-    /// The subject is restarted after each so many operations.
+    /// Number of operations between two restarts of the subject.
     pub(crate) restart_every: u64,
 }
 
-/// A pair of servers, and what was asked of both.
+/// A pair of servers, and the steps so far.
 struct Playing {
     seed: u64,
     pair: Pair,
     generator: Generator,
     history: Vec<Step>,
     reached: BTreeMap<String, u64>,
-    /// Operations that were compared on earlier pairs, and how many of those there were.
+    /// The number of operations on earlier pairs, and the number of those pairs.
     compared_before: usize,
     ends: u64,
 }
 
-/// Pairs of which etcd may end by itself in one run.
+/// How often etcd may crash in one run.
 const ENDS_MAX: u64 = 10;
 
 impl Playing {
@@ -71,9 +71,9 @@ impl Run<'_> {
                 (playing, _) = self.compare_one(playing, &step);
             }
             let step = playing.generator.draw_step();
-            let answers;
-            (playing, answers) = self.compare_one(playing, &step);
-            let (Step::Send(operation), Some((_, reference))) = (&step, answers) else {
+            let responses;
+            (playing, responses) = self.compare_one(playing, &step);
+            let (Step::Send(operation), Some((_, reference))) = (&step, responses) else {
                 continue;
             };
             playing.generator.observe(operation, &reference);
@@ -112,8 +112,8 @@ impl Run<'_> {
         }
     }
 
-    /// etcd ends by itself at times (3.7.4: "range failed to find revision pair"). That is no answer to compare, so a new
-    /// pair goes on.
+    /// etcd sometimes crashes (3.7.4: "range failed to find revision pair"). Then there is no response to compare,
+    /// and the run goes on with a new pair.
     fn play_on(&self, mut before: Playing) -> Playing {
         let ends = before.ends + 1;
         assert!(ends <= ENDS_MAX, "etcd has ended by itself {ends} times");
@@ -134,21 +134,21 @@ impl Run<'_> {
         }
     }
 
-    /// Carries out one step; does not return if there is a difference.
+    /// Runs one step. Panics with a report if there is a difference.
     fn compare_one(
         &self,
         mut playing: Playing,
         step: &Step,
-    ) -> (Playing, Option<(Answer, Answer)>) {
+    ) -> (Playing, Option<(Response, Response)>) {
         playing.history.push(step.clone());
         match difference_of(&mut playing.pair, step) {
-            Ok(answers) => (playing, answers),
+            Ok(responses) => (playing, responses),
             Err(_) if playing.pair.only_the_reference_has_ended() => (self.play_on(playing), None),
             Err(difference) => self.report(playing, &difference, false),
         }
     }
 
-    /// All keys at the newest revisions, at the boundary of compaction and on both sides of it.
+    /// All keys at the newest revisions, at the compact revision, and just before and after it.
     fn questions_about_the_whole_state(&self, generator: &Generator) -> Vec<Operation> {
         let (newest, oldest) = (generator.revision, generator.compacted.max(1));
         let step = usize::try_from((newest - oldest) / WHOLE_READS + 1).expect("a positive step");
@@ -167,7 +167,7 @@ impl Run<'_> {
             .collect()
     }
 
-    /// A run that never met a refusal proves nothing about it.
+    /// A run that never saw an error proves nothing about it.
     fn assert_reached_everything(&self, reached: &BTreeMap<String, u64>) {
         let demanded = [
             (OPERATIONS_THAT_REACH_EVERYTHING, &REACHED_BY_EVERY_RUN[..]),
@@ -195,8 +195,8 @@ impl Run<'_> {
         } = playing;
         let index = history.len() - 1;
         println!(
-            "DIFFERENCE  seed={seed} operation={index}\nafter: {:?}\nexpected: {}\nanswered: {}",
-            history[index], difference.expected, difference.answered
+            "DIFFERENCE  seed={seed} operation={index}\nafter: {:?}\nexpected: {}\nactual: {}",
+            history[index], difference.expected, difference.actual
         );
         pair.print_last_words();
         drop(pair);
@@ -213,13 +213,13 @@ impl Run<'_> {
         }
         match self.replay(&shortest, at_the_end) {
             Some((_, difference)) => println!(
-                "at its end, expected: {}\n            answered: {}",
-                difference.expected, difference.answered
+                "at its end, expected: {}\n            actual: {}",
+                difference.expected, difference.actual
             ),
             None => println!("but played again it shows no difference: time has a part in this"),
         }
         panic!(
-            "operation {index} was answered differently; replay: METASTORE_TEST_SEED={seed} METASTORE_TEST_OPS={} \
+            "operation {index} has different responses; replay: METASTORE_TEST_SEED={seed} METASTORE_TEST_OPS={} \
              METASTORE_TEST_ETCD={} cargo test -p metastore --test differential {} -- --include-ignored --nocapture",
             self.operations,
             self.etcd.display(),
@@ -227,8 +227,8 @@ impl Run<'_> {
         );
     }
 
-    /// The first difference on a fresh pair of servers, and where it was met. `to_the_end` also compares what
-    /// is left to compare after the last step.
+    /// The first difference on a new pair of servers, and the index of its step. `to_the_end` also compares the
+    /// watchers after the last step.
     fn replay(&self, sequence: &[Step], to_the_end: bool) -> Option<(usize, Difference)> {
         let mut pair = Pair::start(self.subject, self.etcd);
         for (index, step) in sequence.iter().enumerate() {
@@ -241,12 +241,12 @@ impl Run<'_> {
     }
 }
 
-/// The answers to one step, where they do not differ.
-fn difference_of(pair: &mut Pair, step: &Step) -> Result<Option<(Answer, Answer)>, Difference> {
-    let answers = pair.take(step)?;
-    if let (Step::Send(operation), Some((answered, reference))) = (step, &answers) {
+/// The responses to one step, if they are equal.
+fn difference_of(pair: &mut Pair, step: &Step) -> Result<Option<(Response, Response)>, Difference> {
+    let responses = pair.take(step)?;
+    if let (Step::Send(operation), Some((actual, reference))) = (step, &responses) {
         let seconds_apart = pair.seconds_apart();
-        if let Some(difference) = difference(operation, answered, reference, seconds_apart) {
+        if let Some(difference) = difference(operation, actual, reference, seconds_apart) {
             return Err(difference);
         }
         if let Operation::Range(request) = operation
@@ -256,15 +256,15 @@ fn difference_of(pair: &mut Pair, step: &Step) -> Result<Option<(Answer, Answer)
             if let Some(found) = difference(operation, &in_chunks, &reference, seconds_apart) {
                 return Err(found.about("a range in chunks"));
             }
-            if comes_in_chunks(request) && in_chunks != *answered {
+            if comes_in_chunks(request) && in_chunks != *actual {
                 return Err(Difference {
-                    expected: format!("in chunks as whole: {answered:#?}"),
-                    answered: format!("{in_chunks:#?}"),
+                    expected: format!("in chunks as whole: {actual:#?}"),
+                    actual: format!("{in_chunks:#?}"),
                 });
             }
         }
     }
-    Ok(answers)
+    Ok(responses)
 }
 
 fn print_what_was_reached(reached: &BTreeMap<String, u64>) {
@@ -279,12 +279,12 @@ pub(crate) fn operations_of_this_run() -> u64 {
 
 const OPERATIONS: u64 = 3_000;
 const OPERATIONS_THAT_REACH_EVERYTHING: u64 = 3_000;
-/// Bursts of watch requests, and the leases that are asked about, are few.
+/// Limits of what is printed: bursts of watch requests and leases.
 const OPERATIONS_THAT_REACH_WHAT_IS_RARE: u64 = 10_000;
 const WHOLE_READS: i64 = 100;
 const SHRINK_LIMIT: Duration = Duration::from_secs(90);
 
-/// Met in any run that is long enough.
+/// Results that every long run reaches.
 const REACHED_BY_EVERY_RUN: [&str; 20] = [
     "range ok",
     "range more",
@@ -322,8 +322,8 @@ const REACHED_WITH_LEASES: [&str; 11] = [
 ];
 const REACHED_WITH_WATCHES: [&str; 9] = [
     "watch created",
-    "watch refused mvcc: watcher range is empty",
-    "watch refused mvcc: duplicate watch ID provided on the WatchStream",
+    "watch rejected mvcc: watcher range is empty",
+    "watch rejected mvcc: duplicate watch ID provided on the WatchStream",
     "watch compacted",
     "watch cancelled",
     "watched put",

@@ -1,9 +1,9 @@
-//! Makes a sequence that shows a difference shorter, by leaving out ever smaller pieces of it.
+//! Shrinks a sequence of steps that shows a difference, by leaving out smaller and smaller parts.
 
 use std::{collections::BTreeSet, time::Instant};
 
-/// The sequence without all elements of each kind that the difference does not need. A cheap beginning: long
-/// sequences take long to replay, and most of their elements only read.
+/// Removes all steps of each kind that the difference does not need. This is a cheap start: long sequences take long
+/// to replay, and most steps only read.
 pub(crate) fn without_needless_kinds<T: Clone>(
     sequence: &[T],
     deadline: Instant,
@@ -29,8 +29,8 @@ pub(crate) fn without_needless_kinds<T: Clone>(
     best
 }
 
-/// The shortest sequence found until `deadline` in which `first_difference` still finds one.
-/// `first_difference` names the place where it met the difference; what comes after is cut off.
+/// The shortest sequence found until `deadline` that still has a difference. `first_difference` returns the index of
+/// its step; later steps are cut off.
 pub(crate) fn shrink<T: Clone>(
     sequence: &[T],
     deadline: Instant,
@@ -44,7 +44,7 @@ pub(crate) fn shrink<T: Clone>(
             if Instant::now() >= deadline {
                 return best;
             }
-            // The last one met the difference, so it stays.
+            // The last step shows the difference, so it stays.
             let until = (from + piece).min(best.len() - 1);
             let mut shorter: Vec<T> = [&best[..from], &best[until..]].concat();
             if let Some(index) = first_difference(&shorter) {

@@ -1,4 +1,4 @@
-//! What one server said on one watch stream: sorted by watcher, and held against what a watch promises.
+//! The responses of one server on one watch stream, by watcher, checked against the guarantees of a watch.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,20 +9,20 @@ use metastore_proto::{
     mvccpb::{Event, event::EventType},
 };
 
-/// A request for a watcher, and what was so when it was asked for.
+/// A request that creates a watcher, and the state when it was sent.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Creation {
     pub(crate) request: WatchCreateRequest,
     /// The newest revision.
     pub(crate) newest: i64,
-    /// The boundary of compaction, -1 before the first.
+    /// The compact revision, -1 before the first compaction.
     pub(crate) compacted: i64,
-    /// For a start at the boundary itself: the events there that a compaction must keep.
+    /// For a start at the compact revision: the events there that the compaction must keep.
     pub(crate) kept_at_start: Vec<Event>,
 }
 
 impl Creation {
-    /// The first revision whose events are the watcher's.
+    /// The first revision whose events the watcher gets.
     pub(crate) fn start(&self) -> i64 {
         match self.request.start_revision {
             0 => self.newest + 1,
@@ -30,12 +30,12 @@ impl Creation {
         }
     }
 
-    /// Whether the start is in the compacted past, so that the watcher can only be ended.
+    /// Whether the start revision is compacted, so that the watcher can only be cancelled.
     pub(crate) fn starts_too_early(&self) -> bool {
         self.request.start_revision != 0 && self.request.start_revision < self.compacted
     }
 
-    pub(crate) fn starts_at_the_boundary(&self) -> bool {
+    pub(crate) fn starts_at_the_compact_revision(&self) -> bool {
         self.request.start_revision == self.compacted
     }
 
@@ -63,26 +63,26 @@ impl Creation {
     }
 }
 
-/// One watcher as one server served it, since it was last compared.
+/// What one server sent to a watcher since the last comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Watcher {
     pub(crate) creation: Creation,
     pub(crate) created: WatchResponse,
-    /// The start that was named on this stream, 0 for none: before it there is no progress either.
+    /// The requested start revision, 0 for none. There is no progress before it either.
     named_start: i64,
     pub(crate) events: Vec<Event>,
-    /// What was said about its end.
+    /// The response that cancelled it.
     pub(crate) ends: Vec<WatchResponse>,
     ended: bool,
     /// The revision of the last event, 0 before the first.
     pub(crate) delivered: i64,
     /// Everything up to this revision has been compared.
     pub(crate) settled: i64,
-    /// Progress said that everything up to this revision is delivered.
+    /// Progress reported that all events up to this revision were sent.
     promised: i64,
-    /// Cancelled while events may have been on their way: the two servers may have got differently far.
+    /// Cancelled while events may have been in transit: one server may have sent more than the other.
     pub(crate) cut_short: bool,
-    /// The last response was a part, and more of its revision may follow.
+    /// The last response was a fragment, and more of its revision may follow.
     in_parts: bool,
 }
 
@@ -91,7 +91,7 @@ impl Watcher {
         !self.created.canceled && !self.ended
     }
 
-    /// Whether events of `history` up to its end, or the end of the watcher, are still to come.
+    /// Whether events of `history`, or the end of the watcher, are still missing.
     pub(crate) fn lacks(&self, history: &[Event]) -> bool {
         if !self.is_alive() {
             return false;
@@ -104,20 +104,20 @@ impl Watcher {
             .max(self.settled)
             .max(self.creation.start() - 1);
         let unseen = history.partition_point(|event| key_and_revision(event).1 <= from);
-        let boundary = self
+        let compact_revision = self
             .creation
-            .starts_at_the_boundary()
+            .starts_at_the_compact_revision()
             .then_some(self.creation.compacted);
         history[unseen..]
             .iter()
             .filter(|event| self.creation.wants(event))
             .any(|event| {
-                Some(key_and_revision(event).1) != boundary
+                Some(key_and_revision(event).1) != compact_revision
                     || self.creation.kept_at_start.contains(event)
             })
     }
 
-    /// Forgets what was compared.
+    /// Drops what was compared.
     pub(crate) fn settle(&mut self, newest: i64) {
         self.events.clear();
         self.ends.clear();
@@ -125,7 +125,7 @@ impl Watcher {
         self.settled = newest;
     }
 
-    /// The request that goes on where this watcher stopped.
+    /// The request that resumes this watcher.
     pub(crate) fn resumption(&self) -> WatchCreateRequest {
         let next = self.delivered.max(self.settled) + 1;
         WatchCreateRequest {
@@ -135,7 +135,7 @@ impl Watcher {
         }
     }
 
-    /// Takes over what a watcher before a restart had delivered.
+    /// Takes over the position of the watcher before a restart.
     pub(crate) fn continue_from(&mut self, before: Watcher) {
         self.events = before.events;
         self.delivered = before.delivered;
@@ -147,50 +147,50 @@ impl Watcher {
 /// One stream of one server.
 #[derive(Debug)]
 pub(crate) struct Transcript {
-    asked: VecDeque<Creation>,
-    /// By the number of the request for it, on this stream.
+    requests: VecDeque<Creation>,
+    /// By the index of its create request on this stream.
     pub(crate) watchers: BTreeMap<u64, Watcher>,
     by_id: BTreeMap<i64, u64>,
-    answered: u64,
-    /// The newest revision of which an event came.
+    responses_so_far: u64,
+    /// The newest revision with an event.
     delivered: i64,
-    /// The newest revision of which progress says that all is delivered.
+    /// The newest revision of a progress response.
     pub(crate) progress: i64,
-    pub(crate) progress_is_asked_for: bool,
+    pub(crate) progress_is_requested: bool,
 }
 
 impl Transcript {
     pub(crate) fn new() -> Self {
         Self {
-            asked: VecDeque::new(),
+            requests: VecDeque::new(),
             watchers: BTreeMap::new(),
             by_id: BTreeMap::new(),
-            answered: 0,
+            responses_so_far: 0,
             delivered: 0,
             progress: 0,
-            progress_is_asked_for: false,
+            progress_is_requested: false,
         }
     }
 
-    pub(crate) fn ask(&mut self, creation: Creation) {
-        self.asked.push_back(creation);
+    pub(crate) fn add_request(&mut self, creation: Creation) {
+        self.requests.push_back(creation);
     }
 
-    pub(crate) fn has_answered_all(&self) -> bool {
-        self.asked.is_empty()
+    pub(crate) fn has_all_responses(&self) -> bool {
+        self.requests.is_empty()
     }
 
     pub(crate) fn by_id_mut(&mut self, id: i64) -> Option<&mut Watcher> {
         self.watchers.get_mut(self.by_id.get(&id)?)
     }
 
-    /// Whether the contract demands an answer to a progress request by now, if all is delivered.
-    pub(crate) fn owes_progress(&self, newest: i64) -> bool {
+    /// Whether a progress request must have a response by now, if all events were sent.
+    pub(crate) fn must_report_progress(&self, newest: i64) -> bool {
         let mut known = self.by_id.values().map(|number| &self.watchers[number]);
         !self.by_id.is_empty() && known.all(|it| it.is_alive() && it.named_start <= newest)
     }
 
-    /// Forgets what was compared, and watchers that cannot say anything more.
+    /// Drops what was compared, and watchers that have ended.
     pub(crate) fn settle(&mut self, newest: i64) {
         let by_id = &self.by_id;
         self.watchers
@@ -200,11 +200,11 @@ impl Transcript {
         }
     }
 
-    /// Takes the next response; `newest` is the newest revision now.
+    /// Adds the next response. `newest` is the newest revision.
     ///
     /// # Errors
     ///
-    /// The promise that the response breaks, in words.
+    /// The guarantee that the response violates.
     pub(crate) fn take(&mut self, response: WatchResponse, newest: i64) -> Result<(), String> {
         let header = response.header.ok_or("a response without a header")?;
         if header.cluster_id == 0 || header.member_id == 0 || header.raft_term == 0 {
@@ -228,16 +228,19 @@ impl Transcript {
     }
 
     fn take_creation(&mut self, created: WatchResponse) -> Result<(), String> {
-        let creation = self.asked.pop_front().ok_or("created without a request")?;
+        let creation = self
+            .requests
+            .pop_front()
+            .ok_or("created without a request")?;
         if !created.canceled {
             let before = self.by_id.get(&created.watch_id);
             if before.is_some_and(|number| self.watchers[number].is_alive()) {
                 return Err(format!("id {} is given twice", created.watch_id));
             }
-            self.by_id.insert(created.watch_id, self.answered);
+            self.by_id.insert(created.watch_id, self.responses_so_far);
         }
         self.watchers.insert(
-            self.answered,
+            self.responses_so_far,
             Watcher {
                 named_start: creation.request.start_revision,
                 creation,
@@ -252,7 +255,7 @@ impl Transcript {
                 in_parts: false,
             },
         );
-        self.answered += 1;
+        self.responses_so_far += 1;
         Ok(())
     }
 
@@ -308,7 +311,7 @@ impl Transcript {
         }
         let watcher = self.by_id_mut(id).ok_or("progress of no watcher")?;
         if !watcher.is_alive() || !watcher.creation.request.progress_notify {
-            return Err("progress that nobody asked for".to_owned());
+            return Err("progress that was not requested".to_owned());
         }
         Ok(())
     }
@@ -328,7 +331,7 @@ impl Transcript {
             return Err("events with a reason to end".to_owned());
         }
         if response.fragment && !watcher.creation.request.fragment {
-            return Err("a part, where a whole was asked for".to_owned());
+            return Err("a fragment that was not requested".to_owned());
         }
         let revisions: Vec<i64> = response
             .events
@@ -369,13 +372,13 @@ pub(crate) fn is_delete(event: &Event) -> bool {
     event.r#type == EventType::Delete as i32
 }
 
-/// The key of an event and its revision; nothing and 0 for an event without a record.
+/// The key and the revision of an event; empty and 0 for an event without a record.
 pub(crate) fn key_and_revision(event: &Event) -> (&[u8], i64) {
     let kv = event.kv.as_ref();
     kv.map_or((&[], 0), |kv| (&kv.key, kv.mod_revision))
 }
 
-/// The events at `revision` that a compaction exactly there keeps: the last of each key.
+/// The events at `revision` that a compaction at this revision keeps: the last of each key.
 pub(crate) fn kept_by_a_compaction_at(history: &[Event], revision: i64) -> Vec<Event> {
     let from = history.partition_point(|event| key_and_revision(event).1 < revision);
     let until = history.partition_point(|event| key_and_revision(event).1 <= revision);
@@ -392,5 +395,5 @@ pub(crate) fn kept_by_a_compaction_at(history: &[Event], revision: i64) -> Vec<E
         .collect()
 }
 
-/// The id of a response that is about all watchers of its stream.
+/// The watch id of a response for all watchers of a stream.
 pub(crate) const ALL_WATCHERS: i64 = -1;

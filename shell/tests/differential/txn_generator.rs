@@ -1,4 +1,4 @@
-//! Draws transactions: compares of every kind, nesting, and the shapes that are refused whole.
+//! Random transactions: all kinds of compares, nesting, and invalid transactions.
 
 use metastore_proto::etcdserverpb::{
     Compare, RangeRequest, RequestOp, TxnRequest,
@@ -24,8 +24,8 @@ pub(crate) fn txn(generator: &mut Generator) -> TxnRequest {
             matches!(op, Request::RequestDeleteRange(delete) if delete.range_end == [0]);
     });
     if deletes_from_a_key_on {
-        // Such a delete is not seen as overlapping a put, so it can remove the very record whose value or
-        // lease a later put keeps. That stops etcd for good: it crashes again whenever it replays its log.
+        // Such a delete does not count as overlapping a put, so it can delete the record whose value or lease a later
+        // put keeps. Then etcd crashes, and again whenever it replays its log.
         each_op(&mut txn, &mut |op| {
             if let Request::RequestPut(put) = op {
                 put.ignore_value = false;
@@ -56,7 +56,7 @@ fn nested_txn(generator: &mut Generator, depth: u32) -> TxnRequest {
     }
 }
 
-/// Not replicated unless a compare forces it; the servers take another path for these.
+/// A transaction that only reads, which servers do not replicate.
 fn only_reads(generator: &mut Generator) -> TxnRequest {
     let mut ranges = |most: u64| -> Vec<RequestOp> {
         (0..generator.random.below(most))
@@ -70,7 +70,7 @@ fn only_reads(generator: &mut Generator) -> TxnRequest {
     }
 }
 
-/// At and beyond the number of operations a transaction may have, counted through the nesting.
+/// At and above the limit of operations, counted with the nested ones.
 fn oversized(generator: &mut Generator) -> TxnRequest {
     let length = 127 + generator.random.index(3);
     let read = op(Request::RequestRange(RangeRequest {
@@ -120,7 +120,7 @@ fn one_op(generator: &mut Generator, depth: u32) -> RequestOp {
     match generator.random.below(100) {
         0..=39 => {
             let mut put = generator.put();
-            // Most puts in a transaction should be legal, or few transactions would ever run.
+            // Most puts are valid, or few transactions would run.
             if generator.random.percent(60) {
                 put.ignore_value = false;
                 put.ignore_lease = false;
@@ -166,7 +166,7 @@ fn compare(generator: &mut Generator) -> Compare {
     if !generator.seen.is_empty() && generator.random.percent(40) {
         aim_at_a_seen_record(generator, &mut compare);
     }
-    // Numbers that no enum knows, and operands that do not belong to the target.
+    // Unknown enum values, and operands that do not match the target.
     match generator.random.below(50) {
         0 => compare.result = *generator.random.pick(&[4, 99, -1]),
         1 => compare.target = *generator.random.pick(&[5, 99, -1]),

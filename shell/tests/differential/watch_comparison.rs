@@ -1,8 +1,8 @@
-//! When two servers have served one watcher the same.
+//! When two servers have sent a watcher the same.
 //!
-//! How events were bundled into responses, and when they came, is not compared; the promises about that
-//! are judged for each server by itself. Everything else about a watcher is: how it was created or refused,
-//! its events in their order and in all their fields, and what was said about its end.
+//! The grouping of events into responses and their times are not compared; the guarantees about them are checked for
+//! each server alone. Everything else is compared: the response to the create request, all events in order with all
+//! fields, and the cancellation.
 
 use metastore_proto::mvccpb::Event;
 
@@ -11,51 +11,51 @@ use super::{
     transcript::{Watcher, is_delete, key_and_revision},
 };
 
-/// `None` when the watcher was served as `reference` demands.
-pub(crate) fn watch_difference(answered: &Watcher, reference: &Watcher) -> Option<Difference> {
-    let (mut answered, mut expected) = (answered.clone(), reference.clone());
-    for watcher in [&mut answered, &mut expected] {
+/// `None` if both servers sent the same.
+pub(crate) fn watch_difference(actual: &Watcher, reference: &Watcher) -> Option<Difference> {
+    let (mut actual, mut expected) = (actual.clone(), reference.clone());
+    for watcher in [&mut actual, &mut expected] {
         forget_what_a_compaction_may_take(watcher);
         let responses = watcher.ends.iter_mut().chain([&mut watcher.created]);
         for header in responses.filter_map(|it| it.header.as_mut()) {
             keep_only_whether_ids_are_filled(header);
         }
     }
-    if answered.cut_short {
-        let both = answered.events.len().min(expected.events.len());
-        answered.events.truncate(both);
+    if actual.cut_short {
+        let both = actual.events.len().min(expected.events.len());
+        actual.events.truncate(both);
         expected.events.truncate(both);
-        if answered.ends.len() != expected.ends.len() {
-            forget_a_compaction_told_in_time(&mut answered);
-            forget_a_compaction_told_in_time(&mut expected);
+        if actual.ends.len() != expected.ends.len() {
+            forget_a_compaction_reported_in_time(&mut actual);
+            forget_a_compaction_reported_in_time(&mut expected);
         }
     }
-    let same = answered.created == expected.created
-        && answered.events == expected.events
-        && answered.ends == expected.ends;
+    let same = actual.created == expected.created
+        && actual.events == expected.events
+        && actual.ends == expected.ends;
     (!same).then(|| Difference {
-        expected: shown(&expected, &answered),
-        answered: shown(&answered, &expected),
+        expected: shown(&expected, &actual),
+        actual: shown(&actual, &expected),
     })
 }
 
-/// A client that cancels at once may or may not be told first that a compaction has ended its watcher.
-fn forget_a_compaction_told_in_time(watcher: &mut Watcher) {
-    if let [told, farewell] = watcher.ends.as_slice()
-        && told.compact_revision != 0
-        && farewell.compact_revision == 0
+/// If a client cancels at once, the server may or may not first report that a compaction cancelled the watcher.
+fn forget_a_compaction_reported_in_time(watcher: &mut Watcher) {
+    if let [reported, cancelled] = watcher.ends.as_slice()
+        && reported.compact_revision != 0
+        && cancelled.compact_revision == 0
     {
         watcher.ends.remove(0);
     }
 }
 
-/// Of several events of one key at the compact revision, only the last must be kept; how long the others stay
-/// depends on when the old records are really removed. A filter may hide the last from the watcher.
+/// Of several events of one key at the compact revision, only the last must be kept. How long the others stay depends
+/// on when the old records are really removed. A filter may hide the last from the watcher.
 fn forget_what_a_compaction_may_take(watcher: &mut Watcher) {
-    if !watcher.creation.starts_at_the_boundary() {
+    if !watcher.creation.starts_at_the_compact_revision() {
         return;
     }
-    let (boundary, kept) = (watcher.creation.compacted, &watcher.creation.kept_at_start);
+    let (compact_revision, kept) = (watcher.creation.compacted, &watcher.creation.kept_at_start);
     let is_kept = |event: &Event| {
         let id = |it| (key_and_revision(it), is_delete(it));
         kept.iter().any(|kept| id(kept) == id(event))
@@ -64,7 +64,7 @@ fn forget_what_a_compaction_may_take(watcher: &mut Watcher) {
     for (index, event) in events.iter().enumerate() {
         let mut later = events[index + 1..].iter();
         let place = key_and_revision(event);
-        if place.1 != boundary
+        if place.1 != compact_revision
             || is_kept(event) && later.all(|later| key_and_revision(later) != place)
         {
             watcher.events.push(event.clone());
@@ -72,7 +72,7 @@ fn forget_what_a_compaction_may_take(watcher: &mut Watcher) {
     }
 }
 
-/// A line for each part that differs; of the events, the first few from where they differ.
+/// A line for each part that differs. Of the events it has the first few from the first difference on.
 fn shown(watcher: &Watcher, other: &Watcher) -> String {
     let mut lines = Vec::new();
     if watcher.created != other.created {

@@ -1,20 +1,20 @@
-//! Draws what is said on watch streams: bursts of requests, with writes between the bursts.
+//! Random requests on watch streams: bursts of requests, with writes between them.
 
 use metastore_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     watch_request::RequestUnion,
 };
+use metastore_test_support::random::Random;
 
 use super::generator::Generator;
-use crate::cluster::random::Random;
 
-/// Something done with one of a few streams, which are opened when they are first spoken on.
+/// An action on one of a few streams. A stream is opened by its first request.
 #[derive(Clone, Debug)]
 pub(crate) enum WatchStep {
     Say {
         stream: usize,
         request: WatchRequest,
-        /// Does not wait for what was delivered so far to arrive before it cancels.
+        /// Cancels without waiting for events in transit.
         abruptly: bool,
     },
     HalfClose {
@@ -26,7 +26,7 @@ pub(crate) enum WatchStep {
 }
 
 impl WatchStep {
-    /// With the stream: a difference is mostly about one.
+    /// By stream, since a difference mostly needs only one stream.
     pub(crate) fn kind(&self) -> &'static str {
         let (Self::Say { stream, .. } | Self::HalfClose { stream } | Self::Close { stream }) = self;
         ["watch on 0", "watch on 1", "watch on 2"][*stream]
@@ -77,7 +77,7 @@ pub(crate) fn watch_step(generator: &mut Generator) -> WatchStep {
     }
 }
 
-/// Abruptly only where the ID is never chosen again: etcd may give events of an old watcher to a new one with its ID.
+/// Only if the ID is never reused: etcd may send events of an old watcher to a new one with its ID.
 fn cancellation(generator: &mut Generator, stream: usize, abruptly: bool) -> WatchStep {
     let watch_id = if abruptly || generator.random.percent(50) {
         3 + generator.random.between(0, 6)
@@ -138,5 +138,5 @@ fn start(generator: &mut Generator) -> i64 {
     }
 }
 
-/// How many streams a run has.
+/// The number of streams of a run.
 pub(crate) const STREAMS: usize = 3;

@@ -1,4 +1,4 @@
-//! What the judgement of watch streams lets pass and what it catches, on responses made by hand.
+//! What the checks of watch streams accept and what they find, on handmade responses.
 
 use metastore_proto::{
     etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse},
@@ -11,8 +11,8 @@ use super::{
 };
 
 #[test]
-fn a_flawless_stream_breaks_no_promise() {
-    let heard = hear(
+fn a_correct_stream_violates_no_guarantee() {
+    let received = transcript_of(
         &everything(5),
         &[
             created(0),
@@ -23,13 +23,13 @@ fn a_flawless_stream_breaks_no_promise() {
             end(0, 0),
         ],
     );
-    let watcher = heard.expect("no promise is broken").watchers[&0].clone();
+    let watcher = received.expect("no guarantee is violated").watchers[&0].clone();
     assert_eq!((watcher.events.len(), watcher.ends.len()), (6, 1));
     assert_eq!(watcher.delivered, 11);
 }
 
 #[test]
-fn each_broken_promise_is_named() {
+fn each_violated_guarantee_is_named() {
     let cases: [(&str, &[WatchResponse]); 16] = [
         (
             "after 6",
@@ -64,20 +64,23 @@ fn each_broken_promise_is_named() {
             "before the start of a watcher",
             &[progress(ALL_WATCHERS, 4)],
         ),
-        ("nobody asked", &[progress(0, 9)]),
+        ("not requested", &[progress(0, 9)]),
     ];
     for (promise, responses) in cases {
         let responses = [&[created(0)], responses].concat();
-        let broken = hear(&everything(5), &responses).expect_err(promise);
-        assert!(broken.contains(promise), "{broken} where {promise} was due");
+        let violated = transcript_of(&everything(5), &responses).expect_err(promise);
+        assert!(
+            violated.contains(promise),
+            "{violated} where {promise} was due"
+        );
     }
 }
 
 #[test]
-fn progress_binds_the_watchers_that_are_there_and_no_later_one() {
-    let mut transcript = hear(&everything(5), &[created(0), progress(ALL_WATCHERS, 9)])
-        .expect("no promise is broken");
-    transcript.ask(transcript.watchers[&0].creation.clone());
+fn progress_holds_for_existing_watchers_and_no_later_one() {
+    let mut transcript = transcript_of(&everything(5), &[created(0), progress(ALL_WATCHERS, 9)])
+        .expect("no guarantee is violated");
+    transcript.add_request(transcript.watchers[&0].creation.clone());
     let mut take = |response| transcript.take(response, NEWEST);
     take(created(1)).expect("a second watcher");
     take(events(1, 9, &[put("a", 6)])).expect("the past of a later watcher");
@@ -85,39 +88,39 @@ fn progress_binds_the_watchers_that_are_there_and_no_later_one() {
 }
 
 #[test]
-fn a_header_is_demanded_with_its_ids() {
-    for spoil in [
+fn a_header_must_have_its_ids() {
+    for corrupt in [
         (|it| it.header = None) as fn(&mut WatchResponse),
         |it| it.header.as_mut().expect("a header").member_id = 0,
         |it| it.header.as_mut().expect("a header").cluster_id = 0,
         |it| it.header.as_mut().expect("a header").raft_term = 0,
     ] {
         let mut response = created(0);
-        spoil(&mut response);
-        hear(&everything(5), &[response]).expect_err("a spoilt header");
+        corrupt(&mut response);
+        transcript_of(&everything(5), &[response]).expect_err("a corrupted header");
     }
 }
 
 #[test]
-fn a_revision_may_be_cut_only_where_parts_were_asked_for() {
+fn a_revision_may_be_split_only_with_fragment() {
     let part = WatchResponse {
         fragment: true,
         ..events(0, 9, &[put("a", 6)])
     };
     let parts = [created(0), part, events(0, 9, &[put("b", 6)])];
-    hear(&everything(5), &parts).expect_err("a part that nobody asked for");
+    transcript_of(&everything(5), &parts).expect_err("a fragment that was not requested");
     let mut in_parts = everything(5);
     in_parts.fragment = true;
-    hear(&in_parts, &parts).expect("parts were asked for");
+    transcript_of(&in_parts, &parts).expect("fragments were requested");
     let unmarked = [created(0), parts[2].clone(), parts[2].clone()];
-    hear(&in_parts, &unmarked).expect_err("a revision twice, not marked as a part");
+    transcript_of(&in_parts, &unmarked).expect_err("a revision twice, not marked as a part");
 }
 
 #[test]
-fn progress_is_owed_only_where_all_watchers_of_a_stream_are_in_the_present() {
+fn progress_is_required_only_if_all_watchers_of_a_stream_are_synced() {
     let owes = |request: &WatchCreateRequest, responses: &[WatchResponse]| {
-        let heard = hear(request, responses).expect("no promise is broken");
-        heard.owes_progress(NEWEST)
+        let received = transcript_of(request, responses).expect("no guarantee is violated");
+        received.must_report_progress(NEWEST)
     };
     assert!(owes(&everything(5), &[created(0)]));
     assert!(owes(&everything(0), &[created(0)]));
@@ -127,12 +130,12 @@ fn progress_is_owed_only_where_all_watchers_of_a_stream_are_in_the_present() {
 }
 
 #[test]
-fn a_watcher_lacks_what_it_wants_and_has_not_got() {
+fn a_watcher_lacks_the_matching_events_that_it_did_not_get() {
     let history = [put("a", 6), put("b", 7), delete("a", 8)];
     let lacks = |request: &WatchCreateRequest, responses: &[WatchResponse]| {
         let responses = [&[created(0)], responses].concat();
-        let heard = hear(request, &responses).expect("no promise is broken");
-        heard.watchers[&0].lacks(&history)
+        let received = transcript_of(request, &responses).expect("no guarantee is violated");
+        received.watchers[&0].lacks(&history)
     };
     let mut request = WatchCreateRequest {
         key: b"a".to_vec(),
@@ -162,7 +165,7 @@ fn a_watcher_lacks_what_it_wants_and_has_not_got() {
 }
 
 #[test]
-fn each_changed_field_of_what_was_watched_is_a_difference() {
+fn each_changed_field_of_a_watch_response_is_a_difference() {
     let good = watcher(
         &everything(5),
         &[created(0), events(0, 9, &[put("a", 6), delete("a", 7)])],
@@ -190,7 +193,7 @@ fn each_changed_field_of_what_was_watched_is_a_difference() {
 }
 
 #[test]
-fn the_bundling_of_events_into_responses_is_no_difference() {
+fn the_grouping_of_events_into_responses_is_no_difference() {
     let one = events(0, 9, &[put("a", 6), put("b", 7)]);
     let (first, second) = (events(0, 6, &[put("a", 6)]), events(0, 7, &[put("b", 7)]));
     let bundled = watcher(&everything(5), &[created(0), one]);
@@ -199,9 +202,9 @@ fn the_bundling_of_events_into_responses_is_no_difference() {
 }
 
 #[test]
-fn of_two_watchers_cut_short_one_may_have_got_further_but_not_elsewhere() {
-    let cut = |heard: &[Event]| {
-        let mut cut = watcher(&everything(5), &[created(0), events(0, 9, heard)]);
+fn of_two_cancelled_watchers_one_may_have_got_more_events_but_no_others() {
+    let cut = |received: &[Event]| {
+        let mut cut = watcher(&everything(5), &[created(0), events(0, 9, received)]);
         cut.cut_short = true;
         cut
     };
@@ -211,15 +214,15 @@ fn of_two_watchers_cut_short_one_may_have_got_further_but_not_elsewhere() {
 }
 
 #[test]
-fn a_compaction_may_be_told_or_not_only_to_who_cancels_at_once() {
+fn a_compaction_may_be_unreported_only_if_the_client_cancels_at_once() {
     let ended = |ends: &[WatchResponse], cut_short: bool| {
         let mut watcher = watcher(&everything(5), &[created(0)]);
         watcher.ends = ends.to_vec();
         watcher.cut_short = cut_short;
         watcher
     };
-    let (compacted, farewell) = (end(0, 7), end(0, 0));
-    let both = [compacted.clone(), farewell.clone()];
+    let (compacted, cancelled) = (end(0, 7), end(0, 0));
+    let both = [compacted.clone(), cancelled.clone()];
     assert!(same(&ended(&both, true), &ended(&both[1..], true)));
     assert!(same(&ended(&both[1..], true), &ended(&both, true)));
     assert!(!same(&ended(&both, false), &ended(&both[1..], false)));
@@ -228,14 +231,17 @@ fn a_compaction_may_be_told_or_not_only_to_who_cancels_at_once() {
 }
 
 #[test]
-fn of_several_events_of_a_key_at_the_boundary_only_the_last_must_be_kept() {
+fn of_several_events_of_a_key_at_the_compact_revision_only_the_last_must_be_kept() {
     let history = [put("a", 6), put("b", 6), delete("a", 6), put("a", 7)];
     let kept = kept_by_a_compaction_at(&history, 6);
     assert_eq!(kept, [put("b", 6), delete("a", 6)]);
-    let served = |heard: &[Event]| {
-        let mut served = watcher(&everything(COMPACTED), &[created(0), events(0, 9, heard)]);
+    let served = |received: &[Event]| {
+        let mut served = watcher(
+            &everything(COMPACTED),
+            &[created(0), events(0, 9, received)],
+        );
         served.creation.compacted = COMPACTED;
-        served.creation.kept_at_start = kept_by_a_compaction_at(heard, COMPACTED);
+        served.creation.kept_at_start = kept_by_a_compaction_at(received, COMPACTED);
         served
     };
     let [first, last] = [put("a", COMPACTED), put("a", COMPACTED)];
@@ -248,13 +254,13 @@ fn of_several_events_of_a_key_at_the_boundary_only_the_last_must_be_kept() {
 }
 
 #[test]
-fn a_put_at_the_boundary_need_not_be_kept_if_a_filter_hides_the_delete_after_it() {
-    let served = |heard: &[Event]| {
+fn a_put_at_the_compact_revision_need_not_be_kept_if_a_filter_hides_the_delete_after_it() {
+    let served = |received: &[Event]| {
         let request = WatchCreateRequest {
             filters: vec![1],
             ..everything(COMPACTED)
         };
-        let mut served = watcher(&request, &[created(0), events(0, 9, heard)]);
+        let mut served = watcher(&request, &[created(0), events(0, 9, received)]);
         served.creation.compacted = COMPACTED;
         served
     };
@@ -265,9 +271,12 @@ fn a_put_at_the_boundary_need_not_be_kept_if_a_filter_hides_the_delete_after_it(
     ));
 }
 
-fn hear(request: &WatchCreateRequest, responses: &[WatchResponse]) -> Result<Transcript, String> {
+fn transcript_of(
+    request: &WatchCreateRequest,
+    responses: &[WatchResponse],
+) -> Result<Transcript, String> {
     let mut transcript = Transcript::new();
-    transcript.ask(Creation {
+    transcript.add_request(Creation {
         request: request.clone(),
         newest: NEWEST,
         compacted: COMPACTED,
@@ -280,14 +289,14 @@ fn hear(request: &WatchCreateRequest, responses: &[WatchResponse]) -> Result<Tra
 }
 
 fn watcher(request: &WatchCreateRequest, responses: &[WatchResponse]) -> Watcher {
-    hear(request, responses)
-        .expect("no promise is broken")
+    transcript_of(request, responses)
+        .expect("no guarantee is violated")
         .watchers[&0]
         .clone()
 }
 
-fn same(answered: &Watcher, reference: &Watcher) -> bool {
-    watch_difference(answered, reference).is_none()
+fn same(actual: &Watcher, reference: &Watcher) -> bool {
+    watch_difference(actual, reference).is_none()
 }
 
 fn everything(start_revision: i64) -> WatchCreateRequest {
@@ -330,7 +339,7 @@ fn events(watch_id: i64, revision: i64, events: &[Event]) -> WatchResponse {
     }
 }
 
-/// By the client with `compact_revision` 0.
+/// Cancelled by the client, so `compact_revision` is 0.
 fn end(watch_id: i64, compact_revision: i64) -> WatchResponse {
     WatchResponse {
         canceled: true,

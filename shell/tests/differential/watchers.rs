@@ -1,4 +1,4 @@
-//! The watch streams of both servers, opened and spoken on alike, and when they have delivered everything.
+//! The watch streams of both servers, with the same requests on both.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,6 +8,11 @@ use metastore_proto::{
         watch_request::RequestUnion,
     },
     mvccpb::Event,
+};
+use metastore_test_support::{
+    connection::Connection,
+    operation::{Operation, Response},
+    watch_stream::{WatchStream, create},
 };
 use tokio::time::Instant;
 
@@ -19,24 +24,18 @@ use super::{
     watch_comparison::watch_difference,
     watch_generator::{STREAMS, WatchStep},
 };
-use crate::cluster::{
-    connection::Connection,
-    operation::{Answer, Operation},
-    watch_stream::{WatchStream, create},
-};
 
 pub(crate) struct Watchers {
     streams: [Option<[Side; 2]>; STREAMS],
-    /// Hears of every event of the reference, so that it is known what each watcher must deliver.
+    /// Watches all keys of the reference, to know which events each watcher must get.
     witness: WatchStream,
-    /// All events from the boundary of compaction on.
+    /// All events from the compact revision on.
     history: Vec<Event>,
     newest: i64,
     compacted: i64,
-    /// A watcher was started in the past, and may not have been led up to the present yet, even if
-    /// there was nothing to deliver.
-    some_may_be_behind: bool,
-    /// What happened, and how often.
+    /// A watcher started at an old revision and may still be unsynced, even if there were no events for it.
+    some_may_be_unsynced: bool,
+    /// The number of each kind of result.
     pub(crate) reached: BTreeMap<String, u64>,
 }
 
@@ -47,11 +46,11 @@ struct Side {
     transcript: Transcript,
 }
 
-/// The subject's and the reference's, in this order wherever both stand together.
+/// The streams of subject and reference, always in this order.
 pub(crate) type Both<'a> = [&'a mut Connection; 2];
 
 impl Watchers {
-    /// To be called before the first write.
+    /// Must be called before the first write.
     pub(crate) async fn start(reference: &mut Connection) -> Self {
         let everything = WatchCreateRequest {
             key: vec![0],
@@ -66,15 +65,15 @@ impl Watchers {
             history: Vec::new(),
             newest: 1,
             compacted: -1,
-            some_may_be_behind: false,
+            some_may_be_unsynced: false,
             reached: BTreeMap::new(),
         }
     }
 
-    /// Learns from an answer of the reference.
-    pub(crate) fn observe(&mut self, operation: &Operation, answer: &Answer) {
-        self.newest = self.newest.max(answer.revision().unwrap_or(0));
-        if let (Operation::Compact(request), Answer::Compact(_)) = (operation, answer) {
+    /// Learns from a response of the reference.
+    pub(crate) fn observe(&mut self, operation: &Operation, response: &Response) {
+        self.newest = self.newest.max(response.revision().unwrap_or(0));
+        if let (Operation::Compact(request), Response::Compact(_)) = (operation, response) {
             self.compacted = request.revision;
             let gone = |event: &Event| key_and_revision(event).1 < self.compacted;
             let kept = self.history.partition_point(gone);
@@ -82,8 +81,8 @@ impl Watchers {
         }
     }
 
-    /// Waits before a compaction that will be carried out: what is still on its way then may be lost, or
-    /// lose its earlier record, on one server and not on the other.
+    /// Waits for all events before a compaction. Events that are still pending may lose their previous record, or be
+    /// lost, on only one server.
     pub(crate) async fn prepare_for(
         &mut self,
         operation: &Operation,
@@ -94,7 +93,7 @@ impl Watchers {
             && request.revision <= self.newest
             && self.streams.iter().any(Option::is_some)
         {
-            self.lead_all_up_to_the_present(&mut servers).await?;
+            self.sync_all_watchers(&mut servers).await?;
             self.settle().await?;
         }
         Ok(())
@@ -110,7 +109,7 @@ impl Watchers {
                 stream,
                 request,
                 abruptly,
-            } => self.say(*stream, request, *abruptly, servers).await,
+            } => self.send(*stream, request, *abruptly, servers).await,
             WatchStep::HalfClose { stream } => {
                 for side in self.streams[*stream].iter_mut().flatten() {
                     side.stream.half_close();
@@ -125,7 +124,7 @@ impl Watchers {
         }
     }
 
-    async fn say(
+    async fn send(
         &mut self,
         index: usize,
         request: &WatchRequest,
@@ -142,18 +141,18 @@ impl Watchers {
         }
         let creation = self.creation_of(request);
         if let Some(creation) = &creation {
-            self.some_may_be_behind |= creation.start() <= newest;
+            self.some_may_be_unsynced |= creation.start() <= newest;
         }
         let fence = self.fence();
         for side in self.streams[index].iter_mut().flatten() {
             if side.stream.is_half_closed() {
                 continue;
             }
-            side.say(request, creation.as_ref(), abruptly);
+            side.send(request, creation.as_ref(), abruptly);
             if creation.is_none() {
-                side.say(&create(fence.request.clone()), Some(&fence), false);
+                side.send(&create(fence.request.clone()), Some(&fence), false);
             }
-            side.hear_answers(newest).await?;
+            side.read_responses(newest).await?;
         }
         Ok(())
     }
@@ -168,7 +167,7 @@ impl Watchers {
             compacted: self.compacted,
             kept_at_start: Vec::new(),
         };
-        if creation.starts_at_the_boundary() {
+        if creation.starts_at_the_compact_revision() {
             creation.kept_at_start = kept_by_a_compaction_at(&self.history, self.compacted);
             let mut kept = std::mem::take(&mut creation.kept_at_start);
             kept.retain(|event| creation.wants(event));
@@ -177,7 +176,8 @@ impl Watchers {
         Some(creation)
     }
 
-    /// A request that is refused at once and changes nothing: its answer shows that all before it were read.
+    /// Sends a request that fails at once and changes nothing. Its response shows that the server has read all
+    /// earlier requests.
     fn fence(&self) -> Creation {
         self.creation_of(&create(inverted())).expect("a creation")
     }
@@ -190,22 +190,22 @@ impl Watchers {
         ])
     }
 
-    /// Waits until everything up to now is delivered, and compares it.
+    /// Waits for all events up to now, and compares them.
     pub(crate) async fn settle(&mut self) -> Result<(), Difference> {
         self.hear_witness().await?;
         for side in self.streams.iter_mut().flatten().flatten() {
             side.hear_all(&self.history, self.newest).await?;
         }
         for [subject, reference] in self.streams.iter_mut().flatten() {
-            subject.hear_progress(self.newest).await?;
+            subject.read_progress(self.newest).await?;
             for side in [&mut *subject, &mut *reference] {
                 side.hear_what_is_there(self.newest).await?;
             }
             for (number, expected) in &reference.transcript.watchers {
-                let answered = subject.transcript.watchers.get(number);
-                let answered = answered.expect("both have answered every request");
+                let actual = subject.transcript.watchers.get(number);
+                let actual = actual.expect("both have responded to every request");
                 count(expected, &mut self.reached);
-                if let Some(difference) = watch_difference(answered, expected) {
+                if let Some(difference) = watch_difference(actual, expected) {
                     return Err(difference.about(&format!("{:?}", expected.creation)));
                 }
             }
@@ -220,24 +220,21 @@ impl Watchers {
         let deadline = Instant::now() + DELIVERY_LIMIT;
         let last = |history: &[Event]| history.last().map_or(1, |it| key_and_revision(it).1);
         while last(&self.history) < self.newest {
-            let heard = self.witness.next(deadline).await;
-            match heard {
+            let received = self.witness.next(deadline).await;
+            match received {
                 Ok(Some(response)) => self.history.extend(response.events),
                 other => {
-                    return Err(broken("etcd", &format!("the witness heard {other:?}")));
+                    return Err(violated("etcd", &format!("the witness got {other:?}")));
                 }
             }
         }
         Ok(())
     }
 
-    /// A watcher that was just started at the newest revision has heard of it: then the server has gone
-    /// through all that were behind, as often as its batches of revisions may need.
-    async fn lead_all_up_to_the_present(
-        &mut self,
-        servers: &mut Both<'_>,
-    ) -> Result<(), Difference> {
-        if !std::mem::take(&mut self.some_may_be_behind) || self.newest <= self.compacted.max(1) {
+    /// Waits until a new watcher at the newest revision gets its event, as often as there may be batches of
+    /// revisions. Then the server has gone through all unsynced watchers.
+    async fn sync_all_watchers(&mut self, servers: &mut Both<'_>) -> Result<(), Difference> {
+        if !std::mem::take(&mut self.some_may_be_unsynced) || self.newest <= self.compacted.max(1) {
             return Ok(());
         }
         let revisions = self.newest - self.compacted.max(1);
@@ -250,13 +247,13 @@ impl Watchers {
                     ..WatchCreateRequest::default()
                 };
                 let probe = WatchStream::open(server, create(newest)).await;
-                let mut probe = probe.map_err(|status| broken(name, &format!("{status:?}")))?;
+                let mut probe = probe.map_err(|status| violated(name, &format!("{status:?}")))?;
                 let deadline = Instant::now() + DELIVERY_LIMIT;
                 loop {
                     match probe.next(deadline).await {
                         Ok(Some(response)) if response.events.is_empty() => {}
                         Ok(Some(_)) => break,
-                        other => return Err(broken(name, &format!("a probe heard {other:?}"))),
+                        other => return Err(violated(name, &format!("a probe got {other:?}"))),
                     }
                 }
             }
@@ -264,8 +261,8 @@ impl Watchers {
         Ok(())
     }
 
-    /// Brings the reference up to the present, and with `settled` the subject too; otherwise takes only what
-    /// the subject has delivered by now.
+    /// Reads from the reference until it has sent everything, and with `settled` from the subject, too. Otherwise
+    /// reads only what the subject has already sent.
     pub(crate) async fn before_restart(&mut self, settled: bool) -> Result<(), Difference> {
         if settled {
             return self.settle().await;
@@ -278,7 +275,7 @@ impl Watchers {
         Ok(())
     }
 
-    /// Opens all streams anew, on both servers, with every watcher going on where it stopped.
+    /// Reopens all streams on both servers and resumes every watcher.
     pub(crate) async fn after_restart(
         &mut self,
         [subject, reference]: Both<'_>,
@@ -296,14 +293,14 @@ impl Watchers {
                     both.iter().all(|it| it.is_alive()) && !both[0].creation.starts_too_early()
                 })
                 .collect();
-            // Nobody can ask for id 0; it is given to the first.
+            // No request can ask for id 0; the first watcher gets it.
             going_on.sort_by_key(|[watcher, _]| watcher.created.watch_id != 0);
             for both in going_on {
                 for (side, watcher) in sides.iter_mut().zip(both) {
                     let request = create(watcher.resumption());
                     let creation = self.creation_of(&request);
-                    side.say(&request, creation.as_ref(), false);
-                    side.hear_answers(self.newest).await?;
+                    side.send(&request, creation.as_ref(), false);
+                    side.read_responses(self.newest).await?;
                     if let Some(resumed) = side.transcript.by_id_mut(watcher.created.watch_id) {
                         resumed.continue_from(watcher);
                     }
@@ -311,15 +308,15 @@ impl Watchers {
             }
             self.streams[index] = Some(sides);
         }
-        self.some_may_be_behind = self.streams.iter().any(Option::is_some);
+        self.some_may_be_unsynced = self.streams.iter().any(Option::is_some);
         Ok(())
     }
 
-    /// Compares all that is left, and waits a little for what should not come.
+    /// Compares the rest, and waits shortly for unexpected events.
     pub(crate) async fn finish(&mut self, mut servers: Both<'_>) -> Result<(), Difference> {
-        self.lead_all_up_to_the_present(&mut servers).await?;
+        self.sync_all_watchers(&mut servers).await?;
         self.settle().await?;
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(QUIET_TIME).await;
         self.settle().await
     }
 }
@@ -334,28 +331,28 @@ impl Side {
         let stream = WatchStream::open(server, create(fence.request.clone())).await;
         let mut side = Self {
             name,
-            stream: stream.map_err(|status| broken(name, &format!("{status:?}")))?,
+            stream: stream.map_err(|status| violated(name, &format!("{status:?}")))?,
             transcript: Transcript::new(),
         };
-        side.transcript.ask(fence.clone());
-        side.hear_answers(newest).await?;
+        side.transcript.add_request(fence.clone());
+        side.read_responses(newest).await?;
         Ok(side)
     }
 
-    /// Sends a request, and notes what it changes. `creation` is what it asks for, if it asks for a watcher.
-    fn say(&mut self, request: &WatchRequest, creation: Option<&Creation>, abruptly: bool) {
-        self.stream.say(request.clone());
+    /// Sends a request and records its effect. `creation` is set if it creates a watcher.
+    fn send(&mut self, request: &WatchRequest, creation: Option<&Creation>, abruptly: bool) {
+        self.stream.send(request.clone());
         match &request.request_union {
             Some(RequestUnion::CreateRequest(_)) => {
-                let creation = creation.expect("the creation that is asked for");
-                self.transcript.ask(creation.clone());
+                let creation = creation.expect("the requested creation");
+                self.transcript.add_request(creation.clone());
             }
             Some(RequestUnion::CancelRequest(request)) => {
                 if let Some(watcher) = self.transcript.by_id_mut(request.watch_id) {
                     watcher.cut_short |= abruptly;
                 }
             }
-            Some(RequestUnion::ProgressRequest(_)) => self.transcript.progress_is_asked_for = true,
+            Some(RequestUnion::ProgressRequest(_)) => self.transcript.progress_is_requested = true,
             None => {}
         }
     }
@@ -364,16 +361,16 @@ impl Side {
         let shown = format!("{response:?}");
         self.transcript.take(response, newest).map_err(|promise| {
             let shown: String = shown.chars().take(CHARACTERS_SHOWN).collect();
-            broken(self.name, &format!("{promise}, in {shown}"))
+            violated(self.name, &format!("{promise}, in {shown}"))
         })
     }
 
-    async fn hear_answers(&mut self, newest: i64) -> Result<(), Difference> {
+    async fn read_responses(&mut self, newest: i64) -> Result<(), Difference> {
         let deadline = Instant::now() + DELIVERY_LIMIT;
-        while !self.transcript.has_answered_all() {
+        while !self.transcript.has_all_responses() {
             match self.stream.next(deadline).await {
                 Ok(Some(response)) => self.take(response, newest)?,
-                other => return Err(broken(self.name, &format!("no answer but {other:?}"))),
+                other => return Err(violated(self.name, &format!("no response but {other:?}"))),
             }
         }
         Ok(())
@@ -392,9 +389,9 @@ impl Side {
             );
             match self.stream.next(deadline).await {
                 Ok(Some(response)) => self.take(response, newest)?,
-                Ok(None) => return Err(broken(self.name, &lacking)),
+                Ok(None) => return Err(violated(self.name, &lacking)),
                 Err(status) => {
-                    return Err(broken(
+                    return Err(violated(
                         self.name,
                         &format!("{lacking}; ended with {status:?}"),
                     ));
@@ -404,47 +401,50 @@ impl Side {
     }
 
     async fn hear_what_is_there(&mut self, newest: i64) -> Result<(), Difference> {
-        while let Some(heard) = self.stream.next_at_once().await {
-            match heard {
+        while let Some(received) = self.stream.next_at_once().await {
+            match received {
                 Ok(response) => self.take(response, newest)?,
-                Err(status) => return Err(broken(self.name, &format!("ended with {status:?}"))),
+                Err(status) => return Err(violated(self.name, &format!("ended with {status:?}"))),
             }
         }
         Ok(())
     }
 
-    /// Where progress was asked for, the answer must come by now, if it is asked for often enough.
-    async fn hear_progress(&mut self, newest: i64) -> Result<(), Difference> {
-        let asked = std::mem::take(&mut self.transcript.progress_is_asked_for);
-        if !asked || self.stream.is_half_closed() || !self.transcript.owes_progress(newest) {
+    /// Requests progress again until each stream has the response that it must get.
+    async fn read_progress(&mut self, newest: i64) -> Result<(), Difference> {
+        let requested = std::mem::take(&mut self.transcript.progress_is_requested);
+        if !requested
+            || self.stream.is_half_closed()
+            || !self.transcript.must_report_progress(newest)
+        {
             return Ok(());
         }
         let give_up = Instant::now() + DELIVERY_LIMIT;
         while self.transcript.progress < newest {
             if Instant::now() > give_up {
-                return Err(broken(
+                return Err(violated(
                     self.name,
                     &format!("no progress to revision {newest}"),
                 ));
             }
-            self.stream.say(WatchRequest {
+            self.stream.send(WatchRequest {
                 request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
             });
             match self.stream.next(Instant::now() + RETRY).await {
                 Ok(Some(response)) => self.take(response, newest)?,
                 Ok(None) => {}
-                Err(status) => return Err(broken(self.name, &format!("ended with {status:?}"))),
+                Err(status) => return Err(violated(self.name, &format!("ended with {status:?}"))),
             }
         }
         Ok(())
     }
 }
 
-/// A promise that one server broke by itself, whatever the other did.
-fn broken(name: &str, what: &str) -> Difference {
+/// A guarantee that one server violated, regardless of the other.
+fn violated(name: &str, what: &str) -> Difference {
     Difference {
-        expected: "a watch that keeps its promises".to_owned(),
-        answered: format!("{name}: {what}"),
+        expected: "a watch without violations".to_owned(),
+        actual: format!("{name}: {what}"),
     }
 }
 
@@ -460,7 +460,7 @@ fn count(watcher: &Watcher, reached: &mut BTreeMap<String, u64>) {
     let mut add = |what: String| *reached.entry(what).or_insert(0) += 1;
     if watcher.settled == 0 && watcher.creation.request != inverted() {
         if watcher.created.canceled {
-            add(format!("watch refused {}", watcher.created.cancel_reason));
+            add(format!("watch rejected {}", watcher.created.cancel_reason));
         } else {
             add("watch created".to_owned());
         }
@@ -485,7 +485,7 @@ fn count(watcher: &Watcher, reached: &mut BTreeMap<String, u64>) {
 
 const DELIVERY_LIMIT: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_millis(20);
-const SILENCE: Duration = Duration::from_millis(300);
-/// Of how many revisions a server may bundle the events before it lets others have a turn.
+const QUIET_TIME: Duration = Duration::from_millis(300);
+/// The number of revisions whose events a server may send to one watcher before it serves others.
 const REVISIONS_OF_A_BATCH: i64 = 1000;
 const CHARACTERS_SHOWN: usize = 2000;

@@ -3,15 +3,14 @@
 use std::net::SocketAddr;
 
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
+use metastore_test_support::connection::{Connection, single_threaded_runtime};
 use tokio::task::JoinSet;
 
-use crate::cluster::connection::{Connection, single_threaded_runtime};
-
-/// Puts each key once, and returns the newest revision.
+/// Puts each key once; returns the newest revision.
 ///
 /// # Panics
 ///
-/// When a transaction is refused.
+/// If a transaction fails.
 pub(crate) fn put_every_key(address: SocketAddr) -> i64 {
     single_threaded_runtime().block_on(async {
         let connection = Connection::open(address).await.expect("a ready server");
@@ -21,10 +20,10 @@ pub(crate) fn put_every_key(address: SocketAddr) -> i64 {
             writers.spawn(async move {
                 let mut newest = 0;
                 for batch in (writer..KEYS / TXN_PUTS).step_by(WRITERS) {
-                    let answer = connection.kv.txn(puts_of(batch)).await;
-                    let answer = answer.expect("a transaction of puts").into_inner();
-                    assert_eq!(answer.responses.len() as u64, TXN_PUTS);
-                    newest = answer.header.expect("a header").revision;
+                    let response = connection.kv.txn(puts_of(batch)).await;
+                    let response = response.expect("a transaction of puts").into_inner();
+                    assert_eq!(response.responses.len() as u64, TXN_PUTS);
+                    newest = response.header.expect("a header").revision;
                 }
                 newest
             });
@@ -62,7 +61,7 @@ fn puts_of(batch: u64) -> TxnRequest {
     }
 }
 
-/// Keys in the store.
+/// The number of keys.
 pub(crate) const KEYS: u64 = 1_000_000;
 
 const TXN_PUTS: u64 = 100;

@@ -1,4 +1,4 @@
-//! What a phase showed: its puts in order of latency, beside what the log waited for the disk.
+//! The results of a phase: the latencies of its puts, and the time that the log waited for the disk.
 
 use std::{fmt::Write, time::Duration};
 
@@ -7,21 +7,21 @@ use serde_json::Value;
 
 use crate::open_loop::Put;
 
-/// A time in which something went on, since the origin of the phase.
+/// Start and end of an activity, since the start of the phase.
 pub(crate) type Window = (Duration, Duration);
 
-/// One phase.
+/// The results of one phase.
 pub(crate) struct Findings {
     name: &'static str,
-    /// How long that which is named went on.
+    /// The duration of the activity that `name` describes.
     busy: Duration,
     checkpoints: usize,
-    /// Those that were due while it went on, quickest first.
+    /// The puts during the activity, fastest first.
     puts: Vec<Put>,
     syncs: Syncs,
 }
 
-/// What the log thread's counters said when the server stopped.
+/// The counters of the log thread when the server stopped.
 struct Syncs {
     batches: u64,
     p50: Duration,
@@ -30,7 +30,7 @@ struct Syncs {
 }
 
 impl Findings {
-    /// `stderr` is all that the server of this phase has said until its end.
+    /// `stderr` is the whole log of the server of this phase.
     pub(crate) fn of(
         name: &'static str,
         windows: &[Window],
@@ -52,17 +52,17 @@ impl Findings {
         }
     }
 
-    /// What went on.
+    /// The activity.
     pub(crate) fn name(&self) -> &str {
         self.name
     }
 
-    /// Checkpoints written in the life of the server of this phase.
+    /// The number of checkpoints that the server of this phase wrote.
     pub(crate) fn checkpoints(&self) -> usize {
         self.checkpoints
     }
 
-    /// How far the puts at this quantile exceed the slowest fdatasync.
+    /// How much the latency at this quantile exceeds the slowest fdatasync.
     pub(crate) fn beyond_the_disk(&self, per_mille: usize) -> Duration {
         self.quantile(per_mille).saturating_sub(self.syncs.max)
     }
@@ -100,7 +100,7 @@ impl Findings {
         )
     }
 
-    /// Puts in each of the buckets the server uses for its syncs.
+    /// The number of puts in each histogram bucket of the server.
     fn counts(&self) -> Vec<usize> {
         let below = |micros| {
             self.puts
@@ -135,7 +135,7 @@ impl Syncs {
         let line = stderr
             .lines()
             .rfind(|line| line.contains(WRITTEN_LINE))
-            .expect("the server says at its end what its log did");
+            .expect("the server logs the counters of its log when it stops");
         let line: Value = serde_json::from_str(line).expect("a line of JSON");
         let number = |field: &str| {
             line[field]
@@ -151,7 +151,7 @@ impl Syncs {
     }
 }
 
-/// Three parts in Markdown: quantiles, histogram, the slowest. Times are in milliseconds where no unit is named.
+/// A report in Markdown: quantiles, histogram, slowest puts. Times without a unit are in milliseconds.
 pub(crate) fn report(phases: &[Findings]) -> String {
     let mut lines = vec![QUANTILES_HEAD.to_owned()];
     lines.extend(phases.iter().map(Findings::row));

@@ -1,7 +1,5 @@
 //! How long a put waits beyond its fdatasync while the server compacts, writes checkpoints, or serves a slow reader.
 
-#[path = "../cluster/mod.rs"]
-mod cluster;
 mod filling;
 mod findings;
 mod open_loop;
@@ -13,19 +11,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{
-    connection::{Connection, single_threaded_runtime},
-    server_process::ServerProcess,
-};
 use filling::KEYS;
 use findings::{Findings, Window};
 use metastore_proto::etcdserverpb::{CompactionRequest, RangeRequest};
+use metastore_test_support::{connection::single_threaded_runtime, server_process::ServerProcess};
 use open_loop::PHASE;
 use tonic::Code;
 
 #[test]
 #[ignore = "a measurement of about two minutes; run it on a quiet machine"]
-fn a_put_is_held_up_at_most_ten_milliseconds_beyond_its_fdatasync() {
+fn a_put_is_delayed_at_most_ten_milliseconds_beyond_its_fdatasync() {
     let mut server = ServerProcess::metastore(&[ROOM]);
     server.start();
     filling::put_every_key(server.client_address());
@@ -73,8 +68,8 @@ fn a_put_is_held_up_at_most_ten_milliseconds_beyond_its_fdatasync() {
     }
 }
 
-/// Starts the server on the data it has, puts while `disturb` does its work, and stops it, so that what the server says
-/// at its end is about this phase only.
+/// Starts the server, puts while `disturb` runs, and stops the server, so that its counters belong to this phase
+/// only.
 fn measure(
     name: &'static str,
     server: &mut ServerProcess,
@@ -93,7 +88,7 @@ fn measure(
 
 fn end(server: &mut ServerProcess) {
     let status = server.stop();
-    // It ends by the signal it was stopped with, after it has closed everything.
+    // After a clean stop it exits by the signal that it got.
     assert_eq!(status.signal(), Some(libc::SIGTERM), "ended with {status}");
 }
 
@@ -101,12 +96,10 @@ fn whole_phase() -> Window {
     (Duration::ZERO, PHASE)
 }
 
-/// Compacts everything older than `revision`, which is a million versions when each key has been written twice.
+/// Compacts to `revision`. That deletes a million versions if each key was written twice.
 fn compact(server: &ServerProcess, origin: Instant, revision: i64) -> Window {
     single_threaded_runtime().block_on(async {
-        let mut connection = Connection::open(server.client_address())
-            .await
-            .expect("a ready server");
+        let mut connection = server.connect().await;
         let begin = origin.elapsed();
         let request = CompactionRequest {
             revision,
@@ -119,18 +112,16 @@ fn compact(server: &ServerProcess, origin: Instant, revision: i64) -> Window {
             revision: revision - 1,
             ..RangeRequest::default()
         };
-        let refused = connection.kv.range(old).await.expect_err("it is gone");
-        assert_eq!(refused.code(), Code::OutOfRange);
+        let rejected = connection.kv.range(old).await.expect_err("it is gone");
+        assert_eq!(rejected.code(), Code::OutOfRange);
         (begin, end)
     })
 }
 
-/// Asks for all keys, takes the first chunk, reads nothing for ten seconds, and reads the rest when the puts are over.
+/// Starts a range stream of all keys, reads its first chunk, and reads the rest only when the puts are over.
 fn hold_a_view(server: &ServerProcess, origin: Instant) -> Vec<Window> {
     single_threaded_runtime().block_on(async {
-        let mut connection = Connection::open(server.client_address())
-            .await
-            .expect("a ready server");
+        let mut connection = server.connect().await;
         let everything = RangeRequest {
             key: vec![0],
             range_end: vec![0],
@@ -174,7 +165,7 @@ fn hold_a_view(server: &ServerProcess, origin: Instant) -> Vec<Window> {
     })
 }
 
-/// Looks for the unfinished file of a checkpoint until the puts are over.
+/// Polls for an unfinished checkpoint file until the puts are over.
 fn watch_checkpoints(server: &ServerProcess, origin: Instant) -> Vec<Window> {
     let folder = server.data_dir().join("member/snap");
     let mut windows: Vec<Window> = Vec::new();
@@ -203,9 +194,9 @@ fn sleep_until(when: Instant) {
 
 const HELD_UP_MAX: Duration = Duration::from_millis(10);
 const VIEW_HELD: Duration = Duration::from_secs(10);
-/// From the start of the server to the first put.
+/// Time between the start of the server and the first put.
 const SETTLING: Duration = Duration::from_secs(2);
-/// From the first put to what disturbs.
+/// Time between the first put and the activity.
 const QUIET_BEFORE: Duration = Duration::from_secs(1);
 const AFTER_THE_PUTS: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(10);

@@ -1,4 +1,4 @@
-//! Puts at a fixed rate, whatever the server does: a put that had to wait counts from when it was due.
+//! Puts at a fixed rate (open loop): the latency of a delayed put counts from the time when it was due.
 
 use std::{
     net::SocketAddr,
@@ -8,6 +8,7 @@ use std::{
 };
 
 use metastore_proto::etcdserverpb::PutRequest;
+use metastore_test_support::connection::{Connection, single_threaded_runtime};
 use tokio::{
     sync::{
         Mutex,
@@ -16,25 +17,24 @@ use tokio::{
     task::LocalSet,
 };
 
-use crate::cluster::connection::{Connection, single_threaded_runtime};
 use crate::filling::{KEYS, key, value};
 
 /// One acknowledged put.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Put {
-    /// When it was to be sent, since the origin of the phase.
+    /// When it was due, since the start of the phase.
     pub(crate) due: Duration,
-    /// How much later than that this process sent it.
+    /// How much later this process sent it.
     pub(crate) sent_late: Duration,
-    /// From when it was due to its answer.
+    /// From the time when it was due to its response.
     pub(crate) latency: Duration,
 }
 
-/// Puts every millisecond from `origin` on, for the time of a phase, and returns when all are answered.
+/// Puts every millisecond from `origin` on for one phase, and waits for all responses.
 ///
 /// # Panics
 ///
-/// When a put is refused.
+/// If a put fails.
 pub(crate) fn drive(address: SocketAddr, origin: Instant) -> Vec<Put> {
     let local = LocalSet::new();
     single_threaded_runtime().block_on(local.run_until(async {
@@ -44,7 +44,7 @@ pub(crate) fn drive(address: SocketAddr, origin: Instant) -> Vec<Put> {
         }
         assert!(Instant::now() < origin, "connecting took too long");
         let (sender, queue) = unbounded_channel();
-        // A thread of its own: timers of the runtime are coarser than what is measured.
+        // A separate thread, since the runtime's timers are too coarse.
         let clock = thread::spawn(move || {
             for number in 0..PUTS {
                 let due = origin + PUT_INTERVAL * number;
@@ -64,7 +64,7 @@ pub(crate) fn drive(address: SocketAddr, origin: Instant) -> Vec<Put> {
             puts.extend(slot.await.expect("every put succeeds"));
         }
         clock.join().expect("the clock ends");
-        assert_eq!(puts.len(), PUTS as usize, "every put was answered");
+        assert_eq!(puts.len(), PUTS as usize, "every put has a response");
         puts
     }))
 }
@@ -86,9 +86,9 @@ async fn serve(
             ..PutRequest::default()
         };
         let sent_late = due.elapsed();
-        let answer = connection.kv.put(request).await;
+        let response = connection.kv.put(request).await;
         let latency = due.elapsed();
-        answer.unwrap_or_else(|status| panic!("put {number}: {status}"));
+        response.unwrap_or_else(|status| panic!("put {number}: {status}"));
         puts.push(Put {
             due: due - origin,
             sent_late,
@@ -97,7 +97,7 @@ async fn serve(
     }
 }
 
-/// How long puts come.
+/// The duration of a phase.
 pub(crate) const PHASE: Duration = Duration::from_secs(12);
 
 const PUT_INTERVAL: Duration = Duration::from_millis(1);
@@ -105,5 +105,5 @@ const PUT_INTERVAL: Duration = Duration::from_millis(1);
 const PUTS: u32 = (PHASE.as_millis() / PUT_INTERVAL.as_millis()) as u32;
 const CONNECTIONS: usize = 4;
 const SLOTS: usize = 20;
-/// A prime, so that the puts are spread over all keys.
+/// A prime spreads the puts over all keys.
 const KEY_STRIDE: u64 = 611_953;

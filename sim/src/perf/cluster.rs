@@ -1,55 +1,57 @@
-//! Members and clients on a queue of events, in virtual time that is exact to the nanosecond.
+//! Members and clients on an event queue, in virtual time that is exact to the nanosecond.
 //!
-//! The simulated runtime is not used here: its sleeps have a grain of a millisecond, and the way between two machines of
-//! a zone takes a twentieth of one. Members are the same, and driven through the same door.
+//! The simulated runtime is not used here: its timers have a resolution of a millisecond, and a message within a zone
+//! takes a twentieth of that. The members are the same, with the same inputs and outputs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
-use metastore_core::command::Request;
-use metastore_core::compactor::AutoCompaction;
-use metastore_core::input::{Input, Proposal};
-use metastore_core::member::{Member, Recovered, Settings, Sizes};
-use metastore_core::output::{DiskOp, Output};
-use metastore_core::plant::Planted;
+use metastore_core::api::command::Request;
+use metastore_core::config::AutoCompaction;
+use metastore_core::member::{Input, InputBatch};
+use metastore_core::member::{Member, Recovered};
+use metastore_core::config::{MemberConfig, MemberLimits};
+use metastore_core::raft::disk_op::DiskOp;
+use metastore_core::member::Output;
+use metastore_core::failpoint::Failpoints;
 use metastore_core::raft::PeerMessage;
-use metastore_core::wal::Record;
+use metastore_core::storage::wal::Record;
 use metastore_proto::etcdserverpb::PutRequest;
 
-use super::shape::{Shape, WITHIN_ZONE, sync, with_jitter};
-use crate::dice::Dice;
+use super::topology::{Topology, WITHIN_ZONE, sync, with_jitter};
+use crate::runner::rng::Rng;
 
-/// What a client asks for.
+/// The kinds of requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ask {
     Put,
     Read,
 }
 
-/// One question that was answered.
+/// A completed request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Done {
     pub(crate) client: usize,
     pub(crate) asked: Duration,
     pub(crate) answered: Duration,
-    /// Whether it did what was asked for.
+    /// Whether it succeeded.
     pub(crate) well: bool,
 }
 
-/// What happens at a time.
+/// The events of the queue.
 enum Event {
     Arrives(u64, Call),
-    /// The member's thread takes what waits for it.
+    /// The member's thread handles its inbox.
     Step(u64),
     Alarm(u64),
     Synced(u64),
-    /// Records that nobody waits for go to the disk.
+    /// Records that do not need a sync are written.
     Flush(u64),
     Answered(usize, bool),
 }
 
-/// What waits for a member.
+/// What waits in a member's inbox.
 enum Call {
     Peer(u64, PeerMessage),
     Client(usize, Ask),
@@ -67,7 +69,7 @@ struct Node {
     step_at: Option<Duration>,
     alarm: Option<Duration>,
     next_token: u64,
-    waiting: BTreeMap<u64, usize>,
+    pending: BTreeMap<u64, usize>,
     log: Log,
 }
 
@@ -77,22 +79,22 @@ struct Log {
     bytes: u64,
     last_ticket: u64,
     urgent: bool,
-    /// The ticket that the sync under way confirms.
+    /// The ticket that the current sync confirms.
     syncing: Option<u64>,
 }
 
-/// See the module.
+/// Members and clients on an event queue.
 pub(crate) struct Cluster {
-    shape: Shape,
-    dice: Dice,
+    topology: Topology,
+    rng: Rng,
     now: Duration,
     next: u64,
     events: BTreeMap<u64, Event>,
     queue: BinaryHeap<Reverse<(Duration, u64)>>,
     nodes: BTreeMap<u64, Node>,
-    /// When the last letter of a way has left, and when it arrives: a connection keeps the order.
-    ways: BTreeMap<(u64, u64), (Duration, Duration)>,
-    /// Where each client asks, and since when.
+    /// When the last message of a link was sent, and when it arrives. A connection keeps the order.
+    routes: BTreeMap<(u64, u64), (Duration, Duration)>,
+    /// The member that each client asks, and since when.
     clients: Vec<(u64, Duration)>,
     done: Vec<Done>,
     puts: u64,
@@ -100,22 +102,22 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// A cluster whose first member leads.
-    pub(crate) fn new(shape: Shape, members: u64, seed: u64) -> Self {
+    pub(crate) fn new(topology: Topology, members: u64, seed: u64) -> Self {
         let mut cluster = Self {
-            shape,
-            dice: Dice::new(seed, "performance"),
+            topology,
+            rng: Rng::new(seed, "performance"),
             now: Duration::ZERO,
             next: 0,
             events: BTreeMap::new(),
             queue: BinaryHeap::new(),
             nodes: BTreeMap::new(),
-            ways: BTreeMap::new(),
+            routes: BTreeMap::new(),
             clients: Vec::new(),
             done: Vec::new(),
             puts: 0,
         };
         for id in 1..=members {
-            let settings = settings(id, members, cluster.dice.roll());
+            let settings = settings(id, members, cluster.rng.next_u64());
             let member = Member::new(settings, Recovered::default(), Duration::ZERO);
             let member = member.expect("an empty disk can be read");
             let node = Node {
@@ -125,7 +127,7 @@ impl Cluster {
                 step_at: None,
                 alarm: None,
                 next_token: 0,
-                waiting: BTreeMap::new(),
+                pending: BTreeMap::new(),
                 log: Log::default(),
             };
             cluster.nodes.insert(id, node);
@@ -144,7 +146,7 @@ impl Cluster {
                 None => {}
             }
         }
-        panic!("nobody comes to lead");
+        panic!("no member becomes the leader");
     }
 
     /// The leader that all members know.
@@ -159,40 +161,40 @@ impl Cluster {
         self.now
     }
 
-    /// The machine of a member is gone, and nobody is told.
+    /// The node of a member fails, and nobody is told.
     pub(crate) fn stop(&mut self, id: u64) {
         self.nodes.remove(&id);
     }
 
-    /// A client that talks to this member.
+    /// A client of this member.
     pub(crate) fn client(&mut self, member: u64) -> usize {
         self.clients.push((member, Duration::ZERO));
         self.clients.len() - 1
     }
 
-    /// A client asks its member.
+    /// A client sends a request to its member.
     pub(crate) fn ask(&mut self, client: usize, ask: Ask) {
         let (member, since) = &mut self.clients[client];
         *since = self.now;
-        let (member, takes) = (*member, with_jitter(WITHIN_ZONE, &mut self.dice));
+        let (member, takes) = (*member, with_jitter(WITHIN_ZONE, &mut self.rng));
         let call = Call::Client(client, ask);
         self.at(self.now + takes, Event::Arrives(member, call));
     }
 
-    /// Goes on until something is answered, or until this time.
+    /// Continues until a request is completed, or until this time.
     pub(crate) fn answers_until(&mut self, end: Duration) -> Vec<Done> {
-        while self.done.is_empty() && self.happen(end) {}
+        while self.done.is_empty() && self.run_scheduled(end) {}
         std::mem::take(&mut self.done)
     }
 
-    /// Goes on until this time; what is answered meanwhile nobody wants to know.
+    /// Continues until this time. Completed requests are dropped.
     pub(crate) fn run_until(&mut self, end: Duration) {
-        while self.happen(end) {}
+        while self.run_scheduled(end) {}
         self.done.clear();
         self.now = self.now.max(end);
     }
 
-    /// Whether all members have come to one state.
+    /// Whether all members have the same state.
     pub(crate) fn agrees(&self) -> bool {
         let state = |node: &Node| (node.member.published().applied, node.member.state_hash());
         let mut all = self.nodes.values().map(state);
@@ -210,15 +212,15 @@ impl Cluster {
         self.at(self.now, Event::Arrives(id, call));
     }
 
-    /// The next event, if it comes by this time.
-    fn happen(&mut self, end: Duration) -> bool {
+    /// Handles the next event, if it is due by this time.
+    fn run_scheduled(&mut self, end: Duration) -> bool {
         let due = self.queue.peek().is_some_and(|it| it.0.0 <= end);
         let Some(Reverse((time, number))) = due.then(|| self.queue.pop()).flatten() else {
             return false;
         };
         self.now = time;
         let event = self.events.remove(&number);
-        match event.expect("what is in the queue is there") {
+        match event.expect("every queued event exists") {
             Event::Arrives(id, call) => {
                 if let Some(node) = self.nodes.get_mut(&id) {
                     node.inbox.push(call);
@@ -247,7 +249,7 @@ impl Cluster {
         true
     }
 
-    /// The member's thread goes on as soon as it can. While a sync is under way, proposals alone do not wake it.
+    /// Schedules the next step of the member's thread. During a sync proposals alone do not wake it.
     fn wake(&mut self, id: u64) {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
@@ -293,7 +295,7 @@ impl Cluster {
         match output {
             Output::Send { to, message } => self.send(id, to, ready, message),
             Output::Answer { token, answer } => self.answer(id, token, ready, answer.is_ok()),
-            Output::BarrierPassed { tokens, result } => {
+            Output::ReadIndexReached { tokens, result } => {
                 for token in tokens {
                     self.answer(id, token, ready, result.is_ok());
                 }
@@ -317,8 +319,8 @@ impl Cluster {
                 let written = Call::Checkpointed(checkpoint.index);
                 self.at(ready + CHECKPOINT, Event::Arrives(id, written));
             }
-            Output::Removed | Output::Corrupt { .. } | Output::Acquitted => {
-                panic!("m{id} takes no part any more")
+            Output::Removed | Output::Corrupt { .. } | Output::CorruptionCleared => {
+                panic!("m{id} was removed or is corrupt")
             }
             _ => {}
         }
@@ -328,9 +330,9 @@ impl Cluster {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         let length = bytes.len() as u64 + ENVELOPE;
-        let takes = with_jitter(self.shape.one_way(from, to), &mut self.dice);
-        let on_the_wire = length * 1_000_000_000 / self.shape.bytes_per_second();
-        let (left, arrived) = self.ways.entry((from, to)).or_default();
+        let takes = with_jitter(self.topology.one_way(from, to), &mut self.rng);
+        let on_the_wire = length * 1_000_000_000 / self.topology.bytes_per_second();
+        let (left, arrived) = self.routes.entry((from, to)).or_default();
         *left = ready.max(*left) + Duration::from_nanos(on_the_wire);
         *arrived = (*left + takes).max(*arrived);
         let at = *arrived;
@@ -339,14 +341,14 @@ impl Cluster {
 
     fn answer(&mut self, id: u64, token: u64, ready: Duration, well: bool) {
         let node = self.nodes.get_mut(&id);
-        let client = node.and_then(|node| node.waiting.remove(&token));
+        let client = node.and_then(|node| node.pending.remove(&token));
         if let Some(client) = client {
-            let takes = with_jitter(WITHIN_ZONE, &mut self.dice);
+            let takes = with_jitter(WITHIN_ZONE, &mut self.rng);
             self.at(ready + takes, Event::Answered(client, well));
         }
     }
 
-    /// Begins to sync whatever waits, unless a sync is under way.
+    /// Begins to sync what waits, unless a sync is in progress.
     fn write(&mut self, id: u64, lazy: bool) {
         let Some(Node {
             log, busy_until, ..
@@ -358,7 +360,7 @@ impl Cluster {
         if log.syncing.is_some() || !log.urgent {
             return;
         }
-        let takes = sync(log.bytes, &mut self.dice);
+        let takes = sync(log.bytes, &mut self.rng);
         log.syncing = Some(log.last_ticket);
         (log.bytes, log.urgent) = (0, false);
         let at = (*busy_until).max(self.now) + takes;
@@ -374,46 +376,36 @@ impl Cluster {
     }
 }
 
-/// As the server hands them over: confirmations, then letters, then all proposals and all reads at once.
+/// The inputs of one step, in the order that the server uses.
 fn inputs(node: &mut Node, calls: Vec<Call>, puts: &mut u64) -> Vec<Input> {
-    let (mut inputs, mut letters) = (Vec::new(), Vec::new());
-    let (mut proposals, mut tokens) = (Vec::new(), Vec::new());
+    let mut batch = InputBatch::default();
     for call in calls {
         match call {
-            Call::Written(up_to) => inputs.push(Input::Written {
+            Call::Written(up_to) => batch.push(Input::Written {
                 up_to,
                 result: Ok(()),
             }),
-            Call::Checkpointed(index) => inputs.push(Input::Checkpointed {
+            Call::Checkpointed(index) => batch.push(Input::Checkpointed {
                 index,
                 result: Ok(1),
             }),
-            Call::Peer(from, message) => letters.push(Input::Peer { from, message }),
-            Call::Transfer(to) => letters.push(Input::TransferLeader { token: 0, to }),
+            Call::Peer(from, message) => batch.push(Input::Peer { from, message }),
+            Call::Transfer(to) => batch.push(Input::TransferLeader { token: 0, to }),
             Call::Tick => {}
             Call::Client(client, ask) => {
                 node.next_token += 1;
-                node.waiting.insert(node.next_token, client);
+                node.pending.insert(node.next_token, client);
                 match ask {
-                    Ask::Read => tokens.push(node.next_token),
+                    Ask::Read => batch.read(node.next_token),
                     Ask::Put => {
                         *puts += 1;
-                        proposals.push(Proposal {
-                            token: node.next_token,
-                            command: Request::Put(put(*puts)).into(),
-                        });
+                        batch.propose(node.next_token, Request::Put(put(*puts)).into());
                     }
                 }
             }
         }
     }
-    inputs.extend(letters);
-    inputs.extend((!proposals.is_empty()).then_some(Input::Propose(proposals)));
-    inputs.extend((!tokens.is_empty()).then_some(Input::Barrier { tokens }));
-    if inputs.is_empty() {
-        inputs.push(Input::Tick);
-    }
-    inputs
+    batch.into_inputs().into_iter().flatten().collect()
 }
 
 /// A key of 16 bytes out of ten thousand, and a value of 256.
@@ -425,9 +417,9 @@ fn put(number: u64) -> PutRequest {
     }
 }
 
-fn settings(id: u64, members: u64, seed: u64) -> Settings {
+fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
     let urls = |id: u64| (id, vec![format!("http://m{id}")]);
-    Settings {
+    MemberConfig {
         id,
         initial_members: (1..=members).map(urls).collect(),
         known_members: BTreeMap::new(),
@@ -443,19 +435,19 @@ fn settings(id: u64, members: u64, seed: u64) -> Settings {
         learners_max: 1,
         strict_reconfiguration: true,
         comparison_interval: None,
-        sizes: Sizes::default(),
+        limits: MemberLimits::default(),
         lease_record_interval: None,
         seed,
         incarnation: 1,
-        planted: Planted::default(),
+        failpoints: Failpoints::default(),
     }
 }
 
-/// What a step of a member's thread costs, and each thing that it takes: as measured of the core, alone on a processor.
+/// The cost of a step of a member's thread, and of each input in it, as measured of the core alone on a processor.
 const STEP: Duration = Duration::from_micros(5);
 const PER_CALL: Duration = Duration::from_micros(1);
-/// How long records wait that nobody asked to have synced.
+/// How long records wait that do not need a sync.
 const LAZY_DELAY: Duration = Duration::from_millis(50);
 const CHECKPOINT: Duration = Duration::from_millis(50);
-/// Bytes of frames and headers around a letter.
+/// Bytes of frames and headers around a message.
 const ENVELOPE: u64 = 100;

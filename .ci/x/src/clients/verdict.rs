@@ -86,7 +86,7 @@ impl Expectations {
     }
 
     /// Compares the list with what happened. It has to be exact both ways, so that it stays true.
-    pub(super) fn judge(&self, ended: &[Ended]) -> Tally {
+    pub(super) fn check(&self, ended: &[Ended]) -> Tally {
         let mut tally = Tally::default();
         for Ended { name, passed } in ended {
             match (passed, self.0.get(name)) {
@@ -171,7 +171,7 @@ mod tests {
             .lines()
             .map(|line| Ended::parse(line).expect("an end"))
             .collect();
-        let tally = Expectations::parse(list).expect("a list").judge(&ended);
+        let tally = Expectations::parse(list).expect("a list").check(&ended);
         (tally.to_string(), tally.findings.len())
     }
 

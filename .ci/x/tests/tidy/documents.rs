@@ -1,4 +1,4 @@
-//! What prose may say: paths that exist, and nothing about the machine it was written on.
+//! What prose may say: paths that exist, and nothing about the machine it was written on. How long it may be.
 
 use crate::Finding;
 use crate::tree::Tree;
@@ -11,8 +11,13 @@ pub(crate) const DOCUMENTS: &[&str] = &[
     "benches/RESULTS.md",
     "fuzz/README.md",
     "sim/BUGS.md",
+    "sim/FAULTS.md",
     "sim/README.md",
+    "sim/checkers/README.md",
 ];
+/// Words that a document may have, counted as `wc -w` does. Details belong to the docs of the modules.
+const WORDS_MAX: &[(&str, usize)] = &[("ARCHITECTURE.md", 1500)];
+
 /// Endings by which a word in backticks is taken for a file.
 const ENDINGS: &[&str] = &[".rs", ".toml", ".md", ".proto", ".yml"];
 
@@ -50,6 +55,20 @@ pub(crate) fn missing_paths(tree: &Tree) -> Vec<Finding> {
                     format!("{word} does not exist"),
                 ));
             }
+        }
+    }
+    findings
+}
+
+/// Documents that are longer than they may be.
+pub(crate) fn too_long(tree: &Tree) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (document, limit) in WORDS_MAX {
+        let text = tree.text(document).unwrap_or_default();
+        let count = text.split_whitespace().count();
+        if count > *limit {
+            let message = format!("{count} words, {limit} are allowed");
+            findings.push(Finding::at(document, 0, message));
         }
     }
     findings
@@ -122,7 +141,7 @@ fn words(text: &str) -> Vec<(usize, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DOCUMENTS, MACHINE_FOLDERS, machine_paths, missing_paths};
+    use super::{DOCUMENTS, MACHINE_FOLDERS, WORDS_MAX, machine_paths, missing_paths, too_long};
     use crate::tree::Tree;
 
     fn count(text: &str) -> usize {
@@ -158,6 +177,15 @@ mod tests {
             "```sh\ncurl http://127.0.0.1:2379/version\n```",
         ] {
             assert_eq!(count(text), 0, "{text}");
+        }
+    }
+
+    #[test]
+    fn one_word_too_many_is_found() {
+        for (document, limit) in WORDS_MAX {
+            let count = |words| too_long(&Tree::of(&[(*document, &"a ".repeat(words))])).len();
+            assert_eq!(count(*limit), 0, "{document}");
+            assert_eq!(count(*limit + 1), 1, "{document}");
         }
     }
 

@@ -8,17 +8,22 @@ pub(crate) const LONG_FILES: &[(&str, usize)] = &[];
 /// Functions longer than a function may be, as `path::name`, with their exact lengths.
 pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
     (
-        "core/src/raft/executor/tests/cost.rs::cost_of_the_hot_paths",
+        "core/src/raft/runtime/tests/cost.rs::cost_of_the_hot_paths",
         77,
     ),
     ("core/src/mvcc/model.rs::read", 75),
-    ("core/src/mvcc/tests.rs::tell", 86),
     (
-        "core/src/mvcc/tests.rs::the_store_agrees_with_the_model",
+        "core/src/mvcc/tests/against_model.rs::the_store_agrees_with_the_model",
         72,
     ),
-    ("shell/tests/refusals.rs::refusals_of_single_requests", 92),
-    ("shell/tests/refusals.rs::refusals_of_transactions", 148),
+    (
+        "shell/tests/integration/api/errors/cases.rs::errors_of_single_requests",
+        92,
+    ),
+    (
+        "shell/tests/integration/api/errors/cases.rs::errors_of_transactions",
+        148,
+    ),
     (
         "shell/src/config/tests/flags.rs::malformed_command_lines_end_with_their_code",
         77,
@@ -41,29 +46,35 @@ pub(crate) const IMPORTS: &[Exception] = &[
         why: "part of what an id of a new member is made of, as etcd makes it; a taken id is refused",
     },
     Exception {
-        file: "core/src/raft/executor/wake.rs",
+        file: "core/src/raft/runtime/wake.rs",
         path: "std::thread",
         why: "asserts that a waker is used on the executor's own thread; starts none",
     },
     Exception {
-        file: "core/src/raft/executor/tests.rs",
+        file: "core/src/raft/runtime/tests.rs",
         path: "std::thread",
         why: "shows that a waker refuses a second thread",
     },
     Exception {
-        file: "core/src/raft/executor/tests/cost.rs",
+        file: "core/src/raft/runtime/tests/cost.rs",
         path: "std::time::Instant",
         why: "an ignored test that measures",
     },
     Exception {
-        file: "core/src/work/tests/cost.rs",
+        file: "core/src/mvcc/work/tests/cost.rs",
         path: "std::time::Instant",
         why: "an ignored test that measures",
     },
 ];
 
 /// Roots of crates that cannot forbid unsafe code.
-pub(crate) const UNSAFE_CRATES: &[(&str, &str)] = &[(
-    "benches/src/main.rs",
-    "asks the kernel for a scheduling class",
-)];
+pub(crate) const UNSAFE_CRATES: &[(&str, &str)] = &[
+    (
+        "benches/src/main.rs",
+        "asks the kernel for a scheduling class",
+    ),
+    (
+        "shell/tests/support/src/lib.rs",
+        "sets limits of a child between its fork and its exec",
+    ),
+];

@@ -44,9 +44,9 @@ const BANS: &[Ban] = &[
     },
     Ban {
         inside: &[""],
-        except: &["core/src/codec.rs", "core/src/codec/"],
+        except: &["core/src/storage/codec.rs", "core/src/storage/codec/"],
         paths: &["bincode"],
-        why: "one module knows bincode: core/src/codec.rs",
+        why: "one module knows bincode: core/src/storage/codec.rs",
     },
     Ban {
         inside: &["shell/src/"],
@@ -60,7 +60,63 @@ const BANS: &[Ban] = &[
         paths: &["madsim", "madsim_tokio"],
         why: "the simulator does not leak into the product",
     },
+    Ban {
+        inside: &[
+            "shell/src/config",
+            "shell/src/disk",
+            "shell/src/logging",
+            "shell/src/memory",
+            "shell/src/transport",
+        ],
+        except: &[],
+        paths: &[
+            "crate::member",
+            "crate::peers",
+            "crate::cluster",
+            "crate::grpc",
+            "crate::http",
+            "crate::server",
+        ],
+        why: SHELL_LAYERS,
+    },
+    Ban {
+        inside: &["shell/src/member"],
+        except: &[],
+        paths: &[
+            "crate::peers",
+            "crate::cluster",
+            "crate::grpc",
+            "crate::http",
+            "crate::server",
+        ],
+        why: SHELL_LAYERS,
+    },
+    Ban {
+        inside: &["shell/src/peers"],
+        except: &[],
+        paths: &[
+            "crate::cluster",
+            "crate::grpc",
+            "crate::http",
+            "crate::server",
+        ],
+        why: SHELL_LAYERS,
+    },
+    Ban {
+        inside: &["shell/src/cluster"],
+        except: &[],
+        paths: &["crate::grpc", "crate::http", "crate::server"],
+        why: SHELL_LAYERS,
+    },
+    Ban {
+        inside: &["shell/src/grpc"],
+        except: &[],
+        paths: &["crate::http", "crate::server"],
+        why: SHELL_LAYERS,
+    },
 ];
+
+const SHELL_LAYERS: &str = "the folders of the server are layers, see shell/src/lib.rs";
 
 /// One allowed breach.
 pub(crate) struct Exception {
@@ -101,9 +157,9 @@ pub(crate) fn findings(tree: &Tree, exceptions: &[Exception]) -> Vec<Finding> {
 
 /// A path as some file names it.
 #[derive(Debug)]
-struct Named {
-    path: String,
-    line: usize,
+pub(crate) struct Named {
+    pub(crate) path: String,
+    pub(crate) line: usize,
     imported: bool,
 }
 
@@ -132,7 +188,7 @@ fn is_within(path: &str, outer: &str) -> bool {
 }
 
 /// Every path that `code` imports or names in full, imports taken apart.
-fn named_paths(code: &str) -> Vec<Named> {
+pub(crate) fn named_paths(code: &str) -> Vec<Named> {
     let mut found = Vec::new();
     for (line, text) in statements(code) {
         let text = text.trim();
@@ -298,19 +354,29 @@ mod tests {
         for (library, home) in [
             ("openraft", "core/src/raft/types.rs"),
             ("openraft", "core/src/raft.rs"),
-            ("bincode", "core/src/codec.rs"),
+            ("bincode", "core/src/storage/codec.rs"),
             ("madsim", "sim/src/net.rs"),
         ] {
             let text = format!("use {library}::Thing;");
             assert_eq!(count(home, &text), 0, "{library} in {home}");
             for elsewhere in [
                 "core/src/lib.rs",
-                "shell/src/driver.rs",
+                "shell/src/member/driver.rs",
                 "benches/src/main.rs",
             ] {
                 assert_eq!(count(elsewhere, &text), 1, "{library} in {elsewhere}");
             }
         }
+    }
+
+    #[test]
+    fn a_folder_of_the_server_uses_no_folder_above_it() {
+        let above = "use crate::{config::Config, grpc::Context};";
+        assert_eq!(count("shell/src/peers/frame.rs", above), 1);
+        assert_eq!(count("shell/src/server/threads.rs", above), 0);
+        let below = "use crate::member::queue::CallQueue;";
+        assert_eq!(count("shell/src/peers.rs", below), 0);
+        assert_eq!(count("shell/src/disk/recovery.rs", below), 1);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::source;
 use crate::tree::Tree;
 
 /// Lines a file of Rust may have, its blank and comment lines included.
-const FILE_LINES_MAX: usize = 800;
+const FILE_LINES_MAX: usize = 600;
 /// Lines a function may have, from its `fn` to its closing brace.
 const FUNCTION_LINES_MAX: usize = 70;
 
@@ -18,7 +18,7 @@ pub(crate) fn files(tree: &Tree, listed: &[(&str, usize)]) -> Vec<Finding> {
         line: 1,
         lines: text.lines().count(),
     });
-    judge(measured.collect(), listed, FILE_LINES_MAX)
+    check(measured.collect(), listed, FILE_LINES_MAX)
 }
 
 /// `listed`: `path::function` and lines. Functions of one name in one file share an entry, that
@@ -37,7 +37,7 @@ pub(crate) fn functions(tree: &Tree, listed: &[(&str, usize)]) -> Vec<Finding> {
     }
     measured.sort_by(|a, b| (&a.item, b.lines).cmp(&(&b.item, a.lines)));
     measured.dedup_by(|later, first| later.item == first.item);
-    judge(measured, listed, FUNCTION_LINES_MAX)
+    check(measured, listed, FUNCTION_LINES_MAX)
 }
 
 struct Measured {
@@ -47,7 +47,7 @@ struct Measured {
     lines: usize,
 }
 
-fn judge(measured: Vec<Measured>, listed: &[(&str, usize)], limit: usize) -> Vec<Finding> {
+fn check(measured: Vec<Measured>, listed: &[(&str, usize)], limit: usize) -> Vec<Finding> {
     let mut findings = Vec::new();
     for it in &measured {
         let allowed = listed.iter().find(|(item, _)| *item == it.item);

@@ -6,11 +6,13 @@
 mod documents;
 mod exceptions;
 mod imports;
+mod layers;
 mod lengths;
 mod names;
 mod safety;
 mod source;
 mod tree;
+mod words;
 
 use std::fmt;
 
@@ -82,6 +84,11 @@ fn files_are_named_for_what_they_keep_or_decide() {
 }
 
 #[test]
+fn things_have_their_standard_names() {
+    expect_none(&words::findings(&Tree::read()));
+}
+
+#[test]
 fn tests_are_named_as_facts() {
     expect_none(&names::tests(&Tree::read()));
 }
@@ -94,6 +101,11 @@ fn every_ignored_test_says_why() {
 #[test]
 fn each_folder_knows_only_what_it_may() {
     expect_none(&imports::findings(&Tree::read(), exceptions::IMPORTS));
+}
+
+#[test]
+fn no_layer_of_the_core_imports_a_higher_one() {
+    expect_none(&layers::findings(&Tree::read()));
 }
 
 #[test]
@@ -113,6 +125,11 @@ fn every_path_the_documents_name_exists() {
         assert!(tree.text(document).is_some(), "{document} is not there");
     }
     expect_none(&documents::missing_paths(&tree));
+}
+
+#[test]
+fn documents_are_short() {
+    expect_none(&documents::too_long(&Tree::read()));
 }
 
 #[test]

@@ -1,20 +1,20 @@
-//! Checkpoints of whole members: those they take and those that come as snapshots.
+//! Checkpoints: those that members take, and incoming snapshots.
 
 use super::*;
 
-impl World {
+impl Cluster {
     fn with_checkpoints(entries: u64) -> Self {
-        let mut world = World::new(0);
+        let mut cluster = Cluster::new(0);
         for id in 1..=3 {
-            let settings = Settings {
+            let settings = MemberConfig {
                 checkpoint_entries: Some(entries),
                 ..settings(id, 3, 0)
             };
-            let member = Member::new(settings, Recovered::default(), world.now);
-            world.members.insert(id, member.expect("no checkpoint"));
+            let member = Member::new(settings, Recovered::default(), cluster.now);
+            cluster.members.insert(id, member.expect("no checkpoint"));
         }
-        world.pass(Duration::from_secs(5));
-        world
+        cluster.pass(Duration::from_secs(5));
+        cluster
     }
 
     fn confirm_checkpoint(&mut self, id: u64, index: u64) {
@@ -25,104 +25,104 @@ impl World {
 }
 
 #[test]
-fn an_older_checkpoint_does_not_pass_for_the_snapshot_that_is_being_installed() {
-    let mut world = World::with_checkpoints(20);
-    let leader = world.leader().expect("a leader");
+fn an_older_checkpoint_does_not_confirm_an_incoming_snapshot() {
+    let mut cluster = Cluster::with_checkpoints(20);
+    let leader = cluster.leader().expect("a leader");
     let behind = (1..=3).find(|id| *id != leader).expect("a follower");
-    world.slow_checkpoints = Some(behind);
-    (0..30).for_each(|token| world.put(leader, token, "k"));
-    world.pass(Duration::from_millis(500));
-    let own = world.unconfirmed.clone();
+    cluster.manual_checkpoints = Some(behind);
+    (0..30).for_each(|token| cluster.put(leader, token, "k"));
+    cluster.pass(Duration::from_millis(500));
+    let own = cluster.unconfirmed.clone();
     assert_eq!(own.len(), 1, "one under way");
 
-    world.cut_off = vec![behind];
-    world.pass(Duration::from_secs(3));
-    (30..1000).for_each(|token| world.put(leader, token, "k"));
-    world.pass(Duration::from_secs(1));
-    world.cut_off.clear();
-    world.pass(Duration::from_secs(2));
-    let &[_, installed] = world.unconfirmed.as_slice() else {
-        panic!("its own and the snapshot: {:?}", world.unconfirmed);
+    cluster.cut_off = vec![behind];
+    cluster.pass(Duration::from_secs(3));
+    (30..1000).for_each(|token| cluster.put(leader, token, "k"));
+    cluster.pass(Duration::from_secs(1));
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(2));
+    let &[_, installed] = cluster.unconfirmed.as_slice() else {
+        panic!("its own and the snapshot: {:?}", cluster.unconfirmed);
     };
     assert!(installed > own[0]);
-    world.confirm_checkpoint(behind, own[0]);
-    assert_eq!(world.members[&behind].published().view.revision(), 31);
-    world.confirm_checkpoint(behind, installed);
-    assert_eq!(world.members[&behind].published().view.revision(), 1001);
+    cluster.confirm_checkpoint(behind, own[0]);
+    assert_eq!(cluster.members[&behind].published().view.revision(), 31);
+    cluster.confirm_checkpoint(behind, installed);
+    assert_eq!(cluster.members[&behind].published().view.revision(), 1001);
 }
 
-/// A leader, and a follower that needs a snapshot, whose disk confirms checkpoints by hand.
-fn with_one_behind() -> (World, u64, u64) {
-    let mut world = World::with_checkpoints(10_000);
-    let leader = world.leader().expect("a leader");
+/// A leader and a follower that needs a snapshot. The test confirms the checkpoints of the follower.
+fn with_lagging_follower() -> (Cluster, u64, u64) {
+    let mut cluster = Cluster::with_checkpoints(10_000);
+    let leader = cluster.leader().expect("a leader");
     let behind = (1..=3).find(|id| *id != leader).expect("a follower");
-    world.slow_checkpoints = Some(behind);
-    world.cut_off = vec![behind];
-    // Long enough to be out of touch: its entries are not kept for it.
-    world.pass(Duration::from_secs(3));
-    (0..1000).for_each(|token| world.put(leader, token, "k"));
-    world.pass(Duration::from_secs(1));
-    world.cut_off.clear();
-    (world, leader, behind)
+    cluster.manual_checkpoints = Some(behind);
+    cluster.cut_off = vec![behind];
+    // After this time it is inactive, and the leader does not keep the log for it.
+    cluster.pass(Duration::from_secs(3));
+    (0..1000).for_each(|token| cluster.put(leader, token, "k"));
+    cluster.pass(Duration::from_secs(1));
+    cluster.cut_off.clear();
+    (cluster, leader, behind)
 }
 
 #[test]
 fn a_snapshot_is_installed_as_soon_as_the_disk_takes_its_checkpoint() {
-    let (mut world, _, behind) = with_one_behind();
-    world.pass(Duration::from_secs(2));
-    let &[index] = world.unconfirmed.as_slice() else {
-        panic!("the snapshot alone: {:?}", world.unconfirmed);
+    let (mut cluster, _, behind) = with_lagging_follower();
+    cluster.pass(Duration::from_secs(2));
+    let &[index] = cluster.unconfirmed.as_slice() else {
+        panic!("the snapshot alone: {:?}", cluster.unconfirmed);
     };
     let result = Err("no space left on device".into());
-    world.handle(behind, Input::Checkpointed { index, result });
-    world.pass(Duration::from_secs(2));
-    assert_eq!(world.members[&behind].published().view.revision(), 1);
-    let again = *world.unconfirmed.last().expect("it is tried again");
-    assert!(world.unconfirmed.len() > 1, "{:?}", world.unconfirmed);
-    world.confirm_checkpoint(behind, again);
-    assert_eq!(world.members[&behind].published().view.revision(), 1001);
+    cluster.handle(behind, Input::Checkpointed { index, result });
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(cluster.members[&behind].published().view.revision(), 1);
+    let again = *cluster.unconfirmed.last().expect("it is tried again");
+    assert!(cluster.unconfirmed.len() > 1, "{:?}", cluster.unconfirmed);
+    cluster.confirm_checkpoint(behind, again);
+    assert_eq!(cluster.members[&behind].published().view.revision(), 1001);
 }
 
 #[test]
-fn a_snapshot_that_takes_minutes_to_write_is_sent_once_while_clients_write() {
-    let (mut world, leader, behind) = with_one_behind();
+fn a_snapshot_with_a_slow_disk_is_sent_once() {
+    let (mut cluster, leader, behind) = with_lagging_follower();
     for token in 1000..1300 {
-        world.put(leader, token, "k");
-        world.pass(Duration::from_secs(1));
+        cluster.put(leader, token, "k");
+        cluster.pass(Duration::from_secs(1));
     }
-    let &[index] = world.unconfirmed.as_slice() else {
-        panic!("one snapshot: {:?}", world.unconfirmed);
+    let &[index] = cluster.unconfirmed.as_slice() else {
+        panic!("one snapshot: {:?}", cluster.unconfirmed);
     };
-    world.confirm_checkpoint(behind, index);
-    world.pass(Duration::from_secs(1));
-    assert_eq!(world.members[&behind].published().view.revision(), 1301);
-    assert_eq!(world.leader(), Some(leader));
+    cluster.confirm_checkpoint(behind, index);
+    cluster.pass(Duration::from_secs(1));
+    assert_eq!(cluster.members[&behind].published().view.revision(), 1301);
+    assert_eq!(cluster.leader(), Some(leader));
 }
 
 #[test]
-fn a_checkpoint_says_whether_consensus_waits_for_it() {
-    let mut world = World::with_checkpoints(20);
-    let leader = world.leader().expect("a leader");
+fn a_checkpoint_tells_whether_raft_waits_for_it() {
+    let mut cluster = Cluster::with_checkpoints(20);
+    let leader = cluster.leader().expect("a leader");
     let behind = (1..=3).find(|id| *id != leader).expect("a follower");
-    world.cut_off = vec![behind];
-    world.pass(Duration::from_secs(3));
-    (0..1000).for_each(|token| world.put(leader, token, "k"));
-    world.pass(Duration::from_secs(1));
-    assert!(!world.awaited.is_empty() && world.awaited.iter().all(|awaited| !awaited));
-    world.awaited.clear();
-    world.cut_off.clear();
-    world.pass(Duration::from_secs(2));
-    assert_eq!(world.awaited, [true], "of the snapshot alone");
+    cluster.cut_off = vec![behind];
+    cluster.pass(Duration::from_secs(3));
+    (0..1000).for_each(|token| cluster.put(leader, token, "k"));
+    cluster.pass(Duration::from_secs(1));
+    assert!(!cluster.awaited.is_empty() && cluster.awaited.iter().all(|awaited| !awaited));
+    cluster.awaited.clear();
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(cluster.awaited, [true], "of the snapshot alone");
 }
 
 #[test]
-fn a_member_that_is_dropped_leaves_nothing_behind() {
-    let mut world = World::new(3);
-    world.pass(Duration::from_secs(3));
-    let member = world.members.remove(&1).expect("it runs");
-    let replica = Rc::downgrade(&member.replica);
-    let outbox = Rc::downgrade(&member.outbox);
+fn a_dropped_member_frees_its_state() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(3));
+    let member = cluster.members.remove(&1).expect("it runs");
+    let machine_data = Rc::downgrade(&member.cx.state_machine);
+    let outbox = Rc::downgrade(&member.cx.outbox);
     drop(member);
-    assert!(replica.upgrade().is_none(), "its state");
-    assert!(outbox.upgrade().is_none(), "its letters");
+    assert!(machine_data.upgrade().is_none(), "its state");
+    assert!(outbox.upgrade().is_none(), "its messages");
 }

@@ -1,45 +1,45 @@
-//! Disks lost what a quorum had acknowledged, and a member comes back that still has it.
+//! Disks have lost acknowledged entries, and a member restarts that still has them.
 
 use super::*;
 
-/// Three members of which the leader has applied what the other two have lost. Those elect a leader and write so many
-/// entries; then the old leader starts again.
-fn back_after_a_loss(lost: u64, written: u64) -> (World, u64) {
-    let mut world = World::new(3);
-    world.pass(Duration::from_secs(5));
-    let old = world.leader().expect("a leader");
+/// The leader has applied entries that the other two have lost. Those elect a leader and write `written` entries. Then the old
+/// leader restarts.
+fn restart_after_lost_entries(lost: u64, written: u64) -> (Cluster, u64) {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
+    let old = cluster.leader().expect("a leader");
     for token in 0..20 {
-        world.put(old, token, "k");
+        cluster.put(old, token, "k");
     }
-    world.pass(Duration::from_secs(1));
-    let before = world.disks.clone();
+    cluster.pass(Duration::from_secs(1));
+    let before = cluster.disks.clone();
     for token in 100..100 + lost {
-        world.put(old, token, "lost");
-        assert!(matches!(world.answers.get(&token), Some(Ok(_))));
+        cluster.put(old, token, "lost");
+        assert!(matches!(cluster.answers.get(&token), Some(Ok(_))));
     }
-    world.pass(Duration::from_secs(1));
-    world.members.clear();
+    cluster.pass(Duration::from_secs(1));
+    cluster.members.clear();
     for (id, disk) in before {
         if id != old {
-            world.disks.insert(id, disk);
-            world.start(id, 3, 1);
+            cluster.disks.insert(id, disk);
+            cluster.start(id, 3, 1);
         }
     }
-    world.pass(Duration::from_secs(5));
-    let new = world.leader().expect("the others elect one of them");
+    cluster.pass(Duration::from_secs(5));
+    let new = cluster.leader().expect("the others elect one of them");
     for token in 10_000..10_000 + written {
-        world.put(new, token, "other");
+        cluster.put(new, token, "other");
     }
-    world.pass(Duration::from_secs(1));
-    // Before it is told how far the log is agreed on, nothing of it is applied again.
-    let committed = world.disks[&old].committed;
-    world.start_knowing(old, committed);
-    (world, old)
+    cluster.pass(Duration::from_secs(1));
+    // A restarted member applies only committed entries, so it needs the commit index.
+    let committed = cluster.disks[&old].committed;
+    cluster.start_with_commit_index(old, committed);
+    (cluster, old)
 }
 
-impl World {
-    /// Starts a member that finds on its disk how far its log is agreed on.
-    fn start_knowing(&mut self, id: u64, committed: Option<LogId>) {
+impl Cluster {
+    /// Starts a member with a commit index on its disk.
+    fn start_with_commit_index(&mut self, id: u64, committed: Option<LogId>) {
         let mut recovered = self.disks[&id].recovered();
         recovered.log.committed = committed;
         let member = Member::new(settings(id, 3, 2), recovered, self.now);
@@ -49,37 +49,37 @@ impl World {
 }
 
 #[test]
-fn a_member_with_entries_that_its_leader_lacks_stops_at_once() {
-    // The new leader has less than it, as much, more, and so much that it sends its state.
+fn a_member_stops_if_its_leader_lacks_applied_entries() {
+    // The new leader has fewer entries than the old one, as many, more, and so many that it sends a snapshot.
     for (lost, written) in [(100, 0), (100, 10), (10, 30), (1, 0), (10, 2000)] {
-        let (mut world, old) = back_after_a_loss(lost, written);
-        world.pass(Duration::from_millis(1500));
-        assert_eq!(world.diverged, [old], "{lost} lost, {written} written");
-        world.handle(old, Input::Barrier { tokens: vec![1] });
-        assert_eq!(world.barriers.get(&1), Some(&Err(Refusal::Stopped)));
-        let new = world.leader().expect("the others go on");
+        let (mut cluster, old) = restart_after_lost_entries(lost, written);
+        cluster.pass(Duration::from_millis(1500));
+        assert_eq!(cluster.diverged, [old], "{lost} lost, {written} written");
+        cluster.handle(old, Input::ReadIndex { tokens: vec![1] });
+        assert_eq!(cluster.reads.get(&1), Some(&Err(RequestError::Stopped)));
+        let new = cluster.leader().expect("the others go on");
         assert_ne!(new, old);
-        world.put(new, 50_000, "k");
-        assert!(matches!(world.answers.get(&50_000), Some(Ok(_))));
+        cluster.put(new, 50_000, "k");
+        assert!(matches!(cluster.answers.get(&50_000), Some(Ok(_))));
     }
 }
 
 #[test]
-fn a_member_whose_leader_has_everything_goes_on() {
-    let mut world = World::new(3);
-    world.pass(Duration::from_secs(5));
+fn a_member_continues_if_its_leader_has_all_applied_entries() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
     for round in 0..6 {
-        let leader = world.leader().expect("a leader");
+        let leader = cluster.leader().expect("a leader");
         for token in 0..150 {
-            world.put(leader, round * 1000 + token, "k");
+            cluster.put(leader, round * 1000 + token, "k");
         }
-        world.members.remove(&leader);
-        world.pass(Duration::from_secs(5));
-        let committed = world.disks[&leader].committed;
-        world.start_knowing(leader, committed);
-        world.pass(Duration::from_secs(3));
+        cluster.members.remove(&leader);
+        cluster.pass(Duration::from_secs(5));
+        let committed = cluster.disks[&leader].committed;
+        cluster.start_with_commit_index(leader, committed);
+        cluster.pass(Duration::from_secs(3));
     }
-    assert_eq!(world.diverged, []);
-    let hashes: Vec<u64> = world.members.values().map(Member::state_hash).collect();
+    assert_eq!(cluster.diverged, []);
+    let hashes: Vec<u64> = cluster.members.values().map(Member::state_hash).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
 }

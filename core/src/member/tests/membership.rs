@@ -1,11 +1,12 @@
-//! Members come and go while clients write.
+//! Changes of the membership while clients write.
 
 use super::*;
-use crate::command::MemberAttributes;
-use crate::membership::{MembershipChange, MembershipError};
-use crate::raft::following;
+use crate::api::command::MemberAttributes;
+use crate::api::error::MembershipError;
+use crate::api::membership::MembershipChange;
+use crate::raft::metrics;
 
-impl World {
+impl Cluster {
     pub(super) fn change(&mut self, at: u64, token: u64, change: MembershipChange) {
         self.handle(at, Input::ChangeMembership { token, change });
     }
@@ -21,15 +22,15 @@ impl World {
         self.change(leader, token, change);
     }
 
-    /// Starts a member that waits to be added.
+    /// Starts a member that waits until it is added.
     pub(super) fn join(&mut self, id: u64) {
-        self.start_with(Settings {
+        self.start_with(MemberConfig {
             initial_members: BTreeMap::new(),
             ..settings(id, 0, 0)
         });
     }
 
-    /// A member tells its name, as every member does once it runs.
+    /// A member publishes its name, as every member does after its start.
     pub(super) fn publish(&mut self, token: u64, id: u64) {
         let leader = self.leader().expect("a leader");
         let command = Request::Publish(MemberAttributes {
@@ -41,7 +42,7 @@ impl World {
         self.handle(leader, Input::Propose(vec![Proposal { token, command }]));
     }
 
-    /// Adds a member that votes, starts it, and lets it catch up while clients write.
+    /// Adds a voter, starts it, and lets it catch up while clients write.
     fn grow(&mut self, token: u64, id: u64) {
         self.add(token, id, false);
         self.write(token + 1, 10);
@@ -73,7 +74,7 @@ impl World {
         self.members.remove(&id);
     }
 
-    /// Clients write at the leader; every write is acknowledged.
+    /// Clients write through the leader. Every write is acknowledged.
     fn write(&mut self, token: u64, count: u64) {
         for token in token..token + count {
             let leader = self.leader().expect("a leader");
@@ -81,7 +82,7 @@ impl World {
             self.pass(Duration::from_millis(2));
             let answer = self.answers.get(&token);
             assert!(
-                matches!(answer, Some(Ok(Outcome::Put(_)))),
+                matches!(answer, Some(Ok(CommandResponse::Put(_)))),
                 "{token}: {answer:?}"
             );
         }
@@ -89,7 +90,7 @@ impl World {
 
     fn voters(&self) -> Vec<u64> {
         let leader = self.leader().expect("a leader");
-        self.members[&leader].raft.voter_ids().collect()
+        self.members[&leader].cx.raft.voter_ids().collect()
     }
 
     fn assert_all_agree(&mut self) {
@@ -103,368 +104,389 @@ impl World {
     }
 }
 
-/// A cluster of one whose member has published itself.
-fn one() -> World {
-    let mut world = World::new(1);
-    world.publish(1_000_000, 1);
-    world
+/// A cluster with one member that has published its name.
+fn one() -> Cluster {
+    let mut cluster = Cluster::new(1);
+    cluster.publish(1_000_000, 1);
+    cluster
 }
 
-pub(super) fn three() -> World {
-    let mut world = World::new(3);
-    world.pass(Duration::from_secs(5));
+pub(super) fn three() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
     for id in 1..=3 {
-        world.publish(1_000_000 + id, id);
+        cluster.publish(1_000_000 + id, id);
     }
-    world.pass(Duration::from_secs(1));
-    world
+    cluster.pass(Duration::from_secs(1));
+    cluster
 }
 
 #[test]
 fn a_cluster_grows_to_five_and_shrinks_to_one_while_clients_write() {
-    let mut world = one();
+    let mut cluster = one();
     for id in 2..=5 {
-        world.grow(id * 100, id);
+        cluster.grow(id * 100, id);
     }
-    world.assert_all_agree();
-    assert_eq!(world.voters(), [1, 2, 3, 4, 5]);
-    let leader = world.leader().expect("a leader");
+    cluster.assert_all_agree();
+    assert_eq!(cluster.voters(), [1, 2, 3, 4, 5]);
+    let leader = cluster.leader().expect("a leader");
     let others: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
     for id in others {
-        world.shrink(1000 + id * 100, id);
-        world.write(1000 + id * 100 + 1, 10);
+        cluster.shrink(1000 + id * 100, id);
+        cluster.write(1000 + id * 100 + 1, 10);
     }
-    assert_eq!(world.voters(), [leader]);
-    assert_eq!(world.members[&leader].published().members.len(), 1);
-    let names = world.members[&leader].replica.borrow().state.view().members;
+    assert_eq!(cluster.voters(), [leader]);
+    assert_eq!(cluster.members[&leader].published().members.len(), 1);
+    let names = cluster.members[&leader]
+        .cx
+        .state_machine
+        .borrow()
+        .state
+        .view()
+        .members;
     assert_eq!(names.keys().copied().collect::<Vec<u64>>(), [leader]);
 }
 
 #[test]
-fn a_member_that_is_added_counts_in_the_quorum_only_once_it_has_caught_up() {
-    let mut world = one();
-    world.add(1, 2, false);
-    world.pass(Duration::from_secs(1));
-    let members = world.membership_answers[&1].clone().expect("added");
+fn an_added_member_counts_in_the_quorum_once_it_has_caught_up() {
+    let mut cluster = one();
+    cluster.add(1, 2, false);
+    cluster.pass(Duration::from_secs(1));
+    let members = cluster.membership_answers[&1].clone().expect("added");
     assert_eq!(members.len(), 2);
     assert!(!members[1].is_learner, "it shows as the voter it will be");
-    world.write(10, 20);
-    assert_eq!(world.voters(), [1]);
-    world.join(2);
-    world.pass(Duration::from_secs(1));
-    assert_eq!(world.voters(), [1, 2]);
-    world.write(40, 20);
-    world.assert_all_agree();
+    cluster.write(10, 20);
+    assert_eq!(cluster.voters(), [1]);
+    cluster.join(2);
+    cluster.pass(Duration::from_secs(1));
+    assert_eq!(cluster.voters(), [1, 2]);
+    cluster.write(40, 20);
+    cluster.assert_all_agree();
 }
 
 #[test]
-fn a_removal_waits_until_the_member_that_takes_the_place_has_caught_up() {
-    let mut world = one();
-    world.write(1000, 1000);
-    world.slow = true;
-    world.add(1, 2, false);
-    world.pass(Duration::from_secs(1));
-    world.join(2);
-    world.publish(2000, 2);
-    world.pass(Duration::from_secs(1));
-    assert_eq!(world.voters(), [1]);
-    assert!(!world.waiting_chunks.is_empty(), "a snapshot is on its way");
-    world.change(1, 2, MembershipChange::Remove { id: 1 });
-    world.pass(Duration::from_secs(2));
-    assert_eq!(world.membership_answers.get(&2), None);
-    world.slow = false;
-    world.wire.append(&mut world.waiting_chunks);
-    world.pass(Duration::from_secs(3));
-    assert!(world.membership_answers[&2].is_ok());
-    assert_eq!(world.removed, [1]);
-    world.members.remove(&1);
-    world.pass(Duration::from_secs(3));
-    assert_eq!(world.leader(), Some(2));
-    world.write(3000, 20);
-    assert_eq!(world.voters(), [2]);
+fn a_removal_waits_until_the_replacement_has_caught_up() {
+    let mut cluster = one();
+    cluster.write(1000, 1000);
+    cluster.slow = true;
+    cluster.add(1, 2, false);
+    cluster.pass(Duration::from_secs(1));
+    cluster.join(2);
+    cluster.publish(2000, 2);
+    cluster.pass(Duration::from_secs(1));
+    assert_eq!(cluster.voters(), [1]);
+    assert!(
+        !cluster.waiting_chunks.is_empty(),
+        "a snapshot is on its way"
+    );
+    cluster.change(1, 2, MembershipChange::Remove { id: 1 });
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(cluster.membership_answers.get(&2), None);
+    cluster.slow = false;
+    cluster.wire.append(&mut cluster.waiting_chunks);
+    cluster.pass(Duration::from_secs(3));
+    assert!(cluster.membership_answers[&2].is_ok());
+    assert_eq!(cluster.removed, [1]);
+    cluster.members.remove(&1);
+    cluster.pass(Duration::from_secs(3));
+    assert_eq!(cluster.leader(), Some(2));
+    cluster.write(3000, 20);
+    assert_eq!(cluster.voters(), [2]);
 }
 
 #[test]
-fn without_the_rule_the_last_voter_is_still_not_removed() {
-    let mut world = World::new(0);
-    world.start_with(Settings {
+fn the_last_voter_is_never_removed() {
+    let mut cluster = Cluster::new(0);
+    cluster.start_with(MemberConfig {
         strict_reconfiguration: false,
         ..settings(1, 1, 0)
     });
-    world.pass(Duration::from_secs(1));
-    world.change(1, 1, MembershipChange::Remove { id: 1 });
-    world.pass(Duration::from_secs(1));
+    cluster.pass(Duration::from_secs(1));
+    cluster.change(1, 1, MembershipChange::Remove { id: 1 });
+    cluster.pass(Duration::from_secs(1));
     assert_eq!(
-        world.membership_answers[&1],
-        Err(Refusal::Membership(MembershipError::NotEnoughStarted))
+        cluster.membership_answers[&1],
+        Err(RequestError::Membership(MembershipError::NotEnoughStarted))
     );
-    world.write(10, 20);
+    cluster.write(10, 20);
 }
 
 #[test]
-fn the_leader_can_be_removed_and_the_others_go_on() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
-    world.write(100, 20);
-    world.change(leader, 1, MembershipChange::Remove { id: leader });
-    world.pass(Duration::from_secs(2));
-    assert!(world.membership_answers[&1].is_ok());
-    assert_eq!(world.removed, [leader]);
-    world.put(leader, 2, "late");
-    assert_eq!(world.answers.get(&2), Some(&Err(Refusal::Stopped)));
-    world.members.remove(&leader);
-    world.write(200, 20);
-    assert_eq!(world.voters().len(), 2);
-    world.assert_all_agree();
+fn the_leader_can_be_removed() {
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
+    cluster.write(100, 20);
+    cluster.change(leader, 1, MembershipChange::Remove { id: leader });
+    cluster.pass(Duration::from_secs(2));
+    assert!(cluster.membership_answers[&1].is_ok());
+    assert_eq!(cluster.removed, [leader]);
+    cluster.put(leader, 2, "late");
+    assert_eq!(cluster.answers.get(&2), Some(&Err(RequestError::Stopped)));
+    cluster.members.remove(&leader);
+    cluster.write(200, 20);
+    assert_eq!(cluster.voters().len(), 2);
+    cluster.assert_all_agree();
 }
 
 #[test]
 fn a_member_is_replaced_and_its_id_never_returns() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
     let gone = (1..=3).find(|id| *id != leader).expect("a follower");
-    world.members.remove(&gone);
-    world.pass(Duration::from_secs(2));
-    world.change(leader, 1, MembershipChange::Remove { id: gone });
-    world.pass(Duration::from_secs(1));
-    assert!(world.membership_answers[&1].is_ok());
-    world.grow(100, 4);
+    cluster.members.remove(&gone);
+    cluster.pass(Duration::from_secs(2));
+    cluster.change(leader, 1, MembershipChange::Remove { id: gone });
+    cluster.pass(Duration::from_secs(1));
+    assert!(cluster.membership_answers[&1].is_ok());
+    cluster.grow(100, 4);
     for (token, change) in [
         (2, MembershipChange::Remove { id: gone }),
         (3, MembershipChange::Promote { id: gone }),
     ] {
-        world.change(leader, token, change);
+        cluster.change(leader, token, change);
     }
-    world.add(4, gone, false);
-    world.add(5, gone, true);
-    world.pass(Duration::from_secs(1));
+    cluster.add(4, gone, false);
+    cluster.add(5, gone, true);
+    cluster.pass(Duration::from_secs(1));
     for token in 2..=5 {
         assert_eq!(
-            world.membership_answers[&token],
-            Err(Refusal::Membership(MembershipError::NotFound))
+            cluster.membership_answers[&token],
+            Err(RequestError::Membership(MembershipError::NotFound))
         );
     }
-    // It comes back with its old disk, campaigns, and is told.
-    world.start(gone, 3, 1);
-    world.pass(Duration::from_secs(6));
-    assert_eq!(world.removed, [gone]);
-    assert_eq!(world.leader(), Some(leader), "it disturbed nobody");
-    world.members.remove(&gone);
-    world.publish(6, gone);
+    // It restarts with its old disk, stands for election and learns of its removal.
+    cluster.start(gone, 3, 1);
+    cluster.pass(Duration::from_secs(6));
+    assert_eq!(cluster.removed, [gone]);
+    assert_eq!(cluster.leader(), Some(leader), "it disturbed nobody");
+    cluster.members.remove(&gone);
+    cluster.publish(6, gone);
     assert_eq!(
-        world.answers.get(&6),
-        Some(&Err(Refusal::Membership(MembershipError::NotFound)))
+        cluster.answers.get(&6),
+        Some(&Err(RequestError::Membership(MembershipError::NotFound)))
     );
-    world.assert_all_agree();
+    cluster.assert_all_agree();
 }
 
 #[test]
 fn removed_ids_survive_restarts_and_snapshots() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
     let gone = (1..=3).find(|id| *id != leader).expect("a follower");
-    world.shrink(1, gone);
-    world.write(100, 500);
-    world.grow(1000, 4);
+    cluster.shrink(1, gone);
+    cluster.write(100, 500);
+    cluster.grow(1000, 4);
     assert!(
-        !world.snapshots.is_empty(),
+        !cluster.snapshots.is_empty(),
         "the new member was sent a snapshot"
     );
-    let ids: Vec<u64> = world.members.keys().copied().collect();
+    let ids: Vec<u64> = cluster.members.keys().copied().collect();
     for id in ids {
-        world.members.remove(&id);
-        world.start(id, 3, 1);
-        world.pass(Duration::from_secs(4));
+        cluster.members.remove(&id);
+        cluster.start(id, 3, 1);
+        cluster.pass(Duration::from_secs(4));
     }
-    for member in world.members.values() {
-        assert!(member.replica.borrow().state.removed().contains(&gone));
+    for member in cluster.members.values() {
+        assert!(
+            member
+                .cx
+                .state_machine
+                .borrow()
+                .state
+                .removed()
+                .contains(&gone)
+        );
     }
-    world.add(2, gone, false);
-    world.pass(Duration::from_secs(1));
+    cluster.add(2, gone, false);
+    cluster.pass(Duration::from_secs(1));
     assert_eq!(
-        world.membership_answers[&2],
-        Err(Refusal::Membership(MembershipError::NotFound))
+        cluster.membership_answers[&2],
+        Err(RequestError::Membership(MembershipError::NotFound))
     );
-    world.assert_all_agree();
+    cluster.assert_all_agree();
 }
 
 #[test]
 fn a_learner_is_promoted_only_when_it_is_in_sync() {
-    let mut world = three();
-    world.write(100, 50);
-    world.add(1, 4, true);
-    world.pass(Duration::from_secs(1));
-    assert!(world.membership_answers[&1].is_ok());
-    let leader = world.leader().expect("a leader");
+    let mut cluster = three();
+    cluster.write(100, 50);
+    cluster.add(1, 4, true);
+    cluster.pass(Duration::from_secs(1));
+    assert!(cluster.membership_answers[&1].is_ok());
+    let leader = cluster.leader().expect("a leader");
     let promote = MembershipChange::Promote { id: 4 };
-    world.change(leader, 2, promote.clone());
+    cluster.change(leader, 2, promote.clone());
     assert_eq!(
-        world.membership_answers[&2],
-        Err(Refusal::Membership(MembershipError::NotInSync))
+        cluster.membership_answers[&2],
+        Err(RequestError::Membership(MembershipError::NotInSync))
     );
-    world.join(4);
-    world.pass(Duration::from_secs(1));
-    assert!(!world.voters().contains(&4), "a learner stays one");
-    world.change(leader, 3, promote.clone());
-    world.pass(Duration::from_secs(1));
-    let members = world.membership_answers[&3].clone().expect("promoted");
+    cluster.join(4);
+    cluster.pass(Duration::from_secs(1));
+    assert!(!cluster.voters().contains(&4), "a learner stays one");
+    cluster.change(leader, 3, promote.clone());
+    cluster.pass(Duration::from_secs(1));
+    let members = cluster.membership_answers[&3].clone().expect("promoted");
     assert!(members.iter().all(|member| !member.is_learner));
-    assert!(world.voters().contains(&4));
-    world.change(leader, 4, promote);
+    assert!(cluster.voters().contains(&4));
+    cluster.change(leader, 4, promote);
     assert_eq!(
-        world.membership_answers[&4],
-        Err(Refusal::Membership(MembershipError::NotLearner))
+        cluster.membership_answers[&4],
+        Err(RequestError::Membership(MembershipError::NotLearner))
     );
-    world.assert_all_agree();
+    cluster.assert_all_agree();
 }
 
 #[test]
-fn a_removed_learner_is_told() {
-    let mut world = three();
-    world.add(1, 4, true);
-    world.join(4);
-    world.pass(Duration::from_secs(1));
-    world.shrink(2, 4);
-    world.assert_all_agree();
+fn a_removed_learner_is_notified() {
+    let mut cluster = three();
+    cluster.add(1, 4, true);
+    cluster.join(4);
+    cluster.pass(Duration::from_secs(1));
+    cluster.shrink(2, 4);
+    cluster.assert_all_agree();
 }
 
 #[test]
 fn peer_urls_are_replaced_on_every_member() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
     let peer_urls = vec!["http://moved:2380".to_string()];
     let update = MembershipChange::Update {
         id: 2,
         peer_urls: peer_urls.clone(),
     };
-    world.change(leader, 1, update);
-    world.pass(Duration::from_secs(1));
-    assert!(world.membership_answers[&1].is_ok());
-    for member in world.members.values() {
+    cluster.change(leader, 1, update);
+    cluster.pass(Duration::from_secs(1));
+    assert!(cluster.membership_answers[&1].is_ok());
+    for member in cluster.members.values() {
         assert_eq!(member.published().members[1].peer_urls, peer_urls);
     }
-    world.write(10, 10);
+    cluster.write(10, 10);
 }
 
 #[test]
-fn changes_asked_for_at_once_are_made_one_after_another() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
+fn simultaneous_changes_are_made_one_after_another() {
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
     for (token, id) in [(1, 4), (2, 5), (3, 6)] {
         let change = MembershipChange::Add {
             id,
             peer_urls: vec![format!("http://127.0.0.1:{id}")],
             learner: true,
         };
-        let member = world.members.get_mut(&leader).expect("it leads");
-        member.handle(world.now, Input::ChangeMembership { token, change });
+        let member = cluster.members.get_mut(&leader).expect("it leads");
+        member.handle(cluster.now, Input::ChangeMembership { token, change });
     }
-    world.settle();
-    world.pass(Duration::from_secs(1));
-    assert!(world.membership_answers[&1].is_ok());
+    cluster.settle();
+    cluster.pass(Duration::from_secs(1));
+    assert!(cluster.membership_answers[&1].is_ok());
     for token in 2..=3 {
         assert_eq!(
-            world.membership_answers[&token],
-            Err(Refusal::Membership(MembershipError::TooManyLearners)),
+            cluster.membership_answers[&token],
+            Err(RequestError::Membership(MembershipError::TooManyLearners)),
             "it saw the change before it"
         );
     }
 }
 
 #[test]
-fn a_change_without_a_quorum_is_answered_at_its_deadline() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
-    world.cut_off = (1..=3).filter(|id| *id != leader).collect();
-    world.add(1, 4, true);
-    world.pass(Duration::from_millis(7_200));
-    let answer = &world.membership_answers[&1];
-    assert!(matches!(answer, Err(Refusal::TimedOut)), "{answer:?}");
+fn a_change_without_a_quorum_times_out() {
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
+    cluster.cut_off = (1..=3).filter(|id| *id != leader).collect();
+    cluster.add(1, 4, true);
+    cluster.pass(Duration::from_millis(7_200));
+    let answer = &cluster.membership_answers[&1];
+    assert!(matches!(answer, Err(RequestError::TimedOut)), "{answer:?}");
 }
 
 #[test]
-fn a_leader_that_is_cut_off_rests_before_it_tries_again_to_admit_a_member() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
-    world.add(1, 4, false);
-    world.pass(Duration::from_secs(1));
-    // The new member hears the leader, and the quorum does not.
-    world.cut_off = (1..=3).filter(|id| *id != leader).collect();
-    world.pass(Duration::from_secs(3));
-    world.join(4);
-    world.pass(Duration::from_secs(5));
-    world.cut_off.clear();
-    world.pass(Duration::from_secs(8));
-    assert_eq!(world.voters(), [1, 2, 3, 4]);
-    world.assert_all_agree();
+fn a_leader_without_a_quorum_pauses_between_promotions() {
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
+    cluster.add(1, 4, false);
+    cluster.pass(Duration::from_secs(1));
+    // The new member receives messages of the leader. The quorum does not.
+    cluster.cut_off = (1..=3).filter(|id| *id != leader).collect();
+    cluster.pass(Duration::from_secs(3));
+    cluster.join(4);
+    cluster.pass(Duration::from_secs(5));
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(8));
+    assert_eq!(cluster.voters(), [1, 2, 3, 4]);
+    cluster.assert_all_agree();
 }
 
 #[test]
-fn a_leader_that_has_taken_itself_out_begins_nothing_else() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
-    world.add(1, 4, false);
-    world.cut_off = vec![4];
-    world.join(4);
-    world.pass(Duration::from_secs(1));
-    // The new member catches up while the leader takes itself out.
-    world.cut_off.clear();
-    world.change(leader, 2, MembershipChange::Remove { id: leader });
-    world.change(leader, 3, MembershipChange::Remove { id: 4 });
-    world.pass(Duration::from_secs(5));
-    assert!(world.membership_answers[&2].is_ok());
-    assert!(world.membership_answers[&3].is_err());
-    world.members.remove(&leader);
-    world.pass(Duration::from_secs(1));
-    assert_eq!(world.voters().len(), 3);
-    assert!(world.voters().contains(&4));
-    world.assert_all_agree();
+fn a_leader_that_removes_itself_starts_no_other_change() {
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
+    cluster.add(1, 4, false);
+    cluster.cut_off = vec![4];
+    cluster.join(4);
+    cluster.pass(Duration::from_secs(1));
+    // The new member catches up while the leader removes itself.
+    cluster.cut_off.clear();
+    cluster.change(leader, 2, MembershipChange::Remove { id: leader });
+    cluster.change(leader, 3, MembershipChange::Remove { id: 4 });
+    cluster.pass(Duration::from_secs(5));
+    assert!(cluster.membership_answers[&2].is_ok());
+    assert!(cluster.membership_answers[&3].is_err());
+    cluster.members.remove(&leader);
+    cluster.pass(Duration::from_secs(1));
+    assert_eq!(cluster.voters().len(), 3);
+    assert!(cluster.voters().contains(&4));
+    cluster.assert_all_agree();
 }
 
 #[test]
-fn a_change_that_is_not_agreed_on_is_in_no_list() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
-    world.cut_off = (1..=3).filter(|id| *id != leader).collect();
-    world.add(1, 4, true);
-    world.pass(Duration::from_millis(100));
-    let listed = |world: &World, id: u64| world.members[&id].published().agreed_members.len();
-    assert_eq!(listed(&world, leader), 3);
-    // A start finds the change in the log, and nothing that says how far the log is agreed on.
-    world.start(leader, 3, 1);
-    world.pass(Duration::from_millis(100));
-    assert_eq!(world.members[&leader].published().members.len(), 4);
-    assert_eq!(listed(&world, leader), 0);
-    world.cut_off.clear();
-    world.pass(Duration::from_secs(3));
-    let settled = listed(&world, leader);
-    assert!((1..=3).all(|id| listed(&world, id) == settled));
+fn an_uncommitted_change_is_not_listed() {
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
+    cluster.cut_off = (1..=3).filter(|id| *id != leader).collect();
+    cluster.add(1, 4, true);
+    cluster.pass(Duration::from_millis(100));
+    let listed =
+        |cluster: &Cluster, id: u64| cluster.members[&id].published().committed_members.len();
+    assert_eq!(listed(&cluster, leader), 3);
+    // After a restart the change is in the log, without a commit index.
+    cluster.start(leader, 3, 1);
+    cluster.pass(Duration::from_millis(100));
+    assert_eq!(cluster.members[&leader].published().members.len(), 4);
+    assert_eq!(listed(&cluster, leader), 0);
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(3));
+    let settled = listed(&cluster, leader);
+    assert!((1..=3).all(|id| listed(&cluster, id) == settled));
 }
 
 #[test]
-fn a_leader_that_was_removed_while_it_was_away_is_not_elected_again() {
-    let mut world = three();
-    let leader = world.leader().expect("a leader");
+fn a_leader_that_was_removed_while_it_was_down_is_not_elected_again() {
+    let mut cluster = three();
+    let leader = cluster.leader().expect("a leader");
     let voter = (1..=3).find(|id| *id != leader).expect("a voter");
-    world.change(leader, 1, MembershipChange::Remove { id: leader });
-    // It stops when the voter has heard that the removal is in force, before it hands over.
-    let knows = |world: &World| {
-        let replica = world.members[&voter].replica.borrow();
-        replica.state.removed().contains(&leader)
+    cluster.change(leader, 1, MembershipChange::Remove { id: leader });
+    // The leader stops once the voter knows that the removal is committed, before it hands over.
+    let knows = |cluster: &Cluster| {
+        let machine_data = cluster.members[&voter].cx.state_machine.borrow();
+        machine_data.state.removed().contains(&leader)
     };
-    while !knows(&world) {
-        world.pass(Duration::from_millis(1));
+    while !knows(&cluster) {
+        cluster.pass(Duration::from_millis(1));
     }
-    assert_eq!(following::leader(&world.members[&voter].raft), Some(leader));
-    // The voter elects nobody by itself, and goes on believing in the leader that it knew, which has its removal in its
-    // log and does not know that it is in force.
-    world.members.retain(|id, _| *id == voter);
-    world.start_with(Settings {
+    assert_eq!(
+        metrics::leader(&cluster.members[&voter].cx.raft),
+        Some(leader)
+    );
+    // The voter does not stand for election yet and still follows the old leader. That one has its own removal in its log
+    // and does not know that it is committed.
+    cluster.members.retain(|id, _| *id == voter);
+    cluster.start_with(MemberConfig {
         pre_vote: false,
         ..settings(leader, 3, 1)
     });
-    world.pass(Duration::from_secs(10));
-    assert_eq!(world.removed.last(), Some(&leader));
-    let vote = world.disks[&voter].vote.expect("it has voted before");
+    cluster.pass(Duration::from_secs(10));
+    assert_eq!(cluster.removed.last(), Some(&leader));
+    let vote = cluster.disks[&voter].vote.expect("it has voted before");
     assert!(vote.committed, "the vote is the one that it gave at first");
 }

@@ -1,9 +1,9 @@
-//! Hashes of the key history, held against those that etcd 3.7.4 gives after the same requests.
+//! Compares hashes of the key history with those of etcd 3.7.4 after the same requests.
 
 use metastore_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
 
 use super::*;
-use crate::mvcc::{COMPACTIONS_MAX, Changes, Sweep};
+use crate::mvcc::{COMPACTIONS_MAX, Changes, CompactionProgress};
 
 fn put(store: &mut Store, key: &str, value: &str) {
     let put = PutRequest {
@@ -23,24 +23,28 @@ fn delete(store: &mut Store, key: &str) {
     assert_eq!(deleted.expect("a plain delete").deleted, 1);
 }
 
-/// Compacts, hashes as a member does, and sweeps: what the compaction is remembered by.
+/// Compacts, hashes as a member does, and finishes the background compaction. Returns the hash with its two revisions.
 fn compact(store: &mut Store, revision: i64) -> (u32, i64, i64) {
     let request = CompactionRequest {
         revision,
         physical: true,
     };
-    store.compact(&request).expect("a later boundary");
+    store.compact(&request).expect("a later revision");
     let view = store.view();
-    while store.sweep(1) == Sweep::More {}
-    let newest = *store.compactions().last().expect("there was one");
-    let answer = newest.hash(&view);
-    (answer.hash, answer.compact_revision, answer.hash_revision)
+    while store.remove_compacted(1) == CompactionProgress::More {}
+    let newest = *store.compactions().last().expect("one compaction");
+    let response = newest.hash(&view);
+    (
+        response.hash,
+        response.compact_revision,
+        response.hash_revision,
+    )
 }
 
 fn hashes(store: &Store, revisions: impl Iterator<Item = i64>) -> Vec<u32> {
     let view = store.view();
-    let answers = revisions.map(|at| view.hash_kv(at).expect("it can be read").hash);
-    answers.collect()
+    let hashes = revisions.map(|at| view.hash_kv(at).expect("a readable revision").hash);
+    hashes.collect()
 }
 
 /// Revisions 2 to 10.
@@ -58,11 +62,11 @@ fn history() -> Store {
     store
 }
 
-/// The hash of no record.
+/// The hash of an empty history.
 const OF_NOTHING: u32 = 0x40a4_756d;
 
 #[test]
-fn hashes_are_etcds_before_and_after_compactions() {
+fn hashes_equal_etcds_before_and_after_compactions() {
     let mut store = history();
     let all = [
         0x9a39_6dd7,
@@ -79,7 +83,7 @@ fn hashes_are_etcds_before_and_after_compactions() {
     assert_eq!(hashes(&store, 2..=10), all);
     assert_eq!(hashes(&store, 0..=0), [0x1a23_eec0]);
 
-    // At a delete: remembered with what the revision had before.
+    // At a delete. The hash still includes the values from before the compaction.
     assert_eq!(compact(&mut store, 5), (0x5475_2fea, -1, 5));
     let left = [
         0x2a43_8482,
@@ -114,7 +118,7 @@ fn hashes_are_etcds_before_and_after_compactions() {
 }
 
 #[test]
-fn several_compactions_are_hashed_from_the_first_view_that_has_them() {
+fn one_view_can_hash_several_compactions() {
     let mut one_by_one = history();
     let expected = [5, 8, 10].map(|at| compact(&mut one_by_one, at));
     let mut at_once = history();
@@ -123,12 +127,16 @@ fn several_compactions_are_hashed_from_the_first_view_that_has_them() {
             revision,
             physical: false,
         };
-        at_once.compact(&request).expect("a later boundary");
+        at_once.compact(&request).expect("a later revision");
     }
     let view = at_once.view();
     let hashed = at_once.compactions().iter().map(|compaction| {
-        let answer = compaction.hash(&view);
-        (answer.hash, answer.compact_revision, answer.hash_revision)
+        let response = compaction.hash(&view);
+        (
+            response.hash,
+            response.compact_revision,
+            response.hash_revision,
+        )
     });
     assert_eq!(hashed.collect::<Vec<_>>(), expected);
 }

@@ -1,4 +1,4 @@
-//! The keyspace against a plain map.
+//! Compares the keyspace with a `BTreeMap`.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ fn record(key: &[u8], revision: i64, dead: bool) -> Record {
 }
 
 fn key_of(number: u16) -> Vec<u8> {
-    // Keys of different lengths, some a prefix of others.
+    // Keys of different lengths. Some are a prefix of others.
     let text = format!("{number:05}");
     text.as_bytes()[..3 + usize::from(number % 3)].to_vec()
 }
@@ -34,7 +34,7 @@ fn key_of(number: u16) -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// Pushes, removals and ranges agree with a `BTreeMap`, also through a clone taken earlier.
+    /// Pushes, removals and ranges agree with a `BTreeMap`. So does a clone taken earlier.
     #[test]
     fn a_keyspace_agrees_with_a_plain_map(
         steps in prop::collection::vec((0u16..600, 0u8..4), 1..1500),
@@ -43,11 +43,11 @@ proptest! {
         let mut keyspace = Keyspace::new();
         let mut model: BTreeMap<Vec<u8>, bool> = BTreeMap::new();
         let mut past = (keyspace.clone(), model.clone());
-        for (step, &(number, verb)) in steps.iter().enumerate() {
+        for (step, &(number, action)) in steps.iter().enumerate() {
             let key = key_of(number);
             let revision = step as i64 + 2;
             let exists = model.get(&key).copied();
-            match (verb, exists) {
+            match (action, exists) {
                 (3, Some(false)) => {
                     keyspace.edit(&key, |_| (false, ()));
                     model.remove(&key);
@@ -77,8 +77,8 @@ proptest! {
                     _ => KeyRange::Between(&from, &to),
                 };
                 let found: Vec<_> = keyspace.histories(range).map(|history| history.key().to_vec()).collect();
-                let wanted: Vec<_> = model.keys().filter(|key| range.contains(key)).cloned().collect();
-                prop_assert_eq!(found, wanted);
+                let expected: Vec<_> = model.keys().filter(|key| range.contains(key)).cloned().collect();
+                prop_assert_eq!(found, expected);
                 let live = model.iter().filter(|(key, live)| range.contains(key) && **live).count();
                 prop_assert_eq!(keyspace.count(range, i64::MAX - 1), live);
             }
@@ -90,7 +90,7 @@ proptest! {
 }
 
 #[test]
-fn keys_arriving_in_order_fill_their_leaves() {
+fn keys_pushed_in_order_fill_their_leaves() {
     let mut keyspace = Keyspace::new();
     for number in 0..100 * LEAF_KEYS {
         keyspace.push(record(&number.to_be_bytes(), 2 + number as i64, false));
@@ -104,7 +104,7 @@ fn keys_arriving_in_order_fill_their_leaves() {
 }
 
 #[test]
-fn emptied_leaves_are_given_back() {
+fn empty_leaves_are_removed() {
     let mut keyspace = Keyspace::new();
     for number in 0..3200u32 {
         keyspace.push(record(&number.to_be_bytes(), 2, true));
@@ -122,7 +122,7 @@ fn emptied_leaves_are_given_back() {
 }
 
 #[test]
-fn keys_of_one_leaf_with_one_tag_are_told_apart() {
+fn keys_with_the_same_tag_in_one_leaf_are_distinguished() {
     let alike: Vec<_> = (0..10_000u32)
         .map(u32::to_be_bytes)
         .filter(|key| tag_of(key) == 7)

@@ -1,4 +1,4 @@
-//! What is under way at once, and what comes of it.
+//! Pending requests and their results.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,21 +9,21 @@ use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 
 use super::*;
-use crate::command::{Command, Request as CommandRequest};
-use crate::raft::executor::Executor;
+use crate::api::command::{Command, Request as CommandRequest};
 use crate::raft::message::Body;
 use crate::raft::outbox::Outbox;
+use crate::raft::runtime::Executor;
 use crate::raft::types::{Entry, Vote};
 
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 const BYTES_MAX: usize = 2 << 20;
 
-/// A stream on its way to peer 2, and what came of it so far.
+/// A stream to peer 2 and its results so far.
 struct Wire {
     executor: Executor,
     now: Duration,
     outbox: SharedOutbox,
-    retention: SharedRetention,
+    retention: SharedLogRetention,
     results: Rc<RefCell<Vec<Appended>>>,
     over: Rc<RefCell<bool>>,
 }
@@ -33,7 +33,7 @@ fn id(index: u64) -> LogId {
     LogId::new(leader.to_committed(), index)
 }
 
-/// One request per entry; entries count from 1.
+/// One request per entry. Entries count from 1.
 fn requests(count: u64, bytes: usize) -> Vec<AppendEntriesRequest<TypeConfig>> {
     let request = |index| {
         let put = CommandRequest::Put(PutRequest {
@@ -56,12 +56,12 @@ impl Wire {
     fn carry(requests: Vec<AppendEntriesRequest<TypeConfig>>) -> Self {
         let executor = Executor::new(1, Duration::ZERO);
         let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(0)));
-        let retention = SharedRetention::default();
+        let retention = SharedLogRetention::default();
         let mut stream = AppendStream::new(
             2,
             Rc::clone(&outbox),
             Rc::clone(&retention),
-            PATIENCE,
+            TIMEOUT,
             BYTES_MAX,
             stream::iter(requests),
         );
@@ -91,11 +91,11 @@ impl Wire {
         self.executor.run_until_idle(self.now);
     }
 
-    /// The calls that have been sent since the last look.
+    /// The calls that were sent since the last time.
     fn sent(&self) -> Vec<u64> {
         let mut outbox = self.outbox.borrow_mut();
-        std::iter::from_fn(|| outbox.next_letter())
-            .map(|letter| letter.message.call)
+        std::iter::from_fn(|| outbox.next_message())
+            .map(|message| message.message.call)
             .collect()
     }
 
@@ -106,7 +106,7 @@ impl Wire {
         self.pass(Duration::ZERO);
     }
 
-    /// The indexes that were acknowledged, in their order.
+    /// The acknowledged indexes in their order.
     fn acknowledged(&self) -> Vec<u64> {
         let results = self.results.borrow();
         let matching = results.iter().filter_map(|result| match result {
@@ -118,7 +118,7 @@ impl Wire {
 }
 
 #[test]
-fn as_many_requests_are_under_way_as_may_be_and_results_keep_their_order() {
+fn pending_requests_are_limited_and_results_keep_their_order() {
     let mut wire = Wire::carry(requests(40, 10));
     let calls = wire.sent();
     assert_eq!(calls.len(), REQUESTS_MAX);
@@ -127,7 +127,7 @@ fn as_many_requests_are_under_way_as_may_be_and_results_keep_their_order() {
     wire.reply(calls[0], AppendEntriesResponse::Success);
     assert_eq!(wire.acknowledged(), [1, 2]);
     let more = wire.sent();
-    assert_eq!(more.len(), 2, "two have room now");
+    assert_eq!(more.len(), 2, "there is room for two more");
     let mut open: VecDeque<u64> = calls[2..].iter().copied().chain(more).collect();
     while let Some(call) = open.pop_front() {
         wire.reply(call, AppendEntriesResponse::Success);
@@ -135,20 +135,24 @@ fn as_many_requests_are_under_way_as_may_be_and_results_keep_their_order() {
     }
     assert!(wire.acknowledged().into_iter().eq(1..=40));
     assert!(*wire.over.borrow());
-    assert_eq!(wire.outbox.borrow().calls_under_way(), 0);
+    assert_eq!(wire.outbox.borrow().pending_calls(), 0);
 }
 
 #[test]
-fn bytes_under_way_are_bounded() {
+fn pending_bytes_are_limited() {
     let mut wire = Wire::carry(requests(20, 700 << 10));
     let calls = wire.sent();
-    assert_eq!(calls.len(), 3, "two megabytes and the last one started");
+    assert_eq!(
+        calls.len(),
+        3,
+        "two megabytes, which the last request exceeds"
+    );
     wire.reply(calls[0], AppendEntriesResponse::Success);
     assert_eq!(wire.sent().len(), 1);
 }
 
 #[test]
-fn a_conflict_behind_what_was_acknowledged_is_a_fault_of_the_wire() {
+fn a_conflict_at_an_acknowledged_entry_is_a_network_error() {
     let mut wire = Wire::carry(requests(3, 10));
     let calls = wire.sent();
     wire.reply(calls[1], AppendEntriesResponse::Conflict);
@@ -161,7 +165,7 @@ fn a_conflict_behind_what_was_acknowledged_is_a_fault_of_the_wire() {
 }
 
 #[test]
-fn a_conflict_at_the_first_request_is_one() {
+fn a_conflict_at_the_first_request_is_reported() {
     let mut wire = Wire::carry(requests(3, 10));
     let calls = wire.sent();
     wire.reply(calls[0], AppendEntriesResponse::Conflict);
@@ -170,13 +174,17 @@ fn a_conflict_at_the_first_request_is_one() {
         panic!("a conflict: {:?}", results[0]);
     };
     assert_eq!(at.index(), 0);
-    assert_eq!(wire.outbox.borrow().calls_under_way(), 0, "the rest is off");
+    assert_eq!(
+        wire.outbox.borrow().pending_calls(),
+        0,
+        "the others are cancelled"
+    );
 }
 
 #[test]
-fn a_silent_peer_counts_as_unreachable_after_a_while() {
+fn a_peer_without_a_reply_is_unreachable_after_the_timeout() {
     let mut wire = Wire::carry(requests(3, 10));
-    wire.pass(PATIENCE - Duration::from_nanos(1));
+    wire.pass(TIMEOUT - Duration::from_nanos(1));
     assert!(wire.results.borrow().is_empty());
     wire.pass(Duration::from_nanos(1));
     assert!(matches!(
@@ -184,15 +192,15 @@ fn a_silent_peer_counts_as_unreachable_after_a_while() {
         [Err(RPCError::Unreachable(_))]
     ));
     assert!(*wire.over.borrow());
-    assert_eq!(wire.outbox.borrow().calls_under_way(), 0);
+    assert_eq!(wire.outbox.borrow().pending_calls(), 0);
 }
 
 #[test]
-fn a_peer_that_needs_what_is_given_up_is_let_go() {
+fn the_stream_ends_if_the_peer_needs_purged_entries() {
     let mut wire = Wire::carry(requests(40, 10));
     let calls = wire.sent();
     wire.reply(calls[0], AppendEntriesResponse::Success);
-    wire.retention.borrow_mut().give_up(10);
+    wire.retention.borrow_mut().release(10);
     wire.reply(calls[1], AppendEntriesResponse::Success);
     let results = wire.results.borrow();
     assert!(matches!(
@@ -203,7 +211,7 @@ fn a_peer_that_needs_what_is_given_up_is_let_go() {
 }
 
 #[test]
-fn what_keeps_a_leader_in_office_overtakes_bulk() {
+fn heartbeats_overtake_entries() {
     let mut outbox = Outbox::new(0);
     let [request]: [AppendEntriesRequest<TypeConfig>; 1] =
         requests(1, 10).try_into().expect("one request");
@@ -213,8 +221,8 @@ fn what_keeps_a_leader_in_office_overtakes_bulk() {
     };
     outbox.call(2, Request::Append(request));
     outbox.call(2, Request::Append(heartbeat));
-    let lengths = std::iter::from_fn(|| outbox.next_letter()).map(|letter| {
-        let Body::Request(Request::Append(rpc)) = letter.message.body else {
+    let lengths = std::iter::from_fn(|| outbox.next_message()).map(|message| {
+        let Body::Request(Request::Append(rpc)) = message.message.body else {
             panic!("only appends were sent");
         };
         rpc.entries.len()
@@ -235,12 +243,12 @@ fn an_append_without_entries_does_not_overtake_those_of_its_stream() {
     let wire = Wire::carry(all);
     let lanes = |wire: &Wire| -> Vec<bool> {
         let mut outbox = wire.outbox.borrow_mut();
-        std::iter::from_fn(|| outbox.next_letter())
-            .map(|letter| letter.message.is_bulk())
+        std::iter::from_fn(|| outbox.next_message())
+            .map(|message| message.message.is_bulk())
             .collect()
     };
     assert_eq!(lanes(&wire), [true, true]);
-    // A heartbeat is a stream of its own: there is nothing that it could overtake.
+    // A heartbeat is a stream of its own, so it cannot overtake anything.
     let wire = Wire::carry(vec![news_of_a_commit]);
     assert_eq!(lanes(&wire), [false]);
 }

@@ -1,22 +1,21 @@
-//! Calls that get no reply.
+//! Requests without a reply.
 
-use std::cell::Cell;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use super::*;
-use crate::raft::executor::Executor;
 use crate::raft::outbox::Outbox;
+use crate::raft::runtime::Executor;
 
 #[test]
-fn a_call_whose_reply_never_comes_ends_and_leaves_nothing_behind() {
+fn a_request_without_a_reply_times_out_and_is_removed() {
     let mut executor = Executor::new(0, Duration::ZERO);
     let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(0)));
-    let link = Link {
+    let link = PeerClient {
         target: 2,
         outbox: Rc::clone(&outbox),
-        patience: Duration::from_secs(1),
-        retention: SharedRetention::default(),
-        sizes: Sizes::default(),
+        timeout: Duration::from_secs(1),
+        retention: SharedLogRetention::default(),
+        limits: MemberLimits::default(),
     };
     let ended = Rc::new(Cell::new(false));
     let tell = Rc::clone(&ended);
@@ -27,8 +26,8 @@ fn a_call_whose_reply_never_comes_ends_and_leaves_nothing_behind() {
     executor.run_until_idle(Duration::ZERO);
     executor.run_until_idle(Duration::from_millis(999));
     assert!(!ended.get());
-    assert_eq!(outbox.borrow().calls_under_way(), 1);
+    assert_eq!(outbox.borrow().pending_calls(), 1);
     executor.run_until_idle(Duration::from_secs(1));
     assert!(ended.get());
-    assert_eq!(outbox.borrow().calls_under_way(), 0);
+    assert_eq!(outbox.borrow().pending_calls(), 0);
 }

@@ -1,5 +1,5 @@
-//! The bytes of everything that is kept or sent, written down: another layout, be it through another version of consensus,
-//! would not read what is on the disks, nor what members of this version say.
+//! The exact bytes of everything that is stored or sent. If a layout changes, for example with another version of
+//! openraft, a member cannot read its disk or the messages of members with this version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -15,13 +15,13 @@ use openraft::{EntryPayload, Membership, StoredMembership};
 use serde::Serialize;
 
 use super::*;
-use crate::command::{Command, Request as CommandRequest};
-use crate::membership::MembershipChange;
-use crate::output::Refusal;
-use crate::raft::machine::Mark;
-use crate::raft::message::{Forwarded, ForwardedEnd};
+use crate::api::command::{Command, Request as CommandRequest};
+use crate::api::error::RequestError;
+use crate::api::membership::MembershipChange;
+use crate::raft::message::{Forwarded, ForwardedResult};
 use crate::raft::network::Reply;
-use crate::raft::sending::Chunk;
+use crate::raft::snapshot_send::Chunk;
+use crate::raft::state_machine::StateDigest;
 use crate::raft::types::{Entry, LogId, Peer, SnapshotMeta, Vote};
 
 fn hex(value: &impl Serialize) -> String {
@@ -47,18 +47,18 @@ fn put() -> Command {
     CommandRequest::Put(put).into()
 }
 
-/// One that votes, one that joins.
+/// A voter and a learner.
 fn membership() -> Membership<u64, Peer> {
-    let peer = |id: u64, joins| {
+    let peer = |id: u64, auto_promote| {
         let urls = vec![format!("http://m{id}")];
-        (id, Peer { urls, joins })
+        (id, Peer { urls, auto_promote })
     };
     let nodes: BTreeMap<u64, Peer> = [peer(1, true), peer(2, false)].into();
     Membership::new(vec![BTreeSet::from([1])], nodes).expect("every voter is a member")
 }
 
 #[test]
-fn what_the_log_and_checkpoints_hold() {
+fn layout_of_the_log_and_checkpoints() {
     assert_eq!(hex(&Vote::new(5, 3)), "05010300");
     assert_eq!(hex(&Vote::new_committed(5, 3)), "05010301");
     assert_eq!(hex(&log_id(5, 9)), "0509");
@@ -70,8 +70,8 @@ fn what_the_log_and_checkpoints_hold() {
         "0509010a0a080a016b1201761807"
     );
     let members = "01010102010109687474703a2f2f6d3101020109687474703a2f2f6d3200";
-    let joins = entry(EntryPayload::Membership(membership()));
-    assert_eq!(hex(&joins), format!("050902{members}"));
+    let auto_promote = entry(EntryPayload::Membership(membership()));
+    assert_eq!(hex(&auto_promote), format!("050902{members}"));
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(5, 9)),
         last_membership: StoredMembership::new(Some(log_id(5, 8)), membership()),
@@ -80,7 +80,7 @@ fn what_the_log_and_checkpoints_hold() {
 }
 
 #[test]
-fn what_members_ask() {
+fn layout_of_requests() {
     let vote = Vote::new_committed(5, 3);
     let append = || AppendEntriesRequest {
         vote,
@@ -96,24 +96,27 @@ fn what_members_ask() {
         hex(&Request::AppendInOrder(append())),
         "01050103010105080105090000"
     );
-    let ballot = || VoteRequest::new(Vote::new(6, 3), Some(log_id(5, 9)));
-    assert_eq!(hex(&Request::Vote(ballot())), "020601030001050900");
-    assert_eq!(hex(&Request::PreVote(ballot())), "030601030001050900");
+    let vote_request = || VoteRequest::new(Vote::new(6, 3), Some(log_id(5, 9)));
+    assert_eq!(hex(&Request::Vote(vote_request())), "020601030001050900");
+    assert_eq!(hex(&Request::PreVote(vote_request())), "030601030001050900");
     let chunk = Chunk::new(vote, 1, 2, true, b"frame".as_slice().into());
     assert_eq!(hex(&Request::Chunk(chunk)), "0405010301010201056672616d65");
     let transfer = TransferLeaderRequest::new(vote, 2, Some(log_id(5, 9)));
     assert_eq!(hex(&Request::Transfer(transfer)), "050501030102010509");
-    assert_eq!(hex(&Request::Farewell), "06");
-    let mark = Mark {
+    assert_eq!(hex(&Request::RemovalNotice), "06");
+    let digest_at_index = StateDigest {
         index: 1000,
         digest: 0xdead_beef,
     };
-    assert_eq!(hex(&Request::Compare(vec![mark])), "0701fbe803fcefbeadde");
-    assert_eq!(hex(&Request::AskMembers), "08");
+    assert_eq!(
+        hex(&Request::Compare(vec![digest_at_index])),
+        "0701fbe803fcefbeadde"
+    );
+    assert_eq!(hex(&Request::ListMembers), "08");
 }
 
 #[test]
-fn what_members_answer() {
+fn layout_of_replies() {
     let (success, conflict) = (
         AppendEntriesResponse::Success,
         AppendEntriesResponse::Conflict,
@@ -128,7 +131,7 @@ fn what_members_answer() {
     assert_eq!(hex(&Reply::Vote(granted)), "010601030001010509");
     let installed = SnapshotResponse::new(Vote::new_committed(5, 3));
     assert_eq!(hex(&Reply::Snapshot(installed)), "0205010301");
-    assert_eq!(hex(&Reply::Taken), "04");
+    assert_eq!(hex(&Reply::Acknowledged), "04");
     assert_eq!(hex(&Reply::Removed), "05");
     assert_eq!(hex(&Reply::Failed("no".into())), "06026e6f");
     let members = vec![(3, vec!["u".to_owned()])];
@@ -136,32 +139,35 @@ fn what_members_answer() {
 }
 
 #[test]
-fn what_members_forward() {
+fn layout_of_forwarded_requests() {
     let proposals = Forwarded::Proposals {
         term: 5,
         proposals: vec![(1, put())],
     };
     assert_eq!(hex(&proposals), "000501010a0a080a016b1201761807");
-    let end = ForwardedEnd {
-        letter: 1,
+    let end = ForwardedResult {
+        request: 1,
         number: 2,
         index: 3,
-        result: Err(Refusal::NotLeader { leader: Some(2) }),
+        result: Err(RequestError::NotLeader { leader: Some(2) }),
     };
-    assert_eq!(hex(&Forwarded::Ended(vec![end])), "010101020301050102");
-    assert_eq!(hex(&Forwarded::AskReadIndex), "02");
+    assert_eq!(
+        hex(&Forwarded::ProposalResults(vec![end])),
+        "010101020301050102"
+    );
+    assert_eq!(hex(&Forwarded::ReadIndexRequest), "02");
     assert_eq!(hex(&Forwarded::ReadIndex { term: 5, index: 9 }), "030509");
     assert_eq!(hex(&Forwarded::NoReadIndex), "04");
-    assert_eq!(hex(&Forwarded::AskConfirmation { term: 5 }), "0505");
-    assert_eq!(hex(&Forwarded::Confirmation { term: 5 }), "0605");
+    assert_eq!(hex(&Forwarded::LeadershipCheck { term: 5 }), "0505");
+    assert_eq!(hex(&Forwarded::LeadershipConfirmed { term: 5 }), "0605");
     let change = Forwarded::Change {
         term: 5,
         change: MembershipChange::Promote { id: 2 },
     };
     assert_eq!(hex(&change), "09050302");
-    let changed = Forwarded::Changed {
+    let changed = Forwarded::ChangeResult {
         index: 9,
-        result: Err(Refusal::TimedOut),
+        result: Err(RequestError::TimedOut),
     };
     assert_eq!(hex(&changed), "0a090108");
 }

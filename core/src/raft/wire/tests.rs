@@ -1,4 +1,4 @@
-//! Every kind of message survives the way, and no other bytes do harm.
+//! Every kind of message can be encoded and decoded, and other bytes do no harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,14 @@ use openraft::{EntryPayload, Membership};
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::{Command, Request as CommandRequest};
-use crate::kv_error::KvError;
-use crate::lease::{LeaseAnswer, LeaseQuery, LeaseQuestion, LeaseStatus};
-use crate::membership::MembershipChange;
-use crate::output::Refusal;
-use crate::raft::machine::Mark;
-use crate::raft::message::ForwardedEnd;
+use crate::api::command::{Command, Request as CommandRequest};
+use crate::api::error::{KvError, RequestError};
+use crate::api::lease::{LeaseRequest, LeaseRequestKind, LeaseResponse, LeaseStatus};
+use crate::api::membership::MembershipChange;
+use crate::raft::message::ForwardedResult;
 use crate::raft::network::Reply;
-use crate::raft::sending::Chunk;
+use crate::raft::snapshot_send::Chunk;
+use crate::raft::state_machine::StateDigest;
 use crate::raft::types::{Entry, LogId, Peer, Vote};
 
 fn log_id(term: u64, index: u64) -> LogId {
@@ -64,7 +63,7 @@ fn entry() -> impl Strategy<Value = Entry> {
         let ids: BTreeSet<u64> = members.keys().copied().collect();
         let peer = |url: String| Peer {
             urls: vec![url],
-            joins: true,
+            auto_promote: true,
         };
         let nodes: BTreeMap<u64, Peer> = members
             .into_iter()
@@ -83,7 +82,7 @@ fn entry() -> impl Strategy<Value = Entry> {
         .prop_map(|(term, index, payload)| Entry::new(log_id(term, index), payload))
 }
 
-fn asks(request: Request) -> PeerMessage {
+fn request_message(request: Request) -> PeerMessage {
     let body = Body::Request(request);
     PeerMessage { call: 0, body }
 }
@@ -98,28 +97,28 @@ fn request() -> impl Strategy<Value = PeerMessage> {
                 leader_commit,
                 entries,
             };
-            asks(match in_order {
+            request_message(match in_order {
                 true => Request::AppendInOrder(append),
                 false => Request::Append(append),
             })
         },
     );
-    let ballot =
+    let vote_request =
         (vote(), position(), any::<[bool; 2]>()).prop_map(|(vote, last, [transfer, pre])| {
             let mut request = VoteRequest::new(vote, last);
             request.leadership_transfer = transfer;
             match pre {
-                true => asks(Request::PreVote(request)),
-                false => asks(Request::Vote(request)),
+                true => request_message(Request::PreVote(request)),
+                false => request_message(Request::Vote(request)),
             }
         });
     let chunk = (vote(), any::<u64>(), any::<u64>(), any::<bool>(), bytes());
-    let marks = prop::collection::vec((any::<u64>(), any::<u32>()), 0..5);
+    let digests = prop::collection::vec((any::<u64>(), any::<u32>()), 0..5);
     prop_oneof![
         append,
-        ballot,
+        vote_request,
         chunk.prop_map(|(vote, transfer, number, last, frame)| {
-            asks(Request::Chunk(Chunk::new(
+            request_message(Request::Chunk(Chunk::new(
                 vote,
                 transfer,
                 number,
@@ -128,66 +127,70 @@ fn request() -> impl Strategy<Value = PeerMessage> {
             )))
         }),
         (vote(), any::<u64>(), position()).prop_map(|(from, to, last)| {
-            asks(Request::Transfer(TransferLeaderRequest::new(
+            request_message(Request::Transfer(TransferLeaderRequest::new(
                 from, to, last,
             )))
         }),
-        Just(asks(Request::Farewell)),
-        Just(asks(Request::AskMembers)),
-        marks.prop_map(|marks| {
-            let marks = marks.into_iter();
-            asks(Request::Compare(
-                marks
-                    .map(|(index, digest)| Mark { index, digest })
+        Just(request_message(Request::RemovalNotice)),
+        Just(request_message(Request::ListMembers)),
+        digests.prop_map(|digests| {
+            let digests = digests.into_iter();
+            request_message(Request::Compare(
+                digests
+                    .map(|(index, digest)| StateDigest { index, digest })
                     .collect(),
             ))
         }),
     ]
 }
 
-fn answers(reply: Reply) -> PeerMessage {
+fn reply_message(reply: Reply) -> PeerMessage {
     let body = Body::Reply(reply);
     PeerMessage { call: 0, body }
 }
 
 fn reply() -> impl Strategy<Value = PeerMessage> {
     prop_oneof![
-        Just(answers(Reply::Append(AppendEntriesResponse::Success))),
-        Just(answers(Reply::Append(AppendEntriesResponse::Conflict))),
-        position().prop_map(|at| answers(Reply::Append(AppendEntriesResponse::PartialSuccess(at)))),
-        vote().prop_map(|vote| answers(Reply::Append(AppendEntriesResponse::HigherVote(vote)))),
-        (vote(), position(), any::<bool>()).prop_map(|(vote, last, granted)| answers(Reply::Vote(
-            VoteResponse::new(vote, last, granted)
+        Just(reply_message(Reply::Append(AppendEntriesResponse::Success))),
+        Just(reply_message(Reply::Append(
+            AppendEntriesResponse::Conflict
         ))),
-        vote().prop_map(|vote| answers(Reply::Snapshot(SnapshotResponse::new(vote)))),
-        Just(answers(Reply::Taken)),
-        Just(answers(Reply::Removed)),
-        ".{0,20}".prop_map(|reason| answers(Reply::Failed(reason))),
+        position()
+            .prop_map(|at| reply_message(Reply::Append(AppendEntriesResponse::PartialSuccess(at)))),
+        vote()
+            .prop_map(|vote| reply_message(Reply::Append(AppendEntriesResponse::HigherVote(vote)))),
+        (vote(), position(), any::<bool>()).prop_map(|(vote, last, granted)| reply_message(
+            Reply::Vote(VoteResponse::new(vote, last, granted))
+        )),
+        vote().prop_map(|vote| reply_message(Reply::Snapshot(SnapshotResponse::new(vote)))),
+        Just(reply_message(Reply::Acknowledged)),
+        Just(reply_message(Reply::Removed)),
+        ".{0,20}".prop_map(|reason| reply_message(Reply::Failed(reason))),
         prop::collection::vec((any::<u64>(), prop::collection::vec(".{0,9}", 0..3)), 0..4)
-            .prop_map(|members| answers(Reply::Members(members))),
+            .prop_map(|members| reply_message(Reply::Members(members))),
     ]
 }
 
-fn refusal() -> impl Strategy<Value = Refusal> {
+fn request_error() -> impl Strategy<Value = RequestError> {
     prop_oneof![
-        Just(Refusal::Kv(KvError::Compacted)),
-        Just(Refusal::Lease(crate::lease::LeaseError::NotFound)),
-        prop::option::of(any::<u64>()).prop_map(|leader| Refusal::NotLeader { leader }),
-        Just(Refusal::LeaderChanged),
-        Just(Refusal::TimedOut),
-        Just(Refusal::TimedOutLeaderLost),
-        Just(Refusal::TimedOutDisconnected),
-        Just(Refusal::Corrupt),
-        Just(Refusal::DeadlineExceeded),
+        Just(RequestError::Kv(KvError::Compacted)),
+        Just(RequestError::Lease(crate::api::error::LeaseError::NotFound)),
+        prop::option::of(any::<u64>()).prop_map(|leader| RequestError::NotLeader { leader }),
+        Just(RequestError::LeaderChanged),
+        Just(RequestError::TimedOut),
+        Just(RequestError::TimedOutLeaderLost),
+        Just(RequestError::TimedOutDisconnected),
+        Just(RequestError::Corrupt),
+        Just(RequestError::DeadlineExceeded),
     ]
 }
 
-fn forwards(forwarded: Forwarded) -> PeerMessage {
+fn forwarded_message(forwarded: Forwarded) -> PeerMessage {
     let body = Body::Forwarded(forwarded);
     PeerMessage { call: 0, body }
 }
 
-fn lease_answer() -> impl Strategy<Value = LeaseAnswer> {
+fn lease_response() -> impl Strategy<Value = LeaseResponse> {
     let keys = prop::collection::btree_set(bytes(), 0..4);
     let status =
         (any::<i64>(), any::<i64>(), keys).prop_map(|(ttl, remaining, keys)| LeaseStatus {
@@ -196,9 +199,9 @@ fn lease_answer() -> impl Strategy<Value = LeaseAnswer> {
             keys: keys.iter().map(Vec::as_slice).collect(),
         });
     prop_oneof![
-        any::<i64>().prop_map(|ttl_seconds| LeaseAnswer::Renewed { ttl_seconds }),
-        prop::option::of(status).prop_map(LeaseAnswer::TimeToLive),
-        prop::collection::vec(any::<i64>(), 0..4).prop_map(|ids| LeaseAnswer::List(ids.into())),
+        any::<i64>().prop_map(|ttl_seconds| LeaseResponse::Renewed { ttl_seconds }),
+        prop::option::of(status).prop_map(LeaseResponse::TimeToLive),
+        prop::collection::vec(any::<i64>(), 0..4).prop_map(|ids| LeaseResponse::List(ids.into())),
     ]
 }
 
@@ -219,45 +222,52 @@ fn change() -> impl Strategy<Value = MembershipChange> {
 fn forwarded() -> impl Strategy<Value = PeerMessage> {
     let end = (
         any::<[u64; 3]>(),
-        prop::result::maybe_err(Just(()), refusal()),
+        prop::result::maybe_err(Just(()), request_error()),
     );
     let question = prop_oneof![
-        any::<i64>().prop_map(LeaseQuestion::Renew),
-        any::<(i64, bool)>().prop_map(|(id, keys)| LeaseQuestion::TimeToLive { id, keys }),
-        Just(LeaseQuestion::List),
+        any::<i64>().prop_map(LeaseRequestKind::Renew),
+        any::<(i64, bool)>().prop_map(|(id, keys)| LeaseRequestKind::TimeToLive { id, keys }),
+        Just(LeaseRequestKind::List),
     ];
     let query =
-        (any::<u64>(), question).prop_map(|(token, question)| LeaseQuery { token, question });
-    let answer = (
+        (any::<u64>(), question).prop_map(|(token, question)| LeaseRequest { token, question });
+    let response = (
         any::<u64>(),
-        prop::result::maybe_err(lease_answer(), refusal()),
+        prop::result::maybe_err(lease_response(), request_error()),
     );
     let proposals = prop::collection::vec((any::<u64>(), command()), 0..4);
-    let changed = (any::<u64>(), prop::result::maybe_err(Just(()), refusal()));
+    let changed = (
+        any::<u64>(),
+        prop::result::maybe_err(Just(()), request_error()),
+    );
     prop_oneof![
-        (any::<u64>(), proposals)
-            .prop_map(|(term, proposals)| forwards(Forwarded::Proposals { term, proposals })),
+        (any::<u64>(), proposals).prop_map(|(term, proposals)| forwarded_message(
+            Forwarded::Proposals { term, proposals }
+        )),
         prop::collection::vec(end, 0..4).prop_map(|ends| {
             let ends = ends
                 .into_iter()
-                .map(|([letter, number, index], result)| ForwardedEnd {
-                    letter,
+                .map(|([request, number, index], result)| ForwardedResult {
+                    request,
                     number,
                     index,
                     result,
                 });
-            forwards(Forwarded::Ended(ends.collect()))
+            forwarded_message(Forwarded::ProposalResults(ends.collect()))
         }),
-        Just(forwards(Forwarded::AskReadIndex)),
-        any::<[u64; 2]>().prop_map(|[term, index]| forwards(Forwarded::ReadIndex { term, index })),
-        Just(forwards(Forwarded::NoReadIndex)),
+        Just(forwarded_message(Forwarded::ReadIndexRequest)),
+        any::<[u64; 2]>()
+            .prop_map(|[term, index]| forwarded_message(Forwarded::ReadIndex { term, index })),
+        Just(forwarded_message(Forwarded::NoReadIndex)),
         prop::collection::vec(query, 0..4)
-            .prop_map(|queries| forwards(Forwarded::AskLeases(queries))),
-        prop::collection::vec(answer, 0..3)
-            .prop_map(|answers| forwards(Forwarded::LeaseAnswers(answers))),
+            .prop_map(|queries| forwarded_message(Forwarded::LeaseRequests(queries))),
+        prop::collection::vec(response, 0..3)
+            .prop_map(|responses| forwarded_message(Forwarded::LeaseResponses(responses))),
         (any::<u64>(), change())
-            .prop_map(|(term, change)| forwards(Forwarded::Change { term, change })),
-        changed.prop_map(|(index, result)| forwards(Forwarded::Changed { index, result })),
+            .prop_map(|(term, change)| forwarded_message(Forwarded::Change { term, change })),
+        changed.prop_map(
+            |(index, result)| forwarded_message(Forwarded::ChangeResult { index, result })
+        ),
     ]
 }
 
@@ -274,30 +284,30 @@ fn encoded(message: &PeerMessage) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn a_message_survives_the_way(message in message()) {
+    fn a_message_can_be_encoded_and_decoded(message in message()) {
         let bytes = encoded(&message);
         let arrived = PeerMessage::decode(&bytes).expect("what was just encoded");
         prop_assert_eq!(encoded(&arrived), bytes);
         prop_assert_eq!(format!("{arrived:?}"), format!("{message:?}"));
         prop_assert_eq!(arrived.is_bulk(), message.is_bulk());
-        prop_assert_eq!(arrived.weight(), message.weight());
+        prop_assert_eq!(arrived.encoded_size(), message.encoded_size());
     }
 
     #[test]
-    fn the_weight_is_about_what_a_message_takes(message in message()) {
-        let (weight, length) = (message.weight(), encoded(&message).len());
-        prop_assert!(length <= 2 * weight + 256, "{length} bytes weigh {weight}: {message:?}");
+    fn the_approximate_size_is_close_to_the_encoded_size(message in message()) {
+        let (estimate, length) = (message.encoded_size(), encoded(&message).len());
+        prop_assert!(length <= 2 * estimate + 256, "{length} bytes, estimated {estimate}: {message:?}");
     }
 
     #[test]
-    fn a_message_cut_short_is_none(message in message(), cut in any::<prop::sample::Index>()) {
+    fn a_truncated_message_is_rejected(message in message(), cut in any::<prop::sample::Index>()) {
         let bytes = encoded(&message);
         let kept = cut.index(bytes.len());
         prop_assert!(PeerMessage::decode(&bytes[..kept]).is_err());
     }
 
     #[test]
-    fn changed_bytes_are_refused_or_read_but_never_a_panic(
+    fn a_damaged_message_is_rejected_or_decoded_without_a_panic(
         message in message(),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
@@ -313,15 +323,15 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_read(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn any_bytes_are_rejected_or_decoded(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let read = PeerMessage::decode(&bytes);
         prop_assert!(read.is_err() || !bytes.is_empty());
     }
 }
 
-/// 253 announces a length of 64 bits: here of 2^40 entries, in a message of a few bytes.
+/// The byte 253 introduces a length of 64 bits. Here it claims 2^40 entries in a message of a few bytes.
 #[test]
-fn a_hostile_length_is_refused_before_anything_is_allocated_for_it() {
+fn a_hostile_length_is_rejected_before_memory_is_allocated() {
     let append = Body::Request(Request::Append(AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
         prev_log_id: None,

@@ -1,4 +1,4 @@
-//! The naive hub, fact by fact.
+//! Tests the model of the hub.
 
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest};
 use metastore_proto::mvccpb::Event;
@@ -6,7 +6,7 @@ use metastore_proto::mvccpb::Event;
 use super::{Due, WatchModel};
 use crate::mvcc::{Changes, Store};
 
-/// A store and the model told of all its changes.
+/// A store and a model with the same changes.
 struct World {
     store: Store,
     model: WatchModel,
@@ -26,7 +26,7 @@ impl World {
             key: key.into(),
             ..PutRequest::default()
         };
-        self.store.put(&put, &mut changes).expect("a plain put");
+        self.store.put(&put, &mut changes).expect("a valid put");
         self.model.apply(changes.as_slice());
     }
 
@@ -39,7 +39,7 @@ impl World {
         };
         self.store
             .delete_range(&delete, &mut changes)
-            .expect("never refused");
+            .expect("a valid delete");
         self.model.apply(changes.as_slice());
     }
 }
@@ -53,9 +53,9 @@ fn watch(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest 
     }
 }
 
-/// Events as `put a@2`, with the version of the previous record where there is one.
-fn told(events: &[Event]) -> Vec<String> {
-    let told = |event: &Event| {
+/// Formats events as `put a@2`, with the version of the previous value if there is one.
+fn lines(events: &[Event]) -> Vec<String> {
+    let line = |event: &Event| {
         let verb = if event.r#type == 0 { "put" } else { "delete" };
         let kv = event.kv.as_ref().expect("set");
         let key = String::from_utf8_lossy(&kv.key);
@@ -63,10 +63,10 @@ fn told(events: &[Event]) -> Vec<String> {
         let before = before.map_or(String::new(), |kv| format!(" after {}", kv.version));
         format!("{verb} {key}@{}{before}", kv.mod_revision)
     };
-    events.iter().map(told).collect()
+    events.iter().map(line).collect()
 }
 
-/// Revisions 2 to 5: a, b, a again, both deleted.
+/// Puts a, b and a again, then deletes both. These are revisions 2 to 5.
 fn four_revisions() -> World {
     let mut world = World::new();
     world.put("a");
@@ -77,11 +77,11 @@ fn four_revisions() -> World {
 }
 
 #[test]
-fn a_watcher_receives_what_lies_in_its_range_from_its_start_on() {
+fn a_watcher_receives_the_events_of_its_range_from_its_start_on() {
     let mut world = four_revisions();
     let mut all = |create| {
         let created = world.model.create(1, &create).expect("accepted");
-        told(&world.model.must_receive(created.handle))
+        lines(&world.model.must_receive(created.handle))
     };
     assert_eq!(
         all(watch("", "\0", 1)),
@@ -108,19 +108,19 @@ fn a_watcher_receives_what_lies_in_its_range_from_its_start_on() {
 }
 
 #[test]
-fn a_start_in_the_future_hears_nothing_before_it() {
+fn a_watcher_receives_nothing_before_its_start() {
     let mut world = four_revisions();
     let created = world.model.create(1, &watch("a", "z", 7));
     let handle = created.expect("accepted").handle;
     world.put("a");
     assert_eq!(world.model.progress(1), Due::Never);
-    assert_eq!(told(&world.model.must_receive(handle)), [""; 0]);
+    assert_eq!(lines(&world.model.must_receive(handle)), [""; 0]);
     world.put("b");
-    assert_eq!(told(&world.model.must_receive(handle)), ["put b@7"]);
+    assert_eq!(lines(&world.model.must_receive(handle)), ["put b@7"]);
 }
 
 #[test]
-fn ids_are_chosen_by_counting_past_those_in_use() {
+fn chosen_ids_skip_those_in_use() {
     let mut model = WatchModel::new();
     let create = |model: &mut WatchModel, stream, watch_id| {
         let create = WatchCreateRequest {
@@ -135,11 +135,11 @@ fn ids_are_chosen_by_counting_past_those_in_use() {
     assert_eq!(create(&mut model, 1, 1), Ok(1));
     assert_eq!(create(&mut model, 1, 0), Ok(2));
     assert_eq!(model.cancel(1, 0), Some(0));
-    assert_eq!(model.cancel(1, 0), None, "it is gone");
+    assert_eq!(model.cancel(1, 0), None, "the watcher is cancelled");
     assert_eq!(
         create(&mut model, 1, 0),
         Ok(3),
-        "the counter never goes back"
+        "freed ids are not chosen again"
     );
     let duplicate = "mvcc: duplicate watch ID provided on the WatchStream";
     assert_eq!(create(&mut model, 1, 1), Err(vec![duplicate]));
@@ -148,12 +148,12 @@ fn ids_are_chosen_by_counting_past_those_in_use() {
     assert_eq!(
         create(&mut model, 1, 1),
         Ok(1),
-        "a freed id can be asked for"
+        "a freed id can be requested"
     );
 }
 
 #[test]
-fn an_empty_range_and_a_negative_start_are_refused() {
+fn an_empty_range_and_a_negative_start_are_rejected() {
     let mut model = WatchModel::new();
     let empty = "mvcc: watcher range is empty";
     let negative = "etcdserver: mvcc: required revision has been compacted";
@@ -163,15 +163,15 @@ fn an_empty_range_and_a_negative_start_are_refused() {
     assert_eq!(
         model.create(1, &watch("b", "a", -1)),
         Err(vec![empty, negative]),
-        "either may be told"
+        "any of them may be returned"
     );
     let first = model.create(1, &watch("b", "\0", 0)).expect("accepted");
-    assert_eq!(first.watch_id, 0, "refusals take no id");
+    assert_eq!(first.watch_id, 0, "errors use no id");
     assert_eq!(first.revision, 1);
 }
 
 #[test]
-fn compaction_cancels_only_those_that_may_lag() {
+fn a_compaction_cancels_only_unsynced_watchers() {
     let mut world = four_revisions();
     let model = &mut world.model;
     let slow = model
@@ -182,7 +182,7 @@ fn compaction_cancels_only_those_that_may_lag() {
         .create(1, &watch("a", "z", 2))
         .expect("accepted")
         .handle;
-    let at_boundary = model
+    let at_compact_revision = model
         .create(1, &watch("a", "z", 4))
         .expect("accepted")
         .handle;
@@ -191,39 +191,46 @@ fn compaction_cancels_only_those_that_may_lag() {
     model.compact(4);
     assert_eq!(model.compacted(slow), Due::Perhaps(vec![4]));
     assert_eq!(model.compacted(caught_up), Due::Never);
-    assert_eq!(model.compacted(at_boundary), Due::Never);
+    assert_eq!(model.compacted(at_compact_revision), Due::Never);
     let late = model
         .create(1, &watch("a", "z", 3))
         .expect("accepted")
         .handle;
     assert_eq!(model.compacted(late), Due::Certainly(vec![4]));
     assert_eq!(model.must_receive(late), []);
-    assert_eq!(model.progress(1), Due::Never, "one is too late");
+    assert_eq!(model.progress(1), Due::Never, "one has a compacted start");
 
     assert!(model.cancel_compacted(caught_up, 4).is_err());
-    assert!(model.cancel_compacted(slow, 3).is_err(), "no such boundary");
-    model.cancel_compacted(slow, 4).expect("it lagged");
-    model.cancel_compacted(late, 4).expect("it came too late");
-    assert_eq!(model.compacted(slow), Due::Never, "it is cancelled already");
-    let farewell = model.cancel(1, 0);
-    assert_eq!(
-        farewell,
-        Some(slow),
-        "it keeps its id until it is cancelled"
+    assert!(
+        model.cancel_compacted(slow, 3).is_err(),
+        "no such compact revision"
     );
-    assert_eq!(model.cancel(1, 0), None, "its id is free");
-    model.delivered(at_boundary, 5);
+    model
+        .cancel_compacted(slow, 4)
+        .expect("an unsynced watcher");
+    model
+        .cancel_compacted(late, 4)
+        .expect("a watcher with a compacted start");
+    assert_eq!(model.compacted(slow), Due::Never, "already cancelled");
+    let cancelled = model.cancel(1, 0);
+    assert_eq!(
+        cancelled,
+        Some(slow),
+        "the id is in use until the client cancels"
+    );
+    assert_eq!(model.cancel(1, 0), None, "the id is free");
+    model.delivered(at_compact_revision, 5);
     assert_eq!(model.progress(1), Due::Certainly(5));
     world.put("c");
     assert_eq!(
-        told(&world.model.must_receive(slow)).len(),
+        lines(&world.model.must_receive(slow)).len(),
         5,
-        "until its end"
+        "events until the cancellation"
     );
 }
 
 #[test]
-fn progress_is_due_when_every_watcher_of_the_stream_has_everything() {
+fn progress_is_sent_if_all_watchers_of_the_stream_are_synced() {
     let mut world = four_revisions();
     assert_eq!(world.model.progress(1), Due::Never, "no watcher");
     let old = world
@@ -241,7 +248,7 @@ fn progress_is_due_when_every_watcher_of_the_stream_has_everything() {
 }
 
 #[test]
-fn the_check_wants_every_event_and_no_other() {
+fn the_check_accepts_exactly_the_expected_events() {
     let mut world = four_revisions();
     let create = WatchCreateRequest {
         prev_kv: true,
@@ -255,26 +262,35 @@ fn the_check_wants_every_event_and_no_other() {
     assert!(check(&world.model, &events, true));
     assert!(
         !check(&world.model, &events[..3], true),
-        "drained, yet not all"
+        "drained but incomplete"
     );
     assert!(check(&world.model, &events[..3], false));
-    assert!(!check(&world.model, &events[..4], false), "half a revision");
+    assert!(
+        !check(&world.model, &events[..4], false),
+        "a split revision"
+    );
     assert!(!check(&world.model, &events[1..], true), "a gap");
     let once_more = [&events[..], &events[4..]].concat();
-    assert!(!check(&world.model, &once_more, true), "one too many");
-    let mut bare = events.clone();
-    bare[2].prev_kv = None;
+    assert!(!check(&world.model, &once_more, true), "a duplicate event");
+    let mut without_previous = events.clone();
+    without_previous[2].prev_kv = None;
     assert!(
-        !check(&world.model, &bare, true),
-        "the previous record is owed"
+        !check(&world.model, &without_previous, true),
+        "the previous value is expected"
     );
     world.model.compact(4);
-    assert!(check(&world.model, &bare, true), "it may be compacted");
+    assert!(
+        check(&world.model, &without_previous, true),
+        "the previous value may be compacted"
+    );
 
     world.model.delivered(handle, 3);
     assert!(world.model.cancel(1, 0).is_some());
     world.put("c");
-    assert!(check(&world.model, &events, true), "queued before the end");
+    assert!(
+        check(&world.model, &events, true),
+        "queued before the cancellation"
+    );
     assert!(check(&world.model, &events[..2], true));
     assert!(!check(&world.model, &events[..1], true), "3 was delivered");
 }

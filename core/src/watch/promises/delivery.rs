@@ -9,7 +9,7 @@ use metastore_proto::mvccpb::Event;
 use super::history::is_delete;
 use super::opening::key_of;
 use super::{Broken, History, Promise, Watched, header_revision};
-use crate::key::KeyRange;
+use crate::api::key::KeyRange;
 
 /// A revision, and the place of an event within it.
 pub(super) type Place = (i64, usize);

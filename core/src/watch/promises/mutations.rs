@@ -1,4 +1,4 @@
-//! Over random histories: a perfectly served watcher passes, and whatever is spoilt is called by its name.
+//! Over random histories: a perfectly served watcher passes, and each broken promise is called by its name.
 
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use metastore_proto::mvccpb::{Event, KeyValue};

@@ -5,8 +5,8 @@ use metastore_proto::mvccpb::Event;
 use proptest::prelude::*;
 
 use super::history::History;
-use super::{Broken, Watched, judge};
-use crate::check::{self, Limits};
+use super::{Broken, Watched, check_watcher};
+use crate::api::validate::{self, TxnLimits};
 use crate::mvcc::generate::{self, LEASE};
 use crate::mvcc::{Changes, Store};
 use crate::watch::model::{Due, WatchModel};
@@ -36,7 +36,7 @@ impl Served {
             complete_to: Some(self.history.revision()),
             ..Watched::of(&self.create, &self.responses)
         };
-        judge(&self.history, &watched)
+        check_watcher(&self.history, &watched)
     }
 }
 
@@ -128,7 +128,7 @@ fn run(store: &mut Store, step: &Step) -> Changes {
         Step::Put(put) => store.put(put, &mut changes).map(|_| ()),
         Step::Delete(delete) => store.delete_range(delete, &mut changes).map(|_| ()),
         // Unchecked, a transaction could put one key twice.
-        Step::Txn(txn) => check::txn(txn, &Limits::default())
+        Step::Txn(txn) => validate::txn(txn, &TxnLimits::default())
             .and_then(|()| store.txn(txn, &mut changes).map(|_| ())),
         Step::Compact(back) => {
             let request = CompactionRequest {

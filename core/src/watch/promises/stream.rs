@@ -41,7 +41,7 @@ pub fn places_by_watcher(stream: &[WatchResponse]) -> Result<Vec<Vec<usize>>, Br
             let places = &mut watchers[youngest];
             let last = places.last().map(|last| &stream[*last]);
             let compacted = last.is_some_and(|last| last.compact_revision != 0);
-            if compacted && is_farewell(response) && !forgotten.contains(&youngest) {
+            if compacted && is_end_after_compaction(response) && !forgotten.contains(&youngest) {
                 forgotten.push(youngest);
             } else {
                 places.push(at);
@@ -69,7 +69,7 @@ pub fn silences_of(places: &[usize], stream: &[Silence]) -> Vec<Silence> {
 }
 
 /// Whether this answers a client that cancels.
-fn is_farewell(response: &WatchResponse) -> bool {
+fn is_end_after_compaction(response: &WatchResponse) -> bool {
     response.canceled
         && response.compact_revision == 0
         && response.cancel_reason.is_empty()

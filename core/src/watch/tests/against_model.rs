@@ -1,5 +1,5 @@
-//! The hub under random writes, compactions, creations, cancellations and readers of every pace, held against a naive
-//! hub and judged by what a watcher is promised.
+//! Random writes, compactions, watches and readers. The hub must agree with the model, and every watcher must receive
+//! what etcd promises.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +13,15 @@ use proptest::prelude::*;
 use super::message;
 use crate::mvcc::{Changes, Store};
 use crate::watch::model::{Due, Handle, WatchModel};
-use crate::watch::promises::{History, Silence, Watched, judge, places_by_watcher, silences_of};
-use crate::watch::{Hub, Next, Settings, StreamKey};
+use crate::watch::promises::{
+    History, Silence, Watched, check_watcher, places_by_watcher, silences_of,
+};
+use crate::watch::{Hub, HubConfig, Next, StreamKey};
 
 const STREAMS: usize = 3;
 
-/// Everything is small, so that every bound is met often.
-const SETTINGS: Settings = Settings {
+/// Small limits, so that they are reached often.
+const SETTINGS: HubConfig = HubConfig {
     progress_interval: Duration::from_secs(10),
     fragment_bytes: 120,
     stream_bytes_max: 500,
@@ -31,12 +33,12 @@ const SETTINGS: Settings = Settings {
 enum Step {
     Write(Vec<(u8, u8, bool)>),
     Compact(u8),
-    Sweep,
-    /// The hub takes the newest view without anybody asking for anything.
-    See,
+    RemoveCompacted,
+    /// The hub gets the newest view, but there is no request.
+    Advance,
     Create(usize, Box<WatchCreateRequest>),
     Cancel(usize, i64),
-    AskProgress(usize),
+    RequestProgress(usize),
     Wait,
     Read(usize, usize),
     Reopen(usize),
@@ -74,42 +76,42 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         10 => write.prop_map(Step::Write),
         1 => any::<u8>().prop_map(Step::Compact),
-        1 => Just(Step::Sweep),
-        3 => Just(Step::See),
+        1 => Just(Step::RemoveCompacted),
+        3 => Just(Step::Advance),
         4 => (0..STREAMS, create()).prop_map(|(stream, it)| Step::Create(stream, Box::new(it))),
         1 => (0..STREAMS, 0i64..5).prop_map(|(stream, id)| Step::Cancel(stream, id)),
-        1 => (0..STREAMS).prop_map(Step::AskProgress),
+        1 => (0..STREAMS).prop_map(Step::RequestProgress),
         1 => Just(Step::Wait),
         6 => (0..STREAMS, 0usize..6).prop_map(|(stream, count)| Step::Read(stream, count)),
         1 => (0..STREAMS).prop_map(Step::Reopen),
     ]
 }
 
-/// One stream from its opening to its end.
+/// A stream from open to close.
 struct Reader {
     key: StreamKey,
-    /// Its name in the model.
+    /// The stream in the model.
     name: u64,
     responses: Vec<WatchResponse>,
-    /// The compact revision when each of them was read.
-    boundaries: Vec<i64>,
+    /// The compact revision at the time of each response.
+    compact_revisions: Vec<i64>,
     silences: Vec<Silence>,
-    /// What was asked for, in order.
-    creates: Vec<Asked>,
-    /// The watchers that live, by id.
+    /// The requested watches, in order.
+    creates: Vec<Requested>,
+    /// The watchers that are not cancelled, by id.
     live: BTreeMap<i64, Handle>,
-    /// Answers to manual requests that must come, and that may.
+    /// Number of responses to progress requests: those that must come, and those that may.
     progress: (usize, usize),
 }
 
-struct Asked {
+struct Requested {
     create: WatchCreateRequest,
     at_revision: i64,
     handle: Option<Handle>,
     cancelled: bool,
 }
 
-struct World {
+struct Scenario {
     store: Store,
     hub: Hub,
     model: WatchModel,
@@ -117,14 +119,14 @@ struct World {
     readers: Vec<Reader>,
     opened: u64,
     now: Duration,
-    fallen_back: bool,
+    was_compacted: bool,
 }
 
-impl World {
+impl Scenario {
     fn new() -> Self {
         let store = Store::new();
         let hub = Hub::new(SETTINGS, &store.view());
-        let mut world = Self {
+        let mut scenario = Self {
             store,
             hub,
             model: WatchModel::new(),
@@ -132,13 +134,13 @@ impl World {
             readers: Vec::new(),
             opened: 0,
             now: Duration::ZERO,
-            fallen_back: false,
+            was_compacted: false,
         };
         for _ in 0..STREAMS {
-            let reader = world.open();
-            world.readers.push(reader);
+            let reader = scenario.open();
+            scenario.readers.push(reader);
         }
-        world
+        scenario
     }
 
     fn open(&mut self) -> Reader {
@@ -147,7 +149,7 @@ impl World {
             key: self.hub.open(),
             name: self.opened,
             responses: Vec::new(),
-            boundaries: Vec::new(),
+            compact_revisions: Vec::new(),
             silences: Vec::new(),
             creates: Vec::new(),
             live: BTreeMap::new(),
@@ -155,18 +157,18 @@ impl World {
         }
     }
 
-    fn take(&mut self, step: Step) {
+    fn run(&mut self, step: Step) {
         let view = self.store.view();
         match step {
             Step::Write(operations) => self.write(&operations),
             Step::Compact(part) => self.compact(part),
-            Step::Sweep => {
-                self.store.sweep(3);
+            Step::RemoveCompacted => {
+                self.store.remove_compacted(3);
             }
-            Step::See => self.hub.advance(&view),
+            Step::Advance => self.hub.advance(&view),
             Step::Create(stream, create) => self.create(stream, *create),
             Step::Cancel(stream, id) => self.cancel(stream, id),
-            Step::AskProgress(stream) => {
+            Step::RequestProgress(stream) => {
                 let reader = &mut self.readers[stream];
                 self.hub.request_progress(&view, reader.key);
                 match self.model.progress(reader.name) {
@@ -181,10 +183,10 @@ impl World {
             }
             Step::Read(stream, count) => self.read(stream, count),
             Step::Reopen(stream) => {
-                let fresh = self.open();
-                let old = std::mem::replace(&mut self.readers[stream], fresh);
+                let reopened = self.open();
+                let old = std::mem::replace(&mut self.readers[stream], reopened);
                 self.hub.close(old.key);
-                self.judge(&old, None);
+                self.check(&old, None);
             }
         }
         for ready in self.hub.take_ready().collect::<Vec<_>>() {
@@ -221,14 +223,15 @@ impl World {
         let mut changes = Changes::new();
         self.store
             .txn(&request, &mut changes)
-            .expect("a fair write");
+            .expect("a valid transaction");
         if !changes.is_empty() {
             self.model.apply(changes.as_slice());
             self.history.commit_changes(changes.as_slice());
         }
     }
 
-    /// Compacts somewhere between the boundary and now. The view with a new boundary is never left out.
+    /// Compacts at a revision between the compact revision and the newest one. The hub always gets the first view after
+    /// it.
     fn compact(&mut self, part: u8) {
         let (from, to) = (self.store.compact_revision().max(0), self.store.revision());
         let revision = from + (to - from) * i64::from(part) / 255;
@@ -252,7 +255,7 @@ impl World {
             }
             Err(_) => None,
         };
-        reader.creates.push(Asked {
+        reader.creates.push(Requested {
             create,
             at_revision: view.revision(),
             handle,
@@ -266,14 +269,14 @@ impl World {
         self.hub.cancel(&view, reader.key, id);
         if let Some(handle) = self.model.cancel(reader.name, id) {
             reader.live.remove(&id);
-            let asked = reader.creates.iter_mut();
-            for asked in asked.filter(|it| it.handle == Some(handle)) {
-                asked.cancelled = true;
+            let requested = reader.creates.iter_mut();
+            for requested in requested.filter(|it| it.handle == Some(handle)) {
+                requested.cancelled = true;
             }
         }
     }
 
-    /// Reads so many responses, or all there are.
+    /// Reads `count` responses, or all if `count` is 0.
     fn read(&mut self, stream: usize, count: usize) {
         let view = self.store.view();
         let reader = &mut self.readers[stream];
@@ -301,15 +304,15 @@ impl World {
             left -= 1;
             if response.compact_revision != 0 {
                 let handle = reader.live.remove(&response.watch_id);
-                let handle = handle.expect("only who lives is cancelled");
+                let handle = handle.expect("only open watchers are cancelled");
                 let cancelled = self
                     .model
                     .cancel_compacted(handle, response.compact_revision);
-                cancelled.expect("who has everything is not cancelled");
-                self.fallen_back = true;
+                cancelled.expect("synced watchers are not cancelled");
+                self.was_compacted = true;
             }
             reader.responses.push(response);
-            reader.boundaries.push(view.compact_revision());
+            reader.compact_revisions.push(view.compact_revision());
         }
     }
 
@@ -320,51 +323,61 @@ impl World {
         }
         let all = Some(self.store.revision());
         for reader in &std::mem::take(&mut self.readers) {
-            self.judge(reader, all);
-            let told = reader.responses.iter();
-            let answers = told.filter(|it| it.watch_id == -1 && !it.canceled).count();
+            self.check(reader, all);
+            let responses = reader.responses.iter();
+            let count = responses
+                .filter(|it| it.watch_id == -1 && !it.canceled)
+                .count();
             let (certain, possible) = reader.progress;
             assert!(
-                (certain..=certain + possible).contains(&answers),
-                "{answers} answers to {certain} and perhaps {possible} more requests for progress"
+                (certain..=certain + possible).contains(&count),
+                "{count} responses to {certain} progress requests and up to {possible} more"
             );
             self.hub.close(reader.key);
         }
         assert_eq!((self.hub.streams(), self.hub.watchers()), (0, 0));
     }
 
-    fn judge(&self, reader: &Reader, complete_to: Option<i64>) {
-        let told = places_by_watcher(&reader.responses).unwrap_or_else(|broken| panic!("{broken}"));
-        assert!(told.len() <= reader.creates.len());
+    fn check(&self, reader: &Reader, complete_to: Option<i64>) {
+        let places_by_id =
+            places_by_watcher(&reader.responses).unwrap_or_else(|broken| panic!("{broken}"));
+        assert!(places_by_id.len() <= reader.creates.len());
         if complete_to.is_some() {
             assert_eq!(
-                told.len(),
+                places_by_id.len(),
                 reader.creates.len(),
-                "every creation is answered"
+                "every creation has a response"
             );
         }
-        for (places, asked) in told.iter().zip(&reader.creates) {
+        for (places, requested) in places_by_id.iter().zip(&reader.creates) {
             let responses: Vec<WatchResponse> = places
                 .iter()
                 .map(|at| reader.responses[*at].clone())
                 .collect();
-            let boundaries: Vec<i64> = places.iter().map(|at| reader.boundaries[*at]).collect();
-            assert_eq!(responses[0].canceled, asked.handle.is_none(), "{asked:?}");
+            let compact_revisions: Vec<i64> = places
+                .iter()
+                .map(|at| reader.compact_revisions[*at])
+                .collect();
+            assert_eq!(
+                responses[0].canceled,
+                requested.handle.is_none(),
+                "{requested:?}"
+            );
             let watched = Watched {
-                revision_at_creation: Some(asked.at_revision),
-                boundaries: &boundaries,
+                revision_at_creation: Some(requested.at_revision),
+                boundaries: &compact_revisions,
                 silences: &silences_of(places, &reader.silences),
-                complete_to: complete_to.filter(|_| !asked.cancelled),
-                ..Watched::of(&asked.create, &responses)
+                complete_to: complete_to.filter(|_| !requested.cancelled),
+                ..Watched::of(&requested.create, &responses)
             };
-            if let Err(broken) = judge(&self.history, &watched) {
-                panic!("{broken}\n{asked:?}\n{responses:#?}");
+            if let Err(broken) = check_watcher(&self.history, &watched) {
+                panic!("{broken}\n{requested:?}\n{responses:#?}");
             }
         }
     }
 }
 
-impl std::fmt::Debug for Asked {
+impl std::fmt::Debug for Requested {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:?} at {}", self.create, self.at_revision)
     }
@@ -372,11 +385,11 @@ impl std::fmt::Debug for Asked {
 
 proptest! {
     #[test]
-    fn every_watcher_gets_what_it_is_promised(steps in prop::collection::vec(step(), 1..150)) {
-        let mut world = World::new();
+    fn every_watcher_receives_what_it_should(steps in prop::collection::vec(step(), 1..150)) {
+        let mut scenario = Scenario::new();
         for step in steps {
-            world.take(step);
+            scenario.run(step);
         }
-        world.finish();
+        scenario.finish();
     }
 }

@@ -116,7 +116,7 @@ fn a_file_with_every_key_of_etcds_sample_starts() {
     assert_eq!(sorted(warnings), sorted(expected));
 }
 
-/// Values of our own; the keys are those that users copy.
+/// The keys are those of etcd's sample file, the values are others.
 const KEYS_OF_ETCDS_SAMPLE: &str = r#"
 name: s1
 data-dir:
@@ -208,7 +208,7 @@ fn a_misspelt_key_stops_the_start_and_names_the_right_one() {
 }
 
 #[test]
-fn keys_that_older_etcds_had_are_no_misspelt_ones() {
+fn keys_of_older_etcd_versions_are_not_misspelt() {
     let (_, warnings) = read("experimental-memory-mlock: true\nlog-output: [a]\ndebug: true\n");
     let keys = ["experimental-memory-mlock", "log-output", "debug"];
     assert_eq!(warnings, keys.map(removed));
@@ -225,7 +225,7 @@ fn keys_may_have_capital_letters() {
 }
 
 #[test]
-fn a_file_holds_alone() {
+fn a_file_replaces_flags_and_variables() {
     let startup = run_with_file(
         "--config-file conf.yml --name flag",
         &["ETCD_NAME=env"],
@@ -291,7 +291,7 @@ fn unknown_keys_are_ignored_with_a_warning() {
 }
 
 #[test]
-fn faults_of_a_file_end_with_code_one_and_name_their_key() {
+fn errors_of_a_file_have_exit_code_one_and_name_the_key() {
     let in_file = |flag: &str, key: &str| format!("--{flag} ({key} in the configuration file)");
     let cases = [
         (

@@ -1,4 +1,4 @@
-//! The grammar of the command line, the environment, and which of them wins.
+//! The command line, the environment, and which of them overrides the other.
 
 use super::*;
 
@@ -68,7 +68,7 @@ fn one_dash_or_two_and_equals_or_a_word_are_the_same() {
 }
 
 #[test]
-fn booleans_take_no_word() {
+fn booleans_take_no_separate_value() {
     for (args, expected) in [
         ("--unsafe-no-fsync", true),
         ("-unsafe-no-fsync", true),
@@ -169,7 +169,7 @@ fn the_flag_that_was_probably_meant_is_named() {
     for (flag, meant) in [
         ("listen-client-url", "listen-client-urls"),
         ("snapshot-cuont", "snapshot-count"),
-        // What etcd once called experimental has another name since, or a feature gate.
+        // Flags that etcd called experimental have another name now, or are feature gates.
         (
             "experimental-watch-progress-notify-interval",
             "watch-progress-notify-interval",
@@ -213,7 +213,7 @@ fn arguments_have_to_be_utf8() {
 }
 
 #[test]
-fn help_lists_every_flag_unless_a_fault_comes_before_it() {
+fn help_lists_every_flag_unless_an_error_comes_before_it() {
     for args in ["-h", "--help", "-help", "--name m1 --help x"] {
         match run(args, &["ETCD_NAME=m2"]).map(|startup| startup.action) {
             Ok(Action::Help(text)) => {
@@ -357,7 +357,7 @@ fn every_flag_can_be_set_by_its_variable() {
         };
         for prefix in ["ETCD_", "METASTORE_"] {
             let variable = format!("{prefix}{}", flag.variable());
-            // Only this one asks for another beside it.
+            // Only this flag needs another one.
             let beside = if flag.name == "listen-client-urls" {
                 "ETCD_ADVERTISE_CLIENT_URLS"
             } else {
@@ -383,7 +383,7 @@ fn every_flag_can_be_set_by_its_variable() {
                         setting,
                         Setting {
                             flag: flag.name,
-                            origin: Origin::Variable(variable)
+                            origin: SettingOrigin::Variable(variable)
                         }
                     );
                 }

@@ -1,4 +1,4 @@
-//! What the server does not start with.
+//! Configurations that are errors.
 
 use super::*;
 
@@ -104,7 +104,7 @@ fn refused_flags_may_spell_out_their_defaults() {
                 --discovery-dial-timeout 2000ms --discovery-fallback exit";
     let (config, warnings) = started(run(args, &[]));
     assert_eq!(warnings, Vec::<String>::new());
-    assert_eq!(config.security.client_tls, Tls::default());
+    assert_eq!(config.security.client_tls, TlsConfig::default());
     assert_eq!(config.auth.token, AuthToken::Simple);
 }
 

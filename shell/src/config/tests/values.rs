@@ -1,4 +1,4 @@
-//! What the flags become.
+//! The configuration that flags lead to.
 
 use super::*;
 
@@ -33,7 +33,7 @@ fn the_defaults_are_those_users_know() {
     assert_eq!(config.max_concurrent_streams, u32::MAX);
     assert_eq!(
         config.grpc_keepalive,
-        Keepalive {
+        KeepaliveConfig {
             min_time: Duration::from_secs(5),
             interval: Some(Duration::from_secs(7_200)),
             timeout: Some(Duration::from_secs(20)),
@@ -105,7 +105,7 @@ fn a_name_that_repeats_in_the_initial_cluster_has_all_its_urls() {
 }
 
 #[test]
-fn zero_stands_for_the_default_or_for_off() {
+fn zero_means_the_default_or_off() {
     let config = config(
         "--quota-backend-bytes 0 --snapshot-count 0 --compaction-batch-limit 0 --compaction-sleep-interval 0 \
          --watch-progress-notify-interval 0 --grpc-keepalive-interval 0 --grpc-keepalive-timeout 0s",
@@ -130,7 +130,7 @@ fn zero_stands_for_the_default_or_for_off() {
 }
 
 #[test]
-fn doubtful_values_are_taken_with_a_warning() {
+fn doubtful_values_are_accepted_with_a_warning() {
     let cases = [
         (
             "--quota-backend-bytes 8589934593",
@@ -156,7 +156,7 @@ fn doubtful_values_are_taken_with_a_warning() {
     ];
     for (args, warning) in cases {
         let mut found = warnings(args);
-        // That a flag has no effect yet is another warning, tested on its own.
+        // The warning about flags without effect has a test of its own.
         found.retain(|line| !line.starts_with("accepted, but without effect"));
         assert_eq!(found, [warning], "{args}");
     }
@@ -234,13 +234,17 @@ fn log_levels_and_formats_are_read() {
 #[test]
 fn retention_is_hours_a_duration_or_revisions_by_mode() {
     let assembled = |mode: &str, retention: &str| {
-        let mut settings = value::Settings::default();
+        let mut settings = value::FlagValues::default();
         let row = |name| flag_table::find(name).unwrap();
-        settings.set(row("auto-compaction-mode"), mode, Origin::CommandLine)?;
+        settings.set(
+            row("auto-compaction-mode"),
+            mode,
+            SettingOrigin::CommandLine,
+        )?;
         settings.set(
             row("auto-compaction-retention"),
             retention,
-            Origin::CommandLine,
+            SettingOrigin::CommandLine,
         )?;
         assemble::auto_compaction(&settings)
     };

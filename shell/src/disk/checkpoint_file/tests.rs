@@ -18,7 +18,12 @@ fn read(file: &CheckpointFile) -> Vec<u8> {
 
 #[test]
 fn a_checkpoint_is_read_back_in_chunks_of_at_most_a_mebibyte() {
-    for pace in [Pace::Gentle, Pace::Steady, Pace::Hurried, Pace::Unsynced] {
+    for pace in [
+        Pace::SlicesWithPauses,
+        Pace::Slices,
+        Pace::OneSync,
+        Pace::Unsynced,
+    ] {
         let dir = TempDir::new().unwrap();
         let written = open(dir.path()).write(42, pace, chunks(1)).unwrap();
         assert_eq!((written.index, written.bytes), (42, 4_000_000));
@@ -37,7 +42,7 @@ fn checkpoints_are_listed_newest_first_and_older_ones_removed() {
     let dir = TempDir::new().unwrap();
     let checkpoints = open(dir.path());
     for index in [5, 300, 20] {
-        checkpoints.write(index, Pace::Hurried, [vec![7]]).unwrap();
+        checkpoints.write(index, Pace::OneSync, [vec![7]]).unwrap();
     }
     let listed = checkpoints.list().unwrap();
     assert_eq!(
@@ -49,7 +54,7 @@ fn checkpoints_are_listed_newest_first_and_older_ones_removed() {
 }
 
 #[test]
-fn a_start_makes_the_newest_checkpoint_durable_whatever_the_life_before_did() {
+fn opening_makes_the_newest_checkpoint_durable_even_if_the_last_process_did_not() {
     let dir = TempDir::new().unwrap();
     let unsynced = Checkpoints::open(Arc::new(RealFiles), dir.path(), false).unwrap();
     let written = [5, 300].map(|index| unsynced.write(index, Pace::Unsynced, [vec![7]]).unwrap());
@@ -76,9 +81,13 @@ fn a_failed_write_leaves_the_checkpoint_before_it() {
         let dir = TempDir::new().unwrap();
         let files = Arc::new(FaultyFiles::default());
         let checkpoints = Checkpoints::open(Arc::clone(&files), dir.path(), true).unwrap();
-        let before = checkpoints.write(1, Pace::Gentle, chunks(1)).unwrap();
+        let before = checkpoints
+            .write(1, Pace::SlicesWithPauses, chunks(1))
+            .unwrap();
         files.inject(fault);
-        let error = checkpoints.write(1, Pace::Gentle, chunks(2)).unwrap_err();
+        let error = checkpoints
+            .write(1, Pace::SlicesWithPauses, chunks(2))
+            .unwrap_err();
         assert!(
             error
                 .to_string()
@@ -92,15 +101,19 @@ fn a_failed_write_leaves_the_checkpoint_before_it() {
 }
 
 #[test]
-fn a_checkpoint_whose_name_was_not_made_durable_is_before_anybody_counts_on_it() {
+fn opening_makes_the_name_of_a_checkpoint_durable() {
     let dir = TempDir::new().unwrap();
     let files = Arc::new(FaultyFiles::default());
     let checkpoints = Checkpoints::open(Arc::clone(&files), dir.path(), true).unwrap();
     files.inject(Fault::FailSyncDir);
-    assert!(checkpoints.write(7, Pace::Gentle, [vec![1]]).is_err());
+    assert!(
+        checkpoints
+            .write(7, Pace::SlicesWithPauses, [vec![1]])
+            .is_err()
+    );
     drop(checkpoints);
 
-    // The process is started again, and the machine goes down some time later.
+    // The process is started again, and later the machine crashes.
     let again = Checkpoints::open(Arc::clone(&files), dir.path(), true).unwrap();
     let listed = again.list().unwrap();
     let image = TempDir::new().unwrap();
@@ -111,7 +124,7 @@ fn a_checkpoint_whose_name_was_not_made_durable_is_before_anybody_counts_on_it()
 }
 
 #[test]
-fn whatever_a_crash_leaves_a_named_checkpoint_is_complete() {
+fn after_any_crash_a_file_with_the_name_of_a_checkpoint_is_complete() {
     let dir = TempDir::new().unwrap();
     let files = Arc::new(FaultyFiles::default());
     let checkpoints = Checkpoints::open(Arc::clone(&files), dir.path(), true).unwrap();
@@ -119,7 +132,7 @@ fn whatever_a_crash_leaves_a_named_checkpoint_is_complete() {
     let mut durable = Vec::new();
     for index in 1..4u8 {
         let file = checkpoints
-            .write(index.into(), Pace::Gentle, contents(index))
+            .write(index.into(), Pace::SlicesWithPauses, contents(index))
             .unwrap();
         durable.push((files.ops(), file.index));
         checkpoints.remove_older_than(&file).unwrap();

@@ -14,8 +14,8 @@ fn identity(member_id: u64, name: &str) -> MemberIdentity {
     }
 }
 
-/// The refusal of `root`, which must be one line naming it; nothing in the directory may change.
-fn refusal(root: &Path) -> DataDirError {
+/// The error for `root`. It must be one line that names the directory, and nothing there may change.
+fn error_for(root: &Path) -> DataDirError {
     let before = names_below(root);
     let error = DataDir::open(root).unwrap_err();
     let text = error.to_string();
@@ -54,13 +54,16 @@ fn a_new_directory_is_private_and_has_its_folders() {
 fn a_second_opening_fails_until_the_first_is_dropped() {
     let temp = TempDir::new().unwrap();
     let first = DataDir::open(temp.path()).unwrap();
-    assert!(matches!(refusal(temp.path()), DataDirError::Locked { .. }));
+    assert!(matches!(
+        error_for(temp.path()),
+        DataDirError::Locked { .. }
+    ));
     drop(first);
     assert!(DataDir::open(temp.path()).is_ok());
 }
 
 #[test]
-fn a_directory_of_another_member_is_refused_with_both_names() {
+fn a_directory_of_another_member_is_an_error_with_both_names() {
     let temp = TempDir::new().unwrap();
     let mut dir = DataDir::open(temp.path()).unwrap();
     dir.claim(&RealFiles, identity(0xa1, "alpha")).unwrap();
@@ -80,12 +83,12 @@ fn a_directory_of_another_member_is_refused_with_both_names() {
 }
 
 #[test]
-fn whose_the_data_are_is_durable_after_every_name_on_the_way_to_them() {
+fn the_identity_becomes_durable_after_the_names_of_all_directories_above() {
     let temp = TempDir::new().unwrap();
     let (root, log) = (temp.path().join("a/m1.data"), temp.path().join("b/m1.wal"));
     let files = FaultyFiles::default();
     let mut dir = DataDir::open(&root).unwrap();
-    dir.keep_log_in(&log).unwrap();
+    dir.set_wal_dir(&log).unwrap();
     dir.claim(&files, identity(0xa1, "alpha")).unwrap();
     let synced = files.synced_dirs();
     let at = |path: &Path| synced.iter().position(|it| it == path);
@@ -101,14 +104,14 @@ fn whose_the_data_are_is_durable_after_every_name_on_the_way_to_them() {
 }
 
 #[test]
-fn a_log_elsewhere_is_one_process_s_alone_even_in_a_copy_of_the_data_directory() {
+fn a_separate_log_directory_is_locked_against_a_copy_of_the_data_directory() {
     let temp = TempDir::new().unwrap();
     let log = temp.path().join("log");
     let mut first = DataDir::open(&temp.path().join("first")).unwrap();
-    first.keep_log_in(&log).unwrap();
+    first.set_wal_dir(&log).unwrap();
     assert_eq!(first.wal_dir(), log);
     let mut copy = DataDir::open(&temp.path().join("copy")).unwrap();
-    let refused = copy.keep_log_in(&log).unwrap_err();
+    let refused = copy.set_wal_dir(&log).unwrap_err();
     assert!(matches!(refused, DataDirError::LogLocked { .. }));
     let text = refused.to_string();
     assert!(
@@ -116,11 +119,11 @@ fn a_log_elsewhere_is_one_process_s_alone_even_in_a_copy_of_the_data_directory()
         "{text}"
     );
     drop(first);
-    copy.keep_log_in(&log).unwrap();
-    // The log may lie in the data directory itself.
+    copy.set_wal_dir(&log).unwrap();
+    // The log may be in the data directory itself.
     let root = temp.path().join("second");
     let mut second = DataDir::open(&root).unwrap();
-    second.keep_log_in(&root).unwrap();
+    second.set_wal_dir(&root).unwrap();
 }
 
 #[test]
@@ -128,30 +131,36 @@ fn the_data_of_etcd_is_recognised() {
     let temp = TempDir::new().unwrap();
     fs::create_dir_all(temp.path().join("member/snap")).unwrap();
     fs::write(temp.path().join("member/snap/db"), b"bolt").unwrap();
-    assert!(matches!(refusal(temp.path()), DataDirError::OfEtcd { .. }));
+    assert!(matches!(
+        error_for(temp.path()),
+        DataDirError::OfEtcd { .. }
+    ));
 }
 
 #[test]
-fn what_this_program_did_not_make_or_cannot_read_is_refused() {
+fn a_directory_of_another_program_or_version_is_an_error() {
     let temp = TempDir::new().unwrap();
     let file = temp.path().join("file");
     fs::write(&file, b"").unwrap();
-    assert!(matches!(refusal(&file), DataDirError::NotADirectory { .. }));
+    assert!(matches!(
+        error_for(&file),
+        DataDirError::NotADirectory { .. }
+    ));
 
     let foreign = temp.path().join("foreign");
     fs::create_dir_all(foreign.join("member")).unwrap();
-    assert!(matches!(refusal(&foreign), DataDirError::Foreign { .. }));
+    assert!(matches!(error_for(&foreign), DataDirError::Foreign { .. }));
 
     let newer = temp.path().join("newer");
     drop(DataDir::open(&newer).unwrap());
     fs::write(newer.join("version"), b"3\n").unwrap();
-    assert!(matches!(refusal(&newer), DataDirError::OtherVersion { found, .. } if found == "3"));
+    assert!(matches!(error_for(&newer), DataDirError::OtherVersion { found, .. } if found == "3"));
 
     let damaged = temp.path().join("damaged");
     drop(DataDir::open(&damaged).unwrap());
     fs::write(damaged.join("identity"), b"{\"cluster_id\": 1").unwrap();
     assert!(matches!(
-        refusal(&damaged),
+        error_for(&damaged),
         DataDirError::IdentityDamaged { .. }
     ));
 }
@@ -160,7 +169,7 @@ fn what_this_program_did_not_make_or_cannot_read_is_refused() {
 fn missing_permission_names_the_nearest_path_that_exists() {
     let temp = TempDir::new().unwrap();
     fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o555)).unwrap();
-    // The superuser is never refused, so the system's answer is played here.
+    // The superuser may do everything, so the test makes the error itself.
     let error = failed(
         "create",
         &temp.path().join("x/y"),

@@ -1,5 +1,5 @@
-//! Files for tests: every operation goes to the real file system and into a journal, from which the disk can be drawn
-//! as a crash at any point may have left it; and a chosen operation can fail.
+//! Files for tests. Every operation goes to the real file system and into a journal. The journal yields the possible
+//! states of the disk after a crash at any point. A test can also make an operation fail.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,13 +8,13 @@ use std::sync::{Mutex, MutexGuard};
 
 use super::{Files, RealFiles};
 
-/// See the module.
+/// The real files with a journal.
 #[derive(Default)]
 pub(crate) struct FaultyFiles {
-    state: Mutex<State>,
+    state: Mutex<JournalState>,
 }
 
-/// An open file and which one it is, whatever its name.
+/// An open file, and its number, which stays when it is renamed.
 pub(crate) struct FaultyFile {
     file: std::fs::File,
     id: usize,
@@ -23,7 +23,7 @@ pub(crate) struct FaultyFile {
 /// How an operation fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The next sync of a file fails, as a broken disk lets it.
+    /// The next sync of a file fails, as on a broken disk.
     FailSync,
     /// The next write stops after so many bytes: the disk is full.
     NoSpace { written: usize },
@@ -32,12 +32,12 @@ pub(crate) enum Fault {
 }
 
 #[derive(Default)]
-struct State {
+struct JournalState {
     ops: Vec<Op>,
     names: BTreeMap<PathBuf, usize>,
     ids: usize,
     fault: Option<Fault>,
-    /// Operations tried after a fault struck; a log that stops has none but removals.
+    /// Operations after the fault. A log that has stopped only removes files.
     after_fault: Option<usize>,
 }
 
@@ -67,7 +67,7 @@ enum Op {
 }
 
 #[derive(Default)]
-struct Image {
+struct DiskImage {
     contents: BTreeMap<usize, Vec<u8>>,
     pending: BTreeMap<usize, Vec<(u64, Vec<u8>)>>,
     names: BTreeMap<PathBuf, usize>,
@@ -97,7 +97,7 @@ impl FaultyFiles {
         synced.collect()
     }
 
-    /// The files that were synced, in order, under the names that they have now.
+    /// The files that were synced, in order, with their present names.
     pub(crate) fn synced_files(&self) -> Vec<PathBuf> {
         let state = self.state();
         let name = |synced| state.names.iter().find(|(_, id)| **id == synced);
@@ -108,19 +108,19 @@ impl FaultyFiles {
         synced.collect()
     }
 
-    /// Lets the next operation of the right kind fail.
+    /// Makes the next operation of this kind fail.
     pub(crate) fn inject(&self, fault: Fault) {
         self.state().fault = Some(fault);
     }
 
-    /// Writes and syncs tried after the fault struck; `None` if it has not.
+    /// The number of writes and syncs after the fault; `None` if there was no fault yet.
     pub(crate) fn tried_after_fault(&self) -> Option<usize> {
         self.state().after_fault
     }
 
-    /// Draws the disk into the empty directory `into` as a crash after the first `prefix` operations may have left it:
-    /// what was synced is there, of the rest any sectors, and the names changed up to any point after the last sync of
-    /// the directory. `draw(n)` picks a number below `n`.
+    /// Writes a possible state of the disk, after a crash that follows the first `prefix` operations, into the empty
+    /// directory `into`. It has everything that was synced, any sectors of the rest, and the changes of names up to any
+    /// point after the last sync of the directory. `draw(n)` returns a random number below `n`.
     pub(crate) fn draw_crash(
         &self,
         prefix: usize,
@@ -128,7 +128,7 @@ impl FaultyFiles {
         mut draw: impl FnMut(usize) -> usize,
     ) {
         let state = self.state();
-        let mut image = Image::default();
+        let mut image = DiskImage::default();
         for op in &state.ops[..prefix] {
             image.take(op);
         }
@@ -145,7 +145,7 @@ impl FaultyFiles {
                 while at < end {
                     let sector_end = (at / SECTOR_BYTES + 1) * SECTOR_BYTES;
                     let stop = sector_end.min(end);
-                    // None of the write, all of it, or each sector by itself.
+                    // Nothing of the write, all of it, or random sectors.
                     if mode == 1 || (mode == 2 && draw(2) == 1) {
                         put(
                             &mut contents,
@@ -160,7 +160,7 @@ impl FaultyFiles {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, JournalState> {
         self.state.lock().unwrap()
     }
 
@@ -171,7 +171,7 @@ impl FaultyFiles {
     }
 }
 
-impl Image {
+impl DiskImage {
     fn take(&mut self, op: &Op) {
         match op {
             Op::Create { id, path } => self
@@ -214,7 +214,7 @@ impl Files for FaultyFiles {
             state.ids += 1;
             let id = state.ids;
             state.names.insert(path.to_owned(), id);
-            // What was there before the journal began is in no drawing.
+            // A file from before the journal is in no state that it yields.
             if create {
                 state.ops.push(Op::Create {
                     id,

@@ -1,7 +1,7 @@
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 
-use metastore_core::wal::LogIdentity;
+use metastore_core::storage::wal::LogIdentity;
 use tempfile::TempDir;
 
 use super::*;
@@ -54,7 +54,7 @@ fn entries_in(dir: &Path) -> (usize, bool) {
 }
 
 #[test]
-fn what_waits_is_written_as_one_batch_and_reported_once() {
+fn waiting_records_are_written_as_one_batch_and_reported_once() {
     let dir = TempDir::new().unwrap();
     let files = Arc::new(FaultyFiles::default());
     let wal = Wal::create(Arc::clone(&files), dir.path(), IDENTITY, OPTIONS).unwrap();
@@ -136,7 +136,7 @@ fn a_batch_takes_no_more_than_its_bytes() {
 }
 
 #[test]
-fn what_nobody_waits_for_is_written_after_the_delay() {
+fn records_that_nobody_waits_for_are_written_after_the_delay() {
     let dir = TempDir::new().unwrap();
     let limits = LogLimits {
         lazy_delay: Duration::from_millis(5),
@@ -150,7 +150,7 @@ fn what_nobody_waits_for_is_written_after_the_delay() {
 }
 
 #[test]
-fn what_nobody_waits_for_is_not_lost_when_the_log_stops() {
+fn records_that_nobody_waits_for_are_written_when_the_log_stops() {
     for by_dropping_the_senders in [false, true] {
         let dir = TempDir::new().unwrap();
         let (log, _, completions) = start(

@@ -1,6 +1,6 @@
 use std::fs;
 
-use metastore_core::wal::CorruptionKind;
+use metastore_core::storage::wal::CorruptionKind;
 use tempfile::TempDir;
 
 use super::*;
@@ -20,7 +20,7 @@ const SMALL: WalOptions = WalOptions {
     background: false,
 };
 
-/// For reading back: nobody pulls the plug on the real disk.
+/// For reading back. It does not sync, since no crash of the machine is tested.
 const UNSYNCED: WalOptions = WalOptions {
     sync: false,
     ..SMALL
@@ -33,7 +33,7 @@ fn entry(index: u64) -> Record {
     }
 }
 
-/// Of different lengths, from a few bytes to several sectors.
+/// Payloads of different lengths, from a few bytes to several sectors.
 fn payload(index: u64) -> Vec<u8> {
     let length = usize::try_from(index * 397 % 1500).unwrap();
     index
@@ -67,12 +67,12 @@ fn create(dir: &Path, options: WalOptions) -> Wal<RealFiles> {
     Wal::create(Arc::new(RealFiles), dir, IDENTITY, options).unwrap()
 }
 
-fn reopen(dir: &Path, checkpoint: Option<u64>) -> Result<(Wal<RealFiles>, Recovered), WalError> {
+fn reopen(dir: &Path, checkpoint: Option<u64>) -> Result<(Wal<RealFiles>, WalContents), WalError> {
     Wal::open(Arc::new(RealFiles), dir, IDENTITY, checkpoint, UNSYNCED)
 }
 
 #[test]
-fn a_start_makes_every_segment_durable_whatever_the_life_before_did() {
+fn opening_makes_every_segment_durable_even_if_the_last_process_did_not() {
     let dir = TempDir::new().unwrap();
     let mut wal = create(dir.path(), UNSYNCED);
     for index in 0..40 {
@@ -92,7 +92,7 @@ fn a_start_makes_every_segment_durable_whatever_the_life_before_did() {
     assert!(Wal::open(Arc::clone(&files), dir.path(), IDENTITY, None, SMALL).is_err());
 }
 
-fn indexes(recovered: &Recovered) -> Vec<u64> {
+fn indexes(recovered: &WalContents) -> Vec<u64> {
     recovered
         .replayed
         .entries
@@ -102,7 +102,7 @@ fn indexes(recovered: &Recovered) -> Vec<u64> {
 }
 
 #[test]
-fn what_was_committed_is_there_after_a_restart() {
+fn committed_records_are_there_after_a_restart() {
     for background in [false, true] {
         let dir = TempDir::new().unwrap();
         let mut wal = create(
@@ -136,7 +136,7 @@ fn what_was_committed_is_there_after_a_restart() {
 }
 
 #[test]
-fn a_batch_larger_than_a_segment_has_one_to_itself() {
+fn a_batch_larger_than_a_segment_has_its_own_segment() {
     let dir = TempDir::new().unwrap();
     let mut wal = create(dir.path(), SMALL);
     write(&mut wal, [entry(0)]);
@@ -182,7 +182,7 @@ fn the_vote_survives_the_removal_of_the_segment_it_was_written_to() {
 }
 
 #[test]
-fn a_segment_that_could_not_be_removed_goes_first_with_the_next() {
+fn a_segment_that_could_not_be_removed_is_removed_first_the_next_time() {
     let dir = TempDir::new().unwrap();
     let files = Arc::new(FaultyFiles::default());
     let mut wal = Wal::create(Arc::clone(&files), dir.path(), IDENTITY, SMALL).unwrap();
@@ -201,7 +201,7 @@ fn a_segment_that_could_not_be_removed_goes_first_with_the_next() {
 }
 
 #[test]
-fn a_byte_flipped_before_the_last_batch_is_refused_with_file_and_offset() {
+fn a_flipped_byte_before_the_last_batch_is_an_error_with_file_and_offset() {
     let dir = TempDir::new().unwrap();
     let mut wal = create(dir.path(), SMALL);
     for index in 0..12 {
@@ -245,7 +245,7 @@ fn a_byte_flipped_before_the_last_batch_is_refused_with_file_and_offset() {
 }
 
 #[test]
-fn a_log_with_a_missing_segment_or_none_is_refused() {
+fn a_missing_segment_is_an_error() {
     let dir = TempDir::new().unwrap();
     assert!(matches!(
         reopen(dir.path(), None),
@@ -272,11 +272,11 @@ fn a_log_is_not_created_over_one_with_contents() {
     drop(wal);
     let again = Wal::create(Arc::new(RealFiles), dir.path(), IDENTITY, SMALL);
     assert!(matches!(again, Err(WalError::AlreadyThere { .. })));
-    let stranger = LogIdentity {
+    let other_identity = LogIdentity {
         cluster_id: 8,
         ..IDENTITY
     };
-    let other = Wal::open(Arc::new(RealFiles), dir.path(), stranger, None, SMALL);
+    let other = Wal::open(Arc::new(RealFiles), dir.path(), other_identity, None, SMALL);
     let Err(WalError::Corrupt { corruption, .. }) = other else {
         panic!("another cluster's log was opened")
     };
@@ -313,7 +313,7 @@ fn a_torn_tail_is_cut_and_overwritten() {
     assert_eq!(recovered.torn, None);
 }
 
-/// What had been acknowledged when so many file operations were done.
+/// What was acknowledged after so many file operations.
 #[derive(Debug, Clone, Copy)]
 struct Acknowledged {
     ops: usize,
@@ -323,7 +323,7 @@ struct Acknowledged {
     covered: Option<u64>,
 }
 
-/// Two lives of a log with rotations, votes, truncations and removals, and what was acknowledged when.
+/// Two processes with one log, with rotations, votes, truncations and removals, and what was acknowledged when.
 fn two_lives(files: &Arc<FaultyFiles>, dir: &Path) -> Vec<Acknowledged> {
     let mut now = Acknowledged {
         ops: 0,
@@ -360,7 +360,7 @@ fn two_lives(files: &Arc<FaultyFiles>, dir: &Path) -> Vec<Acknowledged> {
         };
         history.push(now);
         if step % 8 == 0 {
-            // A checkpoint elsewhere is durable before the log hears of it.
+            // The checkpoint is durable before the log drops segments.
             let index = now.entries - 6;
             now.covered = Some(index);
             history.push(now);
@@ -379,7 +379,7 @@ fn two_lives(files: &Arc<FaultyFiles>, dir: &Path) -> Vec<Acknowledged> {
 }
 
 #[test]
-fn whatever_a_crash_leaves_everything_acknowledged_is_recovered() {
+fn after_any_crash_every_acknowledged_record_is_recovered() {
     let dir = TempDir::new().unwrap();
     let files = Arc::new(FaultyFiles::default());
     let history = two_lives(&files, dir.path());
@@ -401,7 +401,7 @@ fn whatever_a_crash_leaves_everything_acknowledged_is_recovered() {
                 Ok((mut wal, recovered)) => {
                     check_recovered(&recovered, now);
                     torn += u32::from(recovered.torn.is_some());
-                    // And the log goes on from there.
+                    // The log can be written again.
                     let next = recovered
                         .replayed
                         .entries
@@ -427,7 +427,7 @@ fn whatever_a_crash_leaves_everything_acknowledged_is_recovered() {
 }
 
 #[test]
-fn a_segment_whose_name_was_not_made_durable_is_before_anything_is_written_to_it() {
+fn opening_makes_the_name_of_a_segment_durable_before_anything_is_written_to_it() {
     let dir = TempDir::new().unwrap();
     let files = Arc::new(FaultyFiles::default());
     let mut wal = Wal::create(Arc::clone(&files), dir.path(), IDENTITY, SMALL).unwrap();
@@ -441,7 +441,7 @@ fn a_segment_whose_name_was_not_made_durable_is_before_anything_is_written_to_it
     drop(wal);
     assert_eq!(list_segments(dir.path()).unwrap().len(), 2);
 
-    // The process is started again, and the machine goes down some time later.
+    // The process is started again, and later the machine crashes.
     let (mut wal, recovered) =
         Wal::open(Arc::clone(&files), dir.path(), IDENTITY, None, SMALL).unwrap();
     assert_eq!(indexes(&recovered), (0..failed_at).collect::<Vec<_>>());
@@ -452,7 +452,7 @@ fn a_segment_whose_name_was_not_made_durable_is_before_anything_is_written_to_it
     assert_eq!(indexes(&recovered), (0..=failed_at).collect::<Vec<_>>());
 }
 
-fn check_recovered(recovered: &Recovered, now: Acknowledged) {
+fn check_recovered(recovered: &WalContents, now: Acknowledged) {
     let replayed = &recovered.replayed;
     assert!(vote_of(replayed) >= now.vote, "a vote was lost: {now:?}");
     let first = now.covered.map_or(0, |covered| covered + 1);

@@ -1,9 +1,10 @@
-//! Files of a log that were cut, are gone, mixed up or of another log: refused by name, and left as they are.
+//! Files of a log that are truncated, missing, exchanged, or of another log. The error names them, and they stay as
+//! they are.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use metastore_core::wal::Record;
+use metastore_core::storage::wal::Record;
 use tempfile::TempDir;
 
 use super::*;
@@ -22,7 +23,7 @@ const OPTIONS: WalOptions = WalOptions {
     background: false,
 };
 
-/// Writes the entries, which fill a segment with five or so, and ends without a word.
+/// Writes the entries, which fill a segment with five or so, and ends without closing the log.
 fn write(wal: &mut Wal<RealFiles>, entries: std::ops::Range<u64>) {
     for index in entries {
         let payload = vec![7; 300];
@@ -54,8 +55,8 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         .collect()
 }
 
-/// The refusal of a log, which must begin with the file's name and change nothing.
-fn refusal(dir: &Path, segment: u64) -> String {
+/// The error for a log. It must begin with the name of the file, and nothing may change.
+fn error_for(dir: &Path, segment: u64) -> String {
     let before = contents(dir);
     let error = open(dir).expect_err("it is refused").to_string();
     assert!(contents(dir) == before, "a refused log is not changed");
@@ -67,14 +68,14 @@ fn refusal(dir: &Path, segment: u64) -> String {
 }
 
 #[test]
-fn a_file_that_was_cut_at_any_byte_is_refused() {
+fn a_file_that_was_truncated_at_any_byte_is_an_error() {
     let dir = log(IDENTITY);
     for segment in 1..=5 {
         let path = segment_path(dir.path(), segment);
         let whole = fs::read(&path).unwrap();
         for left in (0..whole.len()).step_by(37) {
             fs::write(&path, &whole[..left]).unwrap();
-            let text = refusal(dir.path(), segment);
+            let text = error_for(dir.path(), segment);
             assert!(
                 left < 128 || text.starts_with(&format!("offset {left}: ")),
                 "{text}"
@@ -85,7 +86,7 @@ fn a_file_that_was_cut_at_any_byte_is_refused() {
     assert_eq!(open(dir.path()).unwrap(), 24);
 }
 
-/// A copy of a log that goes its own way from the fourth segment on.
+/// A copy of a log that differs from the fourth segment on.
 fn branch_of(whole: &Path) -> TempDir {
     let branch = TempDir::new().unwrap();
     for (path, bytes) in contents(whole) {
@@ -109,7 +110,7 @@ fn branch_of(whole: &Path) -> TempDir {
 }
 
 #[test]
-fn a_file_that_is_gone_or_has_the_name_of_another_is_refused() {
+fn a_missing_or_renamed_file_is_an_error() {
     let whole = log(IDENTITY);
     let anew = log(LogIdentity {
         log_id: 12,
@@ -174,7 +175,7 @@ fn a_file_that_is_gone_or_has_the_name_of_another_is_refused() {
             fs::write(dir.path().join(path.file_name().unwrap()), bytes).unwrap();
         }
         befall(dir.path());
-        let text = refusal(dir.path(), *segment);
+        let text = error_for(dir.path(), *segment);
         assert!(text.starts_with(reason), "{reason}: {text}");
     }
 }

@@ -1,0 +1,8 @@
+//! The requests for a server, and their schedule.
+
+pub(crate) mod driver;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod schedule;
+pub(crate) mod stm;
+pub(crate) mod watch;

@@ -1,0 +1,9 @@
+//! Requests, responses, keys and errors of the client API. This layer knows no store.
+
+pub mod command;
+pub mod error;
+pub mod key;
+pub mod lease;
+pub mod membership;
+pub mod response;
+pub mod validate;

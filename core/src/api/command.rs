@@ -1,0 +1,334 @@
+//! The commands in the log.
+//!
+//! Applied to equal states, a command must give equal states. So everything is decided before it is proposed: it
+//! depends on no clock, randomness or local setting. The messages are those of the API, so there is no conversion
+//! between client and log, and unknown enum values are kept.
+
+use std::fmt;
+use std::sync::Arc;
+
+use metastore_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    TxnRequest,
+};
+use prost::Message;
+use prost::encoding::{WireType, decode_key, decode_varint};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::api::lease::{LeaseExpiry, RemainingTimes};
+
+/// A request to the replicated state.
+///
+/// The tags are part of the log format on disk. Never reuse one.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Request {
+    /// Puts one key.
+    #[prost(message, tag = "1")]
+    Put(PutRequest),
+    /// Deletes a range of keys.
+    #[prost(message, tag = "2")]
+    DeleteRange(DeleteRangeRequest),
+    /// Runs one of two lists of operations, depending on compares.
+    #[prost(message, tag = "3")]
+    Txn(TxnRequest),
+    /// Sets the compact revision.
+    #[prost(message, tag = "4")]
+    Compact(CompactionRequest),
+    /// Publishes the name and the client URLs of a member.
+    #[prost(message, tag = "5")]
+    Publish(MemberAttributes),
+    /// Grants a lease. Its id and TTL are already chosen.
+    #[prost(message, tag = "6")]
+    LeaseGrant(LeaseGrantRequest),
+    /// Revokes a lease at the request of a client and deletes its keys.
+    #[prost(message, tag = "7")]
+    LeaseRevoke(LeaseRevokeRequest),
+    /// Revokes an expired lease and deletes its keys.
+    #[prost(message, tag = "8")]
+    LeaseExpire(LeaseExpiry),
+    /// Records the remaining time of leases.
+    #[prost(message, tag = "9")]
+    LeaseRemaining(RemainingTimes),
+}
+
+/// The attributes that a member publishes when it starts.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct MemberAttributes {
+    /// The id of the member.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// The name of the member.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// The advertised client URLs.
+    #[prost(string, repeated, tag = "3")]
+    pub client_urls: Vec<String>,
+    /// Memory for the keys, their history and the leases, in bytes. 0 if the member has no limit.
+    #[prost(uint64, tag = "4")]
+    pub memory_quota_bytes: u64,
+}
+
+/// The bytes are not a command of this version.
+#[derive(Debug, Clone, PartialEq)]
+pub enum CommandError {
+    /// Invalid protobuf.
+    Malformed(prost::DecodeError),
+    /// A request that only newer versions know.
+    Unknown,
+    /// Not exactly one request.
+    Misframed,
+}
+
+impl fmt::Display for CommandError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Malformed(error) => write!(f, "malformed command: {error}"),
+            Self::Unknown => f.write_str("a command this version does not know"),
+            Self::Misframed => f.write_str("not exactly one command"),
+        }
+    }
+}
+
+impl std::error::Error for CommandError {}
+
+/// The payload of a log entry. Clones share the request.
+#[derive(Clone, PartialEq)]
+pub struct Command {
+    request: Arc<Request>,
+    origin: Option<Origin>,
+}
+
+/// The member whose client sent the request, if another member proposed it. It gets the result by applying the entry
+/// itself. The state does not depend on the origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Origin {
+    /// The member id.
+    pub member: u64,
+    /// The number of the proposal on that member. It is different after a restart.
+    pub number: u64,
+}
+
+impl Command {
+    /// The request.
+    pub fn request(&self) -> &Request {
+        &self.request
+    }
+
+    /// The origin, if the request came from a client of another member.
+    pub fn origin(&self) -> Option<Origin> {
+        self.origin
+    }
+
+    /// The same request with an origin.
+    pub fn with_origin(&self, origin: Origin) -> Self {
+        Self {
+            request: Arc::clone(&self.request),
+            origin: Some(origin),
+        }
+    }
+
+    /// Size of the encoded command in bytes. The log, the peers and the request limit use it.
+    pub fn encoded_len(&self) -> usize {
+        use prost::encoding::{encoded_len_varint, key_len};
+        let body = match &*self.request {
+            Request::Put(message) => message.encoded_len(),
+            Request::DeleteRange(message) => message.encoded_len(),
+            Request::Txn(message) => message.encoded_len(),
+            Request::Compact(message) => message.encoded_len(),
+            Request::Publish(message) => message.encoded_len(),
+            Request::LeaseGrant(message) => message.encoded_len(),
+            Request::LeaseRevoke(message) => message.encoded_len(),
+            Request::LeaseExpire(message) => message.encoded_len(),
+            Request::LeaseRemaining(message) => message.encoded_len(),
+        };
+        let origin = self.origin.map_or(0, |_| ORIGIN_HEAD.len() + 16);
+        origin + key_len(1) + encoded_len_varint(body as u64) + body
+    }
+
+    /// Encodes the command as protobuf.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.encoded_len());
+        if let Some(origin) = self.origin {
+            bytes.extend_from_slice(&ORIGIN_HEAD);
+            bytes.extend_from_slice(&origin.member.to_le_bytes());
+            bytes.extend_from_slice(&origin.number.to_le_bytes());
+        }
+        self.request.encode(&mut bytes);
+        bytes
+    }
+
+    /// Decodes a command. An empty or unknown request is an error: if this member skipped an entry that others applied,
+    /// their states would diverge.
+    ///
+    /// The outer field is read here and not by a protobuf message. Decoders limit the nesting depth, so another level
+    /// would reject requests from the log that were accepted from a client.
+    pub fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
+        let (origin, mut rest) = split_origin(bytes)?;
+        let (tag, wire_type) = decode_key(&mut rest).map_err(CommandError::Malformed)?;
+        let length = decode_varint(&mut rest).map_err(CommandError::Malformed)?;
+        if wire_type != WireType::LengthDelimited || length != rest.len() as u64 {
+            return Err(CommandError::Misframed);
+        }
+        let request = match tag {
+            1 => PutRequest::decode(rest).map(Request::Put),
+            2 => DeleteRangeRequest::decode(rest).map(Request::DeleteRange),
+            3 => TxnRequest::decode(rest).map(Request::Txn),
+            4 => CompactionRequest::decode(rest).map(Request::Compact),
+            5 => MemberAttributes::decode(rest).map(Request::Publish),
+            6 => LeaseGrantRequest::decode(rest).map(Request::LeaseGrant),
+            7 => LeaseRevokeRequest::decode(rest).map(Request::LeaseRevoke),
+            8 => LeaseExpiry::decode(rest).map(Request::LeaseExpire),
+            9 => RemainingTimes::decode(rest).map(Request::LeaseRemaining),
+            _ => return Err(CommandError::Unknown),
+        };
+        let request = request.map_err(CommandError::Malformed)?;
+        Ok(Self {
+            request: Arc::new(request),
+            origin,
+        })
+    }
+}
+
+/// Splits the origin, if there is one, from the rest.
+fn split_origin(bytes: &[u8]) -> Result<(Option<Origin>, &[u8]), CommandError> {
+    let Some(origin_bytes) = bytes.strip_prefix(&ORIGIN_HEAD) else {
+        return Ok((None, bytes));
+    };
+    let (member, rest) = split_number(origin_bytes).ok_or(CommandError::Misframed)?;
+    let (number, rest) = split_number(rest).ok_or(CommandError::Misframed)?;
+    Ok((Some(Origin { member, number }), rest))
+}
+
+fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (number, rest) = bytes.split_first_chunk()?;
+    Some((u64::from_le_bytes(*number), rest))
+}
+
+/// Tag 15 with 16 bytes: member and number, both little-endian.
+const ORIGIN_HEAD: [u8; 2] = [0x7a, 16];
+
+impl From<Request> for Command {
+    fn from(request: Request) -> Self {
+        Self {
+            request: Arc::new(request),
+            origin: None,
+        }
+    }
+}
+
+impl fmt::Debug for Command {
+    /// Prints only the kind of request, because keys and values may be secret.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match &*self.request {
+            Request::Put(_) => "put",
+            Request::DeleteRange(_) => "delete_range",
+            Request::Txn(_) => "txn",
+            Request::Compact(_) => "compact",
+            Request::Publish(_) => "publish",
+            Request::LeaseGrant(_) => "lease_grant",
+            Request::LeaseRevoke(_) => "lease_revoke",
+            Request::LeaseExpire(_) => "lease_expire",
+            Request::LeaseRemaining(_) => "lease_remaining",
+        })
+    }
+}
+
+impl Serialize for Command {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.encode())
+    }
+}
+
+impl<'de> Deserialize<'de> for Command {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Bytes;
+        impl de::Visitor<'_> for Bytes {
+            type Value = Command;
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("an encoded command")
+            }
+            fn visit_bytes<E: de::Error>(self, bytes: &[u8]) -> Result<Command, E> {
+                Command::decode(bytes).map_err(E::custom)
+            }
+        }
+        deserializer.deserialize_bytes(Bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_proto::etcdserverpb::RequestOp;
+    use metastore_proto::etcdserverpb::request_op::Request as Op;
+
+    use super::*;
+
+    #[test]
+    fn commands_are_decoded_at_any_nesting_that_clients_may_send() {
+        let mut txn = TxnRequest::default();
+        let mut accepted = 0;
+        for depth in 1..=60 {
+            let nested = RequestOp {
+                request: Some(Op::RequestTxn(txn)),
+            };
+            txn = TxnRequest {
+                success: vec![nested],
+                ..TxnRequest::default()
+            };
+            if TxnRequest::decode(&*txn.encode_to_vec()).is_ok() {
+                accepted = depth;
+                let command = Command::from(Request::Txn(txn.clone()));
+                assert_eq!(
+                    Command::decode(&command.encode()),
+                    Ok(command),
+                    "{depth} deep"
+                );
+            }
+        }
+        assert!(accepted >= 40, "the request decoder accepts deep nesting");
+    }
+
+    #[test]
+    fn an_origin_is_encoded_without_changing_the_request() {
+        let plain = Command::from(Request::Compact(CompactionRequest::default()));
+        let origin = Origin {
+            member: u64::MAX,
+            number: 1 << 40,
+        };
+        let with_origin = plain.with_origin(origin);
+        let bytes = with_origin.encode();
+        assert_eq!(bytes.len(), with_origin.encoded_len());
+        assert_eq!(bytes.len(), plain.encoded_len() + 18);
+        let decoded = Command::decode(&bytes).expect("a command");
+        assert_eq!(decoded.origin(), Some(origin));
+        assert_eq!(decoded.request(), plain.request());
+        assert_eq!(Command::decode(&plain.encode()), Ok(plain));
+        for length in 0..bytes.len() {
+            assert!(Command::decode(&bytes[..length]).is_err(), "{length}");
+        }
+        let twice = [&bytes[..18], &bytes[..]].concat();
+        assert_eq!(Command::decode(&twice), Err(CommandError::Misframed));
+    }
+
+    #[test]
+    fn a_command_is_exactly_one_request() {
+        let bytes = Command::from(Request::Compact(CompactionRequest {
+            revision: 7,
+            physical: true,
+        }))
+        .encode();
+        assert!(Command::decode(&bytes).is_ok());
+        assert_eq!(
+            Command::decode(&[&bytes[..], &bytes[..]].concat()),
+            Err(CommandError::Misframed)
+        );
+        assert_eq!(Command::decode(&[0x7a, 0]), Err(CommandError::Unknown));
+        assert!(Command::decode(&bytes[..bytes.len() - 1]).is_err());
+        assert!(Command::decode(&[]).is_err());
+    }
+}

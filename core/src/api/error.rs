@@ -1,0 +1,258 @@
+//! The errors of client requests, with the exact texts of etcd.
+//!
+//! `Display` gives that text. Clients use it to find the typed error.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// An error of a key-value request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum KvError {
+    /// A request, operation or compare has an empty key.
+    EmptyKey,
+    /// `ignore_value` or `ignore_lease` on a missing key, or a transaction operation that is not set.
+    KeyNotFound,
+    /// `ignore_value` together with a value.
+    ValueProvided,
+    /// `ignore_lease` together with a lease.
+    LeaseProvided,
+    /// A transaction has too many operations or compares. The limit is shared with nested transactions.
+    TooManyOperations,
+    /// A transaction puts a key twice, or puts a key that it may also delete.
+    DuplicateKey,
+    /// Unknown sort order or sort target.
+    InvalidSortOption,
+    /// The revision was compacted.
+    Compacted,
+    /// The revision does not exist yet.
+    FutureRevision,
+    /// A put names a lease that does not exist.
+    LeaseNotFound,
+    /// A range stream requests an order other than by key.
+    StreamSortUnsupported,
+    /// A range stream requests a revision filter.
+    StreamFilterUnsupported,
+}
+
+impl fmt::Display for KvError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            KvError::EmptyKey => "etcdserver: key is not provided",
+            KvError::KeyNotFound => "etcdserver: key not found",
+            KvError::ValueProvided => "etcdserver: value is provided",
+            KvError::LeaseProvided => "etcdserver: lease is provided",
+            KvError::TooManyOperations => "etcdserver: too many operations in txn request",
+            KvError::DuplicateKey => "etcdserver: duplicate key given in txn request",
+            KvError::InvalidSortOption => "etcdserver: invalid sort option",
+            KvError::Compacted => "etcdserver: mvcc: required revision has been compacted",
+            KvError::FutureRevision => "etcdserver: mvcc: required revision is a future revision",
+            KvError::LeaseNotFound => "etcdserver: requested lease not found",
+            KvError::StreamSortUnsupported => "RangeStream does not support custom sort orders",
+            KvError::StreamFilterUnsupported => "RangeStream does not support revision filters",
+        })
+    }
+}
+
+impl std::error::Error for KvError {}
+
+/// An error of a lease request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseError {
+    /// There is no lease with this id.
+    NotFound,
+    /// The id is in use.
+    Exists,
+    /// The time to live exceeds [`TTL_SECONDS_MAX`].
+    TtlTooLarge,
+}
+
+impl fmt::Display for LeaseError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotFound => "etcdserver: requested lease not found",
+            Self::Exists => "etcdserver: lease already exists",
+            Self::TtlTooLarge => "etcdserver: too large lease TTL",
+        })
+    }
+}
+
+impl std::error::Error for LeaseError {}
+
+/// An error of a membership change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MembershipError {
+    /// The id is in use.
+    IdExists,
+    /// Another member has one of the peer URLs.
+    UrlExists,
+    /// The member does not exist, or was removed.
+    NotFound,
+    /// Only learners can be promoted.
+    NotLearner,
+    /// The learner is too far behind the leader.
+    NotInSync,
+    /// The maximum number of learners is reached.
+    TooManyLearners,
+    /// After the change, too few voters would have started.
+    NotEnoughStarted,
+    /// Too few voters are connected to the leader.
+    Unhealthy,
+}
+
+impl fmt::Display for MembershipError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::IdExists => "etcdserver: member ID already exist",
+            Self::UrlExists => "etcdserver: Peer URLs already exists",
+            Self::NotFound => "etcdserver: member not found",
+            Self::NotLearner => "etcdserver: can only promote a learner member",
+            Self::NotInSync => {
+                "etcdserver: can only promote a learner member which is in sync with leader"
+            }
+            Self::TooManyLearners => "etcdserver: too many learner members in cluster",
+            Self::NotEnoughStarted => {
+                "etcdserver: re-configuration failed due to not enough started members"
+            }
+            Self::Unhealthy => "etcdserver: unhealthy cluster",
+        })
+    }
+}
+
+impl std::error::Error for MembershipError {}
+
+/// An error of a leader transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TransferError {
+    /// This member is not the leader.
+    NotLeader,
+    /// The target does not exist or is not a voter.
+    BadTransferee,
+    /// The target did not become leader in time.
+    TooLong,
+}
+
+impl fmt::Display for TransferError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotLeader => "etcdserver: not leader",
+            Self::BadTransferee => "etcdserver: bad leader transferee",
+            Self::TooLong => "etcdserver: request timed out, leader transfer took too long",
+        })
+    }
+}
+
+impl std::error::Error for TransferError {}
+
+/// The error of an entry that changed nothing. It is the same on every member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ApplyError {
+    /// An error of a key-value request.
+    Kv(KvError),
+    /// An error of a lease request.
+    Lease(LeaseError),
+    /// An error of a membership request.
+    Membership(MembershipError),
+}
+
+impl From<KvError> for ApplyError {
+    fn from(error: KvError) -> Self {
+        Self::Kv(error)
+    }
+}
+
+impl From<LeaseError> for ApplyError {
+    fn from(error: LeaseError) -> Self {
+        Self::Lease(error)
+    }
+}
+
+impl From<MembershipError> for ApplyError {
+    fn from(error: MembershipError) -> Self {
+        Self::Membership(error)
+    }
+}
+
+impl fmt::Display for ApplyError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Kv(error) => error.fmt(f),
+            Self::Lease(error) => error.fmt(f),
+            Self::Membership(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for ApplyError {}
+
+/// The error of a proposal or a linearizable read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RequestError {
+    /// The state rejected the command. Nothing changed.
+    Kv(KvError),
+    /// The state rejected the lease request. Nothing changed.
+    Lease(LeaseError),
+    /// The membership change was rejected.
+    Membership(MembershipError),
+    /// The leader transfer failed.
+    Transfer(TransferError),
+    /// This member is corrupt: its state differs from that of the others.
+    Corrupt,
+    /// This member is not the leader. Nothing changed.
+    NotLeader {
+        /// The leader, if known.
+        leader: Option<u64>,
+    },
+    /// The leader changed during the request. A write may or may not have happened.
+    LeaderChanged,
+    /// Too many requests are in progress. Nothing changed.
+    TooManyRequests,
+    /// The request timed out. A write may or may not have happened.
+    TimedOut,
+    /// Like `TimedOut`, for a request that arrived while the previous leader was being lost.
+    TimedOutLeaderLost,
+    /// Like `TimedOut`, if this member was disconnected from its leader, or as leader from the quorum, and is connected
+    /// again.
+    TimedOutDisconnected,
+    /// The member is stopping. A write may or may not have happened.
+    Stopped,
+    /// No leader accepted the request in time. Nothing changed and nothing will.
+    DeadlineExceeded,
+}
+
+impl From<ApplyError> for RequestError {
+    fn from(error: ApplyError) -> Self {
+        match error {
+            ApplyError::Kv(error) => Self::Kv(error),
+            ApplyError::Lease(error) => Self::Lease(error),
+            ApplyError::Membership(error) => Self::Membership(error),
+        }
+    }
+}
+
+impl fmt::Display for RequestError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Kv(error) => error.fmt(f),
+            Self::Lease(error) => error.fmt(f),
+            Self::Membership(error) => error.fmt(f),
+            Self::Transfer(error) => error.fmt(f),
+            Self::Corrupt => f.write_str("etcdserver: corrupt cluster"),
+            Self::NotLeader {
+                leader: Some(leader),
+            } => write!(f, "not the leader, which is {leader:x}"),
+            Self::NotLeader { leader: None } => f.write_str("there is no leader"),
+            Self::LeaderChanged => f.write_str("the leader changed"),
+            Self::TooManyRequests => f.write_str("too many requests"),
+            Self::TimedOut => f.write_str("the request timed out"),
+            Self::TimedOutLeaderLost => {
+                f.write_str("the request timed out, possibly due to previous leader failure")
+            }
+            Self::TimedOutDisconnected => {
+                f.write_str("the request timed out, possibly due to connection lost")
+            }
+            Self::Stopped => f.write_str("the member is stopping"),
+            Self::DeadlineExceeded => f.write_str("no leader took the request in time"),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Leases, as clients ask for them and as the log records them.
+//!
+//! An id can be revoked and granted again. So whatever was decided about a lease earlier names it by its id and by the
+//! index of the entry that granted it.
+
+use crate::api::key::Keys;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::command::Request;
+
+/// The longest TTL, in seconds.
+pub const TTL_SECONDS_MAX: i64 = 9_000_000_000;
+
+/// A lease that expired on the leader.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct LeaseExpiry {
+    /// The lease id.
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// Index of the entry that granted it. It differs for a later lease with the same id.
+    #[prost(uint64, tag = "2")]
+    pub granted_index: u64,
+}
+
+/// The remaining time of leases. The next leader continues the countdown from it.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct RemainingTimes {
+    /// In any order.
+    #[prost(message, repeated, tag = "1")]
+    pub leases: Vec<RemainingTime>,
+}
+
+/// The remaining time of one lease.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct RemainingTime {
+    /// The lease id.
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// Index of the entry that granted it.
+    #[prost(uint64, tag = "2")]
+    pub granted_index: u64,
+    /// Seconds, rounded up. 0 deletes an earlier record, so that the lease has its full TTL again.
+    #[prost(int64, tag = "3")]
+    pub seconds: i64,
+}
+
+/// A lease without its keys, as stored in checkpoints.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct LeaseTerms {
+    /// The lease id.
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    /// Index of the entry that granted it.
+    #[prost(uint64, tag = "2")]
+    pub granted_index: u64,
+    /// The granted TTL.
+    #[prost(int64, tag = "3")]
+    pub ttl_seconds: i64,
+    /// The last recorded remaining time. 0 if there is none.
+    #[prost(int64, tag = "4")]
+    pub remaining_seconds: i64,
+}
+
+/// A request to the lessor, with the token for its response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseRequest {
+    /// Chosen by the caller. Unique among open requests.
+    pub token: u64,
+    /// The request.
+    pub question: LeaseRequestKind,
+}
+
+/// A request to the lessor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseRequestKind {
+    /// Renews the lease to its full TTL.
+    Renew(i64),
+    /// Reads the remaining time.
+    TimeToLive {
+        /// The lease id.
+        id: i64,
+        /// Whether to return its keys.
+        keys: bool,
+    },
+    /// Lists all leases that this member knows.
+    List,
+}
+
+/// A response of the lessor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseResponse {
+    /// The lease was renewed.
+    Renewed {
+        /// The granted TTL. 0 if the lease does not exist.
+        ttl_seconds: i64,
+    },
+    /// The status of a lease. `None` if it does not exist.
+    TimeToLive(Option<LeaseStatus>),
+    /// All lease ids. On the leader they are ordered by remaining time.
+    List(Arc<[i64]>),
+}
+
+impl LeaseResponse {
+    /// Approximate encoded size in a peer message, in bytes.
+    pub(crate) fn encoded_size(&self) -> usize {
+        match self {
+            Self::Renewed { .. } | Self::TimeToLive(None) => 16,
+            Self::TimeToLive(Some(status)) => {
+                let keys = status.keys.iter().map(|key| key.len() + 4);
+                32 + keys.sum::<usize>()
+            }
+            Self::List(ids) => 16 + 10 * ids.len(),
+        }
+    }
+}
+
+/// The status of a lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseStatus {
+    /// The granted TTL.
+    pub ttl_seconds: i64,
+    /// The remaining time, rounded down.
+    pub remaining_seconds: i64,
+    /// The attached keys, if requested.
+    pub keys: Keys,
+}
+
+/// The lease that this request may create or remove.
+pub(crate) fn affected_lease(request: &Request) -> Option<i64> {
+    match request {
+        Request::LeaseGrant(grant) => Some(grant.id),
+        Request::LeaseRevoke(revoke) => Some(revoke.id),
+        Request::LeaseExpire(expiry) => Some(expiry.id),
+        _ => None,
+    }
+}

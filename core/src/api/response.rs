@@ -1,0 +1,52 @@
+//! The responses to clients.
+
+use metastore_proto::etcdserverpb::{
+    CompactionResponse, DeleteRangeResponse, LeaseGrantResponse, LeaseRevokeResponse, PutResponse,
+    TxnResponse,
+};
+
+/// A member of the cluster, as in the member list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberInfo {
+    /// The member id.
+    pub id: u64,
+    /// The member name. Empty until the member has started once.
+    pub name: String,
+    /// The peer URLs.
+    pub peer_urls: Vec<String>,
+    /// The client URLs. Empty until the member has started once.
+    pub client_urls: Vec<String>,
+    /// Whether the member is a learner.
+    pub is_learner: bool,
+}
+
+/// The response to a committed command.
+#[derive(Debug, Clone, PartialEq)]
+pub enum CommandResponse {
+    /// The response to a put.
+    Put(PutResponse),
+    /// The response to a delete.
+    DeleteRange(DeleteRangeResponse),
+    /// The response to a transaction.
+    Txn(TxnResponse),
+    /// A transaction was applied on a member where no client waits for the response.
+    TxnWithoutResponse {
+        /// Whether its compares were true.
+        succeeded: bool,
+    },
+    /// The response to a compaction.
+    Compact {
+        /// The response.
+        response: CompactionResponse,
+        /// Whether the client also waits until the compacted records are removed.
+        physical: bool,
+    },
+    /// The attributes of a member were published.
+    MemberAnnounced,
+    /// The response to granting a lease.
+    LeaseGranted(LeaseGrantResponse),
+    /// The response to revoking a lease. Expired leases have it too.
+    LeaseRevoked(LeaseRevokeResponse),
+    /// The remaining time of leases was recorded.
+    LeaseRemainingRecorded,
+}

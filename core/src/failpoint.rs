@@ -1,0 +1,91 @@
+//! Injected faults. The simulator uses them to prove that its checkers can fail. They exist only with the feature
+//! `failpoints`, which does not compile without debug assertions. Without the feature every query returns false at compile
+//! time.
+
+/// An injected fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Failpoint {
+    /// A restarted leader leads the same term again.
+    LeaderRestore,
+    /// Learners are promoted no matter how far they lag.
+    PromotesEarly,
+    /// New members get the ids of removed members.
+    ReusesMemberIds,
+    /// Followers also count leases down, from what they know, and have the leader revoke them.
+    FollowersRevokeLeases,
+    /// A follower answers renewals from its own state.
+    FollowersRenewLeases,
+    /// The revocation of an expired lease also revokes a later lease with the same id.
+    RevokesReusedLease,
+    /// Readers and watchers see uncommitted entries.
+    ShowsUncommitted,
+    /// A restart forgets the compactions before its checkpoint.
+    ForgetsCompaction,
+    /// A restart loses the last write in the log, and another write gets its revision.
+    ReusesRevision,
+    /// A restart executes only the first operation of the last transaction in the log.
+    TearsTransaction,
+    /// The first entry after a checkpoint or a snapshot is applied twice.
+    AppliesTwice,
+    /// Removed members still get votes, and are not told that they were removed.
+    VotesForRemovedMembers,
+    /// A removed member ignores the removal notice.
+    IgnoresRemoval,
+    /// Messages from non-members are accepted like those from members.
+    AcceptsNonMembers,
+    /// A member stops after a single removal notice, no matter who sends it.
+    TrustsOneRemovalNotice,
+    /// The last read index is used again: by a leader until it learns of another one, by others for a moment.
+    ReusesReadIndex,
+    /// A message with proposals that arrives twice is accepted twice.
+    AcceptsDuplicateProposals,
+    /// Proposals are sent to the next leader before the result from the previous one is known.
+    RetriesEarly,
+    /// A snapshot counts as installed before it is durable.
+    InstallsEarly,
+    /// A watcher that asks for compacted revisions starts at the compact revision and gets no error.
+    SkipsCompacted,
+    /// A watcher whose start revision is in the future starts at once.
+    StartsEarly,
+    /// Unsynced watchers get progress notifications.
+    ProgressTooEarly,
+    /// An unsynced watcher gets the newest value of a key as the previous one.
+    NewestAsPrevious,
+    /// An unsynced watcher never gets the previous value of a key.
+    OmitsPrevious,
+    /// The waiter of a stream is not woken for every seventh revision.
+    LosesWakeUps,
+    /// A leader without a quorum acts as if it had one.
+    LeadsWithoutQuorum,
+    /// A delete of many keys is visible before it is complete.
+    ShowsPartialDeletes,
+    /// The quota still counts what background compaction has freed.
+    CountsCompactedBytes,
+}
+
+/// The faults that are injected into one member or watch hub. Always none in a release build.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Failpoints {
+    #[cfg(feature = "failpoints")]
+    enabled: Option<Failpoint>,
+}
+
+impl Failpoints {
+    /// One fault or none.
+    #[cfg(feature = "failpoints")]
+    pub fn new(enabled: Option<Failpoint>) -> Self {
+        Self { enabled }
+    }
+
+    /// Whether this fault is injected.
+    #[cfg(feature = "failpoints")]
+    pub(crate) fn is(self, enabled: Failpoint) -> bool {
+        self.enabled == Some(enabled)
+    }
+
+    /// Whether this fault is injected.
+    #[cfg(not(feature = "failpoints"))]
+    pub(crate) const fn is(self, _: Failpoint) -> bool {
+        false
+    }
+}

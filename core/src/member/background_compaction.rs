@@ -1,0 +1,92 @@
+//! Background compaction: compacted revisions are removed in slices, between other work.
+
+use std::time::Duration;
+
+use super::context::Context;
+use crate::api::error::RequestError;
+use crate::api::response::CommandResponse;
+use crate::member::Output;
+use crate::mvcc::CompactionProgress;
+
+/// The pause between two slices. It is a few times as long as a slice takes, so that compaction never fills a core.
+const PAUSE: Duration = Duration::from_micros(500);
+
+/// The removal of compacted revisions, and the clients that wait for its end.
+pub(super) struct BackgroundCompaction {
+    /// When the next slice is due. None if nothing is left to remove.
+    next_slice: Option<Duration>,
+    /// Responses to physical compactions, by token.
+    waiting: Vec<(u64, CommandResponse)>,
+}
+
+impl BackgroundCompaction {
+    /// A restarted member may have work at once: the replayed log may hold a compaction, whose compact revision the first
+    /// view has already.
+    pub(super) fn new(cx: &Context) -> Self {
+        let is_done = cx
+            .state_machine
+            .borrow()
+            .state
+            .kv()
+            .is_compaction_finished();
+        Self {
+            next_slice: (!is_done).then_some(cx.now),
+            waiting: Vec::new(),
+        }
+    }
+
+    /// Starts if the compact revision has moved since the last published view.
+    pub(super) fn handle_applied(&mut self, cx: &Context) {
+        let compacted = cx.state_machine.borrow().state.kv().compact_revision();
+        if compacted != cx.published.view.compact_revision() {
+            self.next_slice = Some(cx.now);
+        }
+    }
+
+    /// Keeps the response to a physical compaction until all compacted revisions are removed.
+    pub(super) fn respond_when_done(&mut self, token: u64, response: CommandResponse) {
+        self.waiting.push((token, response));
+    }
+
+    /// Removes the next slice if it is due.
+    pub(super) fn poll(&mut self, cx: &mut Context) {
+        if self.next_slice.is_none_or(|at| at > cx.now) {
+            return;
+        }
+        self.next_slice = Some(cx.now + PAUSE);
+        let is_done = {
+            let mut state_machine = cx.state_machine.borrow_mut();
+            let changes = cx.config.limits.compaction_changes;
+            !state_machine.is_deleting
+                && matches!(
+                    state_machine.state.remove_compacted(changes),
+                    CompactionProgress::Done
+                )
+        };
+        if is_done {
+            self.next_slice = None;
+            let revision = cx.published.view.compact_revision();
+            cx.output(Output::Compacted { revision });
+            for (token, response) in self.waiting.drain(..) {
+                let answer = Ok(response);
+                cx.output(Output::Answer { token, answer });
+            }
+        }
+    }
+
+    /// Answers all waiting clients with an error.
+    pub(super) fn close(&mut self, cx: &mut Context, error: &RequestError) {
+        for (token, _) in self.waiting.drain(..) {
+            let answer = Err(error.clone());
+            cx.output(Output::Answer { token, answer });
+        }
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.next_slice.is_some()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.next_slice
+    }
+}

@@ -1,0 +1,173 @@
+//! Check quorum: which leader this member is in contact with, and when a leader without a quorum falls silent.
+//!
+//! Raft names a leader until there is another one. But a follower may have heard nothing from it for an election timeout, and
+//! a leader may have had no answers from a quorum for as long. Either may be cut off, so clients are told that there is no
+//! leader.
+//!
+//! This module also decides when heartbeats are sent. openraft has a single interval for sending heartbeats and for giving
+//! them up: if the other members were further away than that, no heartbeat would ever be answered.
+//!
+//! # Silence
+//!
+//! A follower that hears from a leader does not help to elect another, and openraft's leader never stops sending. If its
+//! messages arrive and the answers of a quorum do not, because links are cut in one direction, the others would wait forever
+//! although they could elect a leader among themselves. So a leader without a quorum falls silent for long enough to let
+//! them (etcd's leader steps down instead). Then it sends again for a while: the links may have healed, and perhaps no other
+//! member can be elected. Messages from the others do not end the silence early, since they may not hear this leader.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::context::Context;
+use crate::api::error::RequestError;
+use crate::failpoint::Failpoint;
+use crate::raft::message::{MessageKind, PeerMessage};
+use crate::raft::metrics::{self, RaftStatus};
+use crate::raft::types::Vote;
+
+/// A leader without a quorum is silent in these election timeouts of each period, counted from the loss of contact. It still
+/// sends in the first one, since members with a slow disk answer late. In the second one the others notice that their leader
+/// is gone, and in the third each of them can stand for election.
+const SILENT: Range<u128> = 1..3;
+const PERIOD: u128 = 6;
+
+/// What this member knows of its leader.
+#[derive(Default)]
+pub(super) struct CheckQuorum {
+    /// The newest term whose leader sent a message, and the time of its last one.
+    heard: Option<(u64, Duration)>,
+    /// The newest term that this member led, and since when.
+    led: Option<(u64, Duration)>,
+    /// The term that this member leads according to raft, with or without contact to a quorum.
+    raft_leader_term: Option<u64>,
+    /// The leader that this member is in contact with, and since when without a break.
+    contact: Option<(u64, Duration)>,
+    /// The newest term with a leader that this member was in contact with, and since when.
+    elected: Option<(u64, Duration)>,
+    /// When contact is lost unless another message arrives. None without a leader, and for a single voter.
+    contact_until: Option<Duration>,
+    /// When this leader sends its next heartbeats. None without followers.
+    next_heartbeat: Option<Duration>,
+    /// Since when this leader has had no quorum.
+    without_quorum_since: Option<Duration>,
+}
+
+impl CheckQuorum {
+    /// A leader with this vote has sent a message.
+    pub(super) fn handle_leader_message(&mut self, cx: &Context, vote: Vote) {
+        if vote.committed && vote >= metrics::vote(&cx.raft) {
+            self.heard = Some((vote.leader_id.term, cx.now));
+        }
+    }
+
+    /// Sends the heartbeats that are due.
+    pub(super) fn poll(&mut self, cx: &Context) {
+        if let Some(due) = self.next_heartbeat.as_mut().filter(|due| **due <= cx.now) {
+            *due = cx.now + cx.config.heartbeat;
+            let raft = cx.raft.clone();
+            cx.spawn(async move { raft.trigger().heartbeat().await });
+        }
+    }
+
+    /// Takes in the newest status of raft. Returns the leader, if this member is in contact with it.
+    pub(super) fn update(&mut self, cx: &Context, status: &RaftStatus) -> Option<u64> {
+        self.raft_leader_term = (status.leader == Some(cx.id)).then_some(status.term);
+        self.schedule_heartbeats(cx, status);
+        self.contact_until = None;
+        let leader = status
+            .leader
+            .filter(|id| self.is_in_contact(cx, status, *id));
+        let before = self.contact;
+        self.contact = leader.map(|leader| match before {
+            Some((same, since)) if same == leader => (leader, since),
+            _ => (leader, cx.now),
+        });
+        let is_without_quorum = self.raft_leader_term.is_some() && leader.is_none();
+        let since = self.without_quorum_since.unwrap_or(cx.now);
+        self.without_quorum_since = is_without_quorum.then_some(since);
+        if leader.is_some() && self.elected.map(|(term, _)| term) != Some(status.term) {
+            self.elected = Some((status.term, cx.now));
+        }
+        leader
+    }
+
+    /// The next heartbeat, or the loss of contact.
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.contact_until
+            .into_iter()
+            .chain(self.next_heartbeat)
+            .min()
+    }
+
+    /// The term that this member leads according to raft. A later leader may have replaced it already.
+    pub(super) fn raft_leader_term(&self) -> Option<u64> {
+        self.raft_leader_term
+    }
+
+    /// Since when this member has been in contact with the present leader.
+    pub(super) fn contact_since(&self) -> Option<Duration> {
+        self.contact.map(|(_, since)| since)
+    }
+
+    /// The error for a request that times out now. As in etcd it tells whether the request began in the two election
+    /// timeouts before the present leader was elected, or whether contact was lost since.
+    pub(super) fn timeout_error(&self, cx: &Context) -> RequestError {
+        let begun = cx.now.saturating_sub(cx.config.request_timeout);
+        let leader_was_lost = self.elected.is_some_and(|(_, at)| {
+            let lost = at.saturating_sub(2 * cx.config.election_timeout);
+            lost <= begun && begun < at
+        });
+        match self.contact {
+            _ if leader_was_lost => RequestError::TimedOutLeaderLost,
+            Some((_, since)) if since > begun => RequestError::TimedOutDisconnected,
+            _ => RequestError::TimedOut,
+        }
+    }
+
+    /// Whether this leader now sends nothing that would keep the others from electing another one.
+    pub(super) fn is_silent(&self, cx: &Context) -> bool {
+        let Some(since) = self.without_quorum_since else {
+            return false;
+        };
+        let timeouts = (cx.now - since).as_nanos() / cx.config.election_timeout.as_nanos();
+        let failpoints = cx.config.failpoints().is(Failpoint::LeadsWithoutQuorum);
+        SILENT.contains(&(timeouts % PERIOD)) && !failpoints
+    }
+
+    /// A new leader sends no heartbeat at once: the first entry of its term makes it known.
+    fn schedule_heartbeats(&mut self, cx: &Context, status: &RaftStatus) {
+        let has_followers = status.membership.membership().nodes().nth(1).is_some();
+        let next = self.next_heartbeat;
+        self.next_heartbeat = (self.raft_leader_term.is_some() && has_followers)
+            .then(|| next.unwrap_or(cx.now + cx.config.heartbeat));
+    }
+
+    fn is_in_contact(&mut self, cx: &Context, status: &RaftStatus, leader: u64) -> bool {
+        if leader == cx.id && status.is_only_voter(cx.id) {
+            return true;
+        }
+        let last = self.last_contact(cx, status, leader);
+        let until = last.map(|at| at + cx.config.election_timeout);
+        self.contact_until = until.filter(|until| *until > cx.now);
+        self.contact_until.is_some()
+    }
+
+    /// When a message last showed that this leader leads. None if there was none since this member started.
+    fn last_contact(&mut self, cx: &Context, status: &RaftStatus, leader: u64) -> Option<Duration> {
+        if leader != cx.id {
+            let heard = self.heard.filter(|(term, _)| *term == status.term);
+            return heard.map(|(_, at)| at);
+        }
+        // A new leader has the votes of a quorum.
+        let (_, since) = *match &mut self.led {
+            Some(led) if led.0 == status.term => led,
+            led => led.insert((status.term, cx.now)),
+        };
+        Some(status.quorum_answered.map_or(since, |at| at.max(since)))
+    }
+}
+
+/// Whether a message makes its receiver believe that the sender leads.
+pub(super) fn is_sent_by_leader(message: &PeerMessage) -> bool {
+    matches!(message.kind(), MessageKind::Append | MessageKind::Chunk)
+}

@@ -1,0 +1,81 @@
+//! Checkpoints: when the member writes its state to the disk, so that the log before it can go.
+
+use super::context::Context;
+use crate::member::Output;
+use crate::raft::disk_op::DiskOp;
+
+/// The last checkpoint and the log after it.
+#[derive(Default)]
+pub(super) struct Checkpoints {
+    /// The index of the checkpoint that is being written. Those of incoming snapshots do not count.
+    running: Option<u64>,
+    /// Bytes of the log after the last checkpoint.
+    log_bytes: u64,
+    /// The index of the last checkpoint.
+    index: u64,
+    /// The size of its file.
+    file_bytes: u64,
+}
+
+impl Checkpoints {
+    /// `log_bytes` is the size of the log after the checkpoint at `index`.
+    pub(super) fn new(log_bytes: u64, index: u64) -> Self {
+        Self {
+            log_bytes,
+            index,
+            ..Self::default()
+        }
+    }
+
+    /// The log grows by this many bytes.
+    pub(super) fn handle_log_write(&mut self, bytes: u64) {
+        self.log_bytes += bytes;
+    }
+
+    /// The disk has written a checkpoint, with this file size, or failed to.
+    pub(super) fn handle_result(
+        &mut self,
+        cx: &mut Context,
+        index: u64,
+        result: Result<u64, String>,
+    ) {
+        self.running.take_if(|running| *running == index);
+        let confirmed = result.as_ref().map(|_| ()).map_err(Clone::clone);
+        cx.executor.enter(|| {
+            let mut outbox = cx.outbox.borrow_mut();
+            outbox.confirm_checkpoint(index, &confirmed);
+        });
+        if let Ok(bytes) = result {
+            self.file_bytes = bytes;
+            self.index = self.index.max(index);
+            cx.output(Output::Disk(DiskOp::DropCovered { index }));
+        }
+    }
+
+    /// Starts a checkpoint if the log has grown enough and none is running.
+    pub(super) fn poll(&mut self, cx: &mut Context) {
+        // The last checkpoint may be an incoming snapshot that this member has yet to install.
+        let entries = cx.applied().saturating_sub(self.index);
+        if entries == 0 || !self.is_due(cx, entries) || self.running.is_some() {
+            return;
+        }
+        // An incoming snapshot is written as a newer checkpoint.
+        if cx.outbox.borrow().is_checkpoint_pending() {
+            return;
+        }
+        let checkpoint = cx.state_machine.borrow().checkpoint();
+        if let Some(checkpoint) = checkpoint {
+            self.running = Some(checkpoint.index);
+            self.log_bytes = 0;
+            self.index = checkpoint.index;
+            cx.output(Output::Disk(DiskOp::Checkpoint(checkpoint)));
+        }
+    }
+
+    /// A large state is written less often, so that checkpoints do not dominate the disk.
+    fn is_due(&self, cx: &Context, entries: u64) -> bool {
+        let bytes_due = cx.config.checkpoint_log_bytes.max(self.file_bytes / 2);
+        let entries_due = cx.config.checkpoint_entries;
+        self.log_bytes >= bytes_due || entries_due.is_some_and(|due| entries >= due)
+    }
+}

@@ -1,0 +1,159 @@
+//! What a protocol may see and do in one step.
+//!
+//! A protocol is a struct that owns its state and knows neither [`Member`](super::Member) nor the order of a step.
+//! `Member` calls it with this context. Each protocol has the same verbs:
+//!
+//! | verb | meaning |
+//! |---|---|
+//! | `handle_…(&mut self, cx, …)` | takes a client's request, a peer's message or the result of an earlier step |
+//! | `poll(&mut self, cx)` | does what is due; returns whether the member has to run another round at once |
+//! | `close(&mut self, cx, error)` | answers every waiting client with an error |
+//! | `deadline(&self)` | when `poll` has to run again |
+//!
+//! If one protocol needs a fact of another, `Member` passes it as an argument.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::Future;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::request_numbers::RequestNumbers;
+use crate::api::command::Command;
+use crate::api::error::RequestError;
+use crate::config::MemberConfig;
+use crate::member::Output;
+use crate::raft::log_storage::LogStorage;
+use crate::raft::message::{Body, Forwarded, LeaseResponses, PeerMessage};
+use crate::raft::metrics::Progress;
+use crate::raft::outbox::SharedOutbox;
+use crate::raft::proposer;
+use crate::raft::runtime::Executor;
+use crate::raft::state_machine::StateMachineData;
+use crate::raft::types::Raft;
+use crate::state::published::Published;
+
+/// A client that waits for a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Client {
+    /// A client of this member, by its token.
+    Local(u64),
+    /// A client of another member, by the number of that member's request.
+    Remote { member: u64, number: u64 },
+}
+
+/// The member's shared parts: the time, its configuration, raft, the state machine and the outputs.
+pub(super) struct Context {
+    /// This member's id.
+    pub(super) id: u64,
+    pub(super) config: MemberConfig,
+    /// The time of this step.
+    pub(super) now: Duration,
+    /// The newest published view: leader, term, applied index, members and keys.
+    pub(super) published: Published,
+    /// What the log has been applied to. It may be newer than the published view.
+    pub(super) state_machine: Rc<RefCell<StateMachineData>>,
+    pub(super) log: LogStorage,
+    pub(super) raft: Raft,
+    pub(super) executor: Executor,
+    /// Commands on their way into raft.
+    pub(super) proposer: proposer::ProposalQueue,
+    /// The terms in which this incarnation of the member has led.
+    pub(super) led_terms: BTreeSet<u64>,
+    pub(super) request_numbers: RequestNumbers,
+    /// Responses to lease requests that other members forwarded. The lease requests' poll sends them.
+    pub(super) lease_responses: BTreeMap<u64, LeaseResponses>,
+    /// What raft has to write and to send.
+    pub(super) outbox: SharedOutbox,
+    /// What the caller has to do, in this order.
+    pub(super) outputs: VecDeque<Output>,
+}
+
+/// The pause before a request is sent again, after a member has answered that it does not lead.
+pub(super) const NOT_LEADER_PAUSE: Duration = Duration::from_millis(20);
+
+/// The number of terms remembered in which this member has led. Requests of older terms count as lost.
+const LED_TERMS_MAX: usize = 64;
+
+/// How long the leader may take to respond before a request that may be repeated is sent again.
+pub(super) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Context {
+    /// The leader, while this member is in contact with it.
+    pub(super) fn leader(&self) -> Option<u64> {
+        self.published.leader
+    }
+
+    /// Whether this member leads and is in contact with a quorum.
+    pub(super) fn is_leader(&self) -> bool {
+        self.published.leader == Some(self.id)
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.published.term
+    }
+
+    /// The index of the last entry in the published view.
+    pub(super) fn applied(&self) -> u64 {
+        self.published.applied
+    }
+
+    /// The error for a forwarded request that was sent to the leader of this term. None if this member is that leader.
+    ///
+    /// `NotLeader` promises that nothing was appended. Only the incarnation that led in that term can promise it: an earlier
+    /// one may have received the same request.
+    pub(super) fn error_for_leader_of(&self, term: u64) -> Option<RequestError> {
+        let leader = self.leader();
+        if self.is_leader() && self.term() == term {
+            None
+        } else if self.led_terms.contains(&term) {
+            Some(RequestError::NotLeader { leader })
+        } else {
+            Some(RequestError::LeaderChanged)
+        }
+    }
+
+    /// Notes the present term if this member leads.
+    pub(super) fn update_led_terms(&mut self) {
+        if self.is_leader() && self.led_terms.insert(self.published.term) {
+            while self.led_terms.len() > LED_TERMS_MAX {
+                self.led_terms.pop_first();
+            }
+        }
+    }
+
+    /// When a request that arrives now times out.
+    pub(super) fn request_deadline(&self) -> Duration {
+        self.now + self.config.request_timeout
+    }
+
+    /// What this leader knows of its followers. Active are those heard of within an election timeout.
+    pub(super) fn followers(&self) -> Progress {
+        Progress::of(&self.raft, self.now, self.config.election_timeout)
+    }
+
+    /// Runs a task on raft's executor. It starts in the next step of the executor.
+    pub(super) fn spawn(&self, task: impl Future<Output: 'static> + 'static) {
+        drop(self.executor.spawn(task));
+    }
+
+    /// Hands a command to raft, which appends it only in this term.
+    pub(super) fn propose(&self, term: u64, number: u64, command: Command) {
+        self.executor
+            .enter(|| self.proposer.push(term, number, command));
+    }
+
+    /// Adds an output for the caller.
+    pub(super) fn output(&mut self, output: Output) {
+        self.outputs.push_back(output);
+    }
+
+    /// Sends a message of the forwarding protocols to another member. It may be lost.
+    pub(super) fn send(&mut self, to: u64, number: u64, forwarded: Forwarded) {
+        let message = PeerMessage {
+            call: number,
+            body: Body::Forwarded(forwarded),
+        };
+        self.output(Output::Send { to, message });
+    }
+}

@@ -1,0 +1,420 @@
+//! Corruption check: whether this member's state equals that of the others.
+//!
+//! The leader regularly sends the others its newest state hashes. Each voter then sends all others its own hashes at the same
+//! indexes, as soon as it has applied them. With these hashes each member checks itself: it is corrupt if a majority of the
+//! voters agree with each other and not with it. There may be no such majority, because there are two voters or some are
+//! down. Then nobody knows who is right, and a follower that its leader contradicts several times declares itself corrupt:
+//! one member that serves is better than none. It goes on sending its hashes, and serves again if a majority has the same.
+//!
+//! A corrupt member rejects requests, gives up leadership and does not accept it. It stands for election only if there has
+//! been no leader for long: its log is sound, and the others may need it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::context::Context;
+use crate::raft::network::Request;
+use crate::raft::state_machine::StateDigest;
+
+/// Hashes in one message: the receiver need not have applied the newest index yet.
+const HASHES_SENT: usize = 8;
+
+/// How often a leader may contradict a follower while no majority decides.
+const DISPUTES_MAX: u32 = 3;
+
+/// Election timeouts after which a new leader sends its first hashes, and after which a corrupt member stands for election
+/// if there is no leader.
+const ELECTION_TIMEOUTS: u32 = 4;
+
+/// The hashes of all voters and what follows from them.
+#[derive(Default)]
+pub(super) struct CorruptionCheck {
+    /// This member rejects requests.
+    is_corrupt: bool,
+    /// A majority has another state than this member, which is final.
+    is_confirmed: bool,
+    /// When this leader next sends its hashes.
+    next_check: Option<Duration>,
+    /// The last hashes of each other voter.
+    received: BTreeMap<u64, Vec<StateDigest>>,
+    /// The hashes that this member has sent for the same check. The state machine may have forgotten them.
+    sent: Vec<StateDigest>,
+    check: Option<LeaderCheck>,
+    dispute: Option<Dispute>,
+    /// Since when a corrupt member knows of no leader.
+    leaderless_since: Option<Duration>,
+    /// A change that the member has not reported yet.
+    change: Option<CorruptionChange>,
+}
+
+/// What a check has changed. The member reports it to its clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CorruptionChange {
+    /// This member is corrupt.
+    Corrupt {
+        /// The index at which the hashes differ.
+        index: u64,
+        /// Whether a majority says so, or only the leader.
+        by_majority: bool,
+        /// False if the leader had said so before.
+        is_new: bool,
+    },
+    /// A majority has the same state as this member, which had given way to its leader.
+    Cleared,
+}
+
+/// The newest check of a leader.
+struct LeaderCheck {
+    leader: u64,
+    hashes: Vec<StateDigest>,
+    /// The newest of its indexes for which this member has sent a hash.
+    answered: Option<u64>,
+}
+
+/// A leader contradicts this member, and no majority decides.
+#[derive(Debug, Clone, Copy)]
+struct Dispute {
+    leader: u64,
+    times: u32,
+    last: Duration,
+}
+
+/// What the hashes of the voters say about this member's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    /// No majority has reported, and nobody disagrees.
+    Unknown,
+    /// A majority has the same state.
+    Sound,
+    /// A majority has another state at this index.
+    Corrupt(u64),
+    /// Some member has another state at this index, and there is no majority for either.
+    Disputed(u64),
+}
+
+impl CorruptionCheck {
+    /// Whether this member has to reject requests.
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.is_corrupt
+    }
+
+    /// Whether a majority has another state than this member.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.is_confirmed
+    }
+
+    /// What changed in the last call of `handle_hashes` or `poll`.
+    pub(super) fn take_change(&mut self) -> Option<CorruptionChange> {
+        self.change.take()
+    }
+
+    /// Another voter has sent its hashes. Those of the leader start a new check.
+    pub(super) fn handle_hashes(&mut self, cx: &Context, from: u64, hashes: &[StateDigest]) {
+        if self.is_confirmed || hashes.len() > HASHES_SENT {
+            return;
+        }
+        let is_check = cx.leader() == Some(from);
+        if is_check {
+            let shares_index =
+                |other: &[StateDigest]| other.iter().any(|it| contains(hashes, it.index));
+            self.received.retain(|_, other| shares_index(other));
+            self.sent.retain(|own| contains(hashes, own.index));
+            self.check = Some(LeaderCheck {
+                leader: from,
+                hashes: hashes.to_vec(),
+                answered: None,
+            });
+        }
+        self.received.insert(from, hashes.to_vec());
+        if is_check {
+            self.answer_check(cx);
+        } else {
+            let verdict = self.check_own_state(cx);
+            self.apply(cx, verdict);
+        }
+    }
+
+    /// Starts a check if this member leads and one is due. Otherwise answers that of the leader, as far as this member has
+    /// applied the log. Returns whether it has sent anything.
+    pub(super) fn poll(&mut self, cx: &Context, is_raft_leader: bool) -> bool {
+        self.update_candidacy(cx);
+        let interval = cx.config.comparison_interval;
+        let Some(interval) = interval.filter(|_| is_raft_leader && !self.is_corrupt) else {
+            self.next_check = None;
+            return self.answer_check(cx);
+        };
+        let first = interval.min(cx.config.election_timeout * ELECTION_TIMEOUTS);
+        if *self.next_check.get_or_insert(cx.now + first) > cx.now {
+            return false;
+        }
+        let hashes = cx.state_machine.borrow().newest_digests(HASHES_SENT);
+        self.next_check = Some(cx.now + interval);
+        self.received.clear();
+        self.check = None;
+        self.sent = hashes.clone();
+        send(cx, &hashes)
+    }
+
+    /// When this leader next starts a check, or a corrupt member stands for election.
+    pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
+        let stands_at = self.stands_at(cx).filter(|at| *at > cx.now);
+        self.next_check.into_iter().chain(stands_at).min()
+    }
+
+    fn stands_at(&self, cx: &Context) -> Option<Duration> {
+        let since = self.leaderless_since?;
+        Some(since + cx.config.election_timeout * ELECTION_TIMEOUTS)
+    }
+
+    /// A corrupt member stands for election only if there has been no leader for long.
+    fn update_candidacy(&mut self, cx: &Context) {
+        if !self.is_corrupt {
+            return;
+        }
+        if cx.leader().is_none() {
+            self.leaderless_since.get_or_insert(cx.now);
+            let stands = self.stands_at(cx).is_some_and(|at| at <= cx.now);
+            cx.raft.runtime_config().elect(stands);
+        } else if self.leaderless_since.take().is_some() {
+            cx.raft.runtime_config().elect(false);
+        }
+    }
+
+    /// Sends the hashes that the leader's check asks for and that are new, and checks the own state again. Returns whether
+    /// it has sent anything.
+    fn answer_check(&mut self, cx: &Context) -> bool {
+        let Some(check) = &mut self.check else {
+            return false;
+        };
+        let last = check.hashes.last().map(|hash| hash.index);
+        if last == check.answered || self.is_confirmed {
+            return false;
+        }
+        let (own, applied) = {
+            let state_machine = cx.state_machine.borrow();
+            let applied = state_machine.last_applied.map(|at| at.index());
+            (state_machine.digests_at(&check.hashes), applied)
+        };
+        let newest = own.last().map(|hash| hash.index);
+        let is_new = newest > check.answered;
+        // An index that was applied and has no hash any more will never have one.
+        check.answered = if applied >= last { last } else { newest };
+        if !is_new {
+            return false;
+        }
+        let leader = check.leader;
+        add(&mut self.sent, &own);
+        match self.check_own_state(cx) {
+            Verdict::Disputed(index) => self.dispute(cx, leader, index),
+            verdict => self.apply(cx, verdict),
+        }
+        let votes = cx.raft.voter_ids().any(|voter| voter == cx.id);
+        votes && send(cx, &own)
+    }
+
+    fn apply(&mut self, cx: &Context, verdict: Verdict) {
+        match verdict {
+            Verdict::Unknown | Verdict::Disputed(_) => {}
+            Verdict::Sound => {
+                self.dispute = None;
+                self.mark_sound(cx);
+            }
+            Verdict::Corrupt(index) => {
+                self.is_confirmed = true;
+                self.mark_corrupt(cx, index);
+            }
+        }
+    }
+
+    /// The leader contradicts this member, and no majority decides. This counts once per check, even if its message arrives
+    /// twice.
+    fn dispute(&mut self, cx: &Context, leader: u64, index: u64) {
+        let theirs = self.received.get(&leader);
+        let is_contradicted = self.sent.iter().any(|own| {
+            let mut theirs = theirs.into_iter().flatten();
+            theirs.any(|it| it.index == own.index && it.digest != own.digest)
+        });
+        let interval = cx.config.comparison_interval.unwrap_or_default();
+        let before = self.dispute.filter(|it| it.leader == leader);
+        let is_counted = before.is_some_and(|it| cx.now < it.last + interval / 2);
+        if !is_contradicted || is_counted {
+            return;
+        }
+        let times = before.map_or(1, |it| it.times + 1);
+        self.dispute = Some(Dispute {
+            leader,
+            times,
+            last: cx.now,
+        });
+        if times >= DISPUTES_MAX && !self.is_corrupt {
+            self.mark_corrupt(cx, index);
+        }
+    }
+
+    fn check_own_state(&mut self, cx: &Context) -> Verdict {
+        let voters: Vec<u64> = cx.raft.voter_ids().collect();
+        self.received
+            .retain(|id, _| *id != cx.id && voters.contains(id));
+        let others: Vec<&[StateDigest]> = self.received.values().map(Vec::as_slice).collect();
+        let mut own = cx.state_machine.borrow().newest_digests(usize::MAX);
+        add(&mut own, &self.sent);
+        own.sort_unstable_by_key(|hash| hash.index);
+        verdict(&own, voters.contains(&cx.id), voters.len(), &others)
+    }
+
+    /// A member that gave way to its leader is marked again once a majority confirms it.
+    fn mark_corrupt(&mut self, cx: &Context, index: u64) {
+        let is_new = !self.is_corrupt;
+        if is_new {
+            self.is_corrupt = true;
+            cx.raft.runtime_config().elect(false);
+        }
+        self.change = Some(CorruptionChange::Corrupt {
+            index,
+            by_majority: self.is_confirmed,
+            is_new,
+        });
+    }
+
+    fn mark_sound(&mut self, cx: &Context) {
+        if self.is_corrupt && !self.is_confirmed {
+            self.is_corrupt = false;
+            self.leaderless_since = None;
+            cx.raft.runtime_config().elect(true);
+            self.change = Some(CorruptionChange::Cleared);
+        }
+    }
+}
+
+/// Checks a member by its own hashes and those of the others. The newest index with a majority decides. If some member
+/// disagrees at an index and no majority decides there, an earlier index does, but only if somebody disagreed there too:
+/// agreement at an earlier index says nothing about later ones.
+fn verdict(own: &[StateDigest], votes: bool, voters: usize, others: &[&[StateDigest]]) -> Verdict {
+    let mut disputed = None;
+    for hash in own.iter().rev() {
+        let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
+        for other in others {
+            if let Some(other) = other.iter().find(|it| it.index == hash.index) {
+                *counts.entry(other.digest).or_default() += 1;
+            }
+        }
+        let same = counts.remove(&hash.digest).unwrap_or(0);
+        let different = counts.into_values().max().unwrap_or(0);
+        if 2 * different > voters {
+            return Verdict::Corrupt(hash.index);
+        }
+        let agreed = same > 0 && 2 * (same + usize::from(votes)) > voters;
+        if agreed && (disputed.is_none() || different > 0) {
+            return Verdict::Sound;
+        }
+        if different > 0 {
+            disputed.get_or_insert(hash.index);
+        }
+    }
+    disputed.map_or(Verdict::Unknown, Verdict::Disputed)
+}
+
+/// Adds the hashes at indexes that are missing.
+fn add(hashes: &mut Vec<StateDigest>, more: &[StateDigest]) {
+    for hash in more {
+        if !contains(hashes, hash.index) {
+            hashes.push(*hash);
+        }
+    }
+}
+
+fn contains(hashes: &[StateDigest], index: u64) -> bool {
+    hashes.iter().any(|hash| hash.index == index)
+}
+
+/// Sends hashes to all other members. Returns whether there are any.
+fn send(cx: &Context, hashes: &[StateDigest]) -> bool {
+    if hashes.is_empty() {
+        return false;
+    }
+    let members = cx.published.members.iter().map(|member| member.id);
+    let mut outbox = cx.outbox.borrow_mut();
+    for to in members.filter(|id| *id != cx.id) {
+        let (call, _reply) = outbox.call(to, Request::Compare(hashes.to_vec()));
+        // There is no reply: the others answer with hashes of their own.
+        outbox.forget_call(call);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hashes(digests: &[(u64, u32)]) -> Vec<StateDigest> {
+        let hash = |(index, digest): &(u64, u32)| StateDigest {
+            index: *index,
+            digest: *digest,
+        };
+        digests.iter().map(hash).collect()
+    }
+
+    /// The verdict on a member with digest 7 at index 512, given the number of voters and the hashes of the others.
+    fn of(voters: usize, votes: bool, others: &[&[(u64, u32)]]) -> Verdict {
+        let others: Vec<Vec<StateDigest>> = others.iter().map(|it| hashes(it)).collect();
+        let others: Vec<&[StateDigest]> = others.iter().map(Vec::as_slice).collect();
+        verdict(&hashes(&[(256, 1), (512, 7)]), votes, voters, &others)
+    }
+
+    #[test]
+    fn a_majority_of_the_voters_decides() {
+        let (same, other, third) = (&[(512, 7)][..], &[(512, 8)][..], &[(512, 9)][..]);
+        assert_eq!(of(3, true, &[same, other]), Verdict::Sound);
+        assert_eq!(of(3, true, &[other, other]), Verdict::Corrupt(512));
+        assert_eq!(of(3, true, &[other]), Verdict::Disputed(512));
+        assert_eq!(of(3, true, &[other, third]), Verdict::Disputed(512));
+        assert_eq!(of(2, true, &[other]), Verdict::Disputed(512));
+        assert_eq!(of(5, true, &[same, other, other]), Verdict::Disputed(512));
+        assert_eq!(
+            of(5, true, &[same, other, other, other]),
+            Verdict::Corrupt(512)
+        );
+        assert_eq!(of(5, true, &[same, same, other, other]), Verdict::Sound);
+        // A learner does not count.
+        assert_eq!(of(1, false, &[other]), Verdict::Corrupt(512));
+        assert_eq!(of(3, false, &[same, other]), Verdict::Disputed(512));
+        assert_eq!(of(3, false, &[same, same, other]), Verdict::Sound);
+    }
+
+    #[test]
+    fn a_member_that_lags_is_compared_at_the_index_before() {
+        let behind = |digest| [(256, digest)];
+        // The leader is wrong: first as the leader sees it, then as the more advanced follower does.
+        assert_eq!(
+            of(3, true, &[&[(256, 2), (512, 8)], &behind(2)]),
+            Verdict::Corrupt(256)
+        );
+        assert_eq!(
+            of(3, true, &[&[(256, 2), (512, 8)], &behind(1)]),
+            Verdict::Sound
+        );
+        // All agreed at the index before, which says nothing about the later one.
+        assert_eq!(
+            of(3, true, &[&[(256, 1), (512, 8)], &behind(1)]),
+            Verdict::Disputed(512)
+        );
+        assert_eq!(
+            of(5, true, &[&[(256, 1), (512, 7)], &behind(2), &behind(2)]),
+            Verdict::Disputed(256)
+        );
+    }
+
+    #[test]
+    fn only_hashes_at_the_same_index_count_and_the_newest_first() {
+        assert_eq!(of(3, true, &[]), Verdict::Unknown);
+        assert_eq!(of(3, true, &[&[(768, 8)], &[(768, 8)]]), Verdict::Unknown);
+        assert_eq!(
+            of(3, true, &[&[(256, 2)], &[(256, 2)]]),
+            Verdict::Corrupt(256)
+        );
+        assert_eq!(
+            of(3, true, &[&[(256, 2), (512, 7)], &[(256, 2)]]),
+            Verdict::Sound
+        );
+    }
+}

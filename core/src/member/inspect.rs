@@ -1,0 +1,50 @@
+//! What tests and the simulator read of a member.
+
+use super::Member;
+use crate::raft::metrics;
+use crate::raft::types::{LogId, StoredMembership};
+
+impl Member {
+    /// Whether raft says that this member leads. It may also be the last known leader without leading any more.
+    pub fn leads(&self) -> bool {
+        metrics::leads(&self.cx.raft)
+    }
+
+    /// The log ids of the last applied membership and of the newest one in the log, which may not be committed. Cheap enough
+    /// to call after each input.
+    pub fn memberships_at(&self) -> (Option<LogId>, Option<LogId>) {
+        let newest = *metrics::newest_membership(&self.cx.raft).log_id();
+        let state_machine = self.cx.state_machine.borrow();
+        (*state_machine.membership.log_id(), newest)
+    }
+
+    /// The last applied membership, and the newest one in the log.
+    pub fn memberships(&self) -> (StoredMembership, StoredMembership) {
+        let newest = StoredMembership::clone(&metrics::newest_membership(&self.cx.raft));
+        let state_machine = self.cx.state_machine.borrow();
+        (state_machine.membership.clone(), newest)
+    }
+
+    /// The hash of the replicated state, see [`crate::state::State::hash`].
+    pub fn state_hash(&self) -> u64 {
+        self.cx.state_machine.borrow().state.hash()
+    }
+
+    /// Whether an entry that deletes many keys is being applied.
+    pub fn is_deleting(&self) -> bool {
+        self.cx.state_machine.borrow().is_deleting
+    }
+
+    /// The approximate size of the log entries in memory.
+    pub fn log_bytes(&self) -> usize {
+        self.log_compaction.log_bytes()
+    }
+
+    /// Checks the invariants of the replicated state.
+    ///
+    /// # Panics
+    /// If one is broken.
+    pub fn validate(&self) {
+        self.cx.state_machine.borrow().state.validate();
+    }
+}

@@ -1,0 +1,305 @@
+//! Member discovery: who the members are, and whether this one was removed, when its own log does not tell.
+//!
+//! Only messages of members count. A sender is taken for the member whose id it names, since connections prove nothing yet.
+//! An unknown sender may be a member that this member's log does not list yet, so the known members are asked for the member
+//! list. They are also asked while there is no leader: this member may have been removed, and in a quiet cluster nobody else
+//! would tell it.
+//!
+//! All known members may have been replaced while this one was down. If none of them has sent anything for long, the unknown
+//! senders are asked themselves, unless no entry can have been committed without this member. A liar could as well name the id
+//! of a member.
+//!
+//! A member takes itself for removed if its own log says so, or if enough of the other voters that it last knew say so, each
+//! in its own reply. If fewer do, it goes on asking. Meanwhile it rejects clients while there is no leader: its state may be
+//! old.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::context::Context;
+use crate::failpoint::Failpoint;
+use crate::raft::message::Body;
+use crate::raft::metrics;
+use crate::raft::network::{Reply, Request};
+use crate::raft::rpc::notify_removed;
+use crate::raft::types::StoredMembership;
+
+/// Members with their peer URLs.
+type NamedMembers = Vec<(u64, Vec<String>)>;
+
+/// The number of unknown senders and of discovered members that are kept. No real cluster has so many.
+const UNKNOWN_MAX: usize = 64;
+
+/// Election timeouts without a message from any known member after which unknown senders are asked. A reply may take as long.
+const ELECTION_TIMEOUTS: u32 = 4;
+
+/// What this member has learned from others about the membership.
+pub(super) struct MemberDiscovery {
+    /// Members that the own log may not list yet, with their peer URLs. The operator names the first ones, others the rest.
+    discovered: BTreeMap<u64, Vec<String>>,
+    /// Whether `discovered` has grown since the last published view.
+    has_changed: bool,
+    /// The members that say that this one was removed.
+    removed_by: BTreeSet<u64>,
+    /// The removed members that the leader has already notified.
+    notified: Arc<BTreeSet<u64>>,
+    /// The unknown senders since the last request.
+    unknown_senders: BTreeSet<u64>,
+    /// A removal notice has arrived: ask soon.
+    is_requested: bool,
+    last_request: Option<Duration>,
+    /// The calls that may still be answered, and when they were made.
+    calls: VecDeque<(Duration, u64)>,
+    leaderless_since: Option<Duration>,
+    /// The time of the last message from a known member, or of the start.
+    last_message: Duration,
+}
+
+impl MemberDiscovery {
+    /// `removed` are the members that the own log lists as removed.
+    pub(super) fn new(cx: &Context, removed: &Arc<BTreeSet<u64>>) -> Self {
+        let known = cx.config.known_members.iter();
+        let others = known.filter(|(id, _)| **id != cx.id);
+        Self {
+            discovered: others.map(|(id, urls)| (*id, urls.clone())).collect(),
+            has_changed: false,
+            removed_by: BTreeSet::new(),
+            notified: Arc::clone(removed),
+            unknown_senders: BTreeSet::new(),
+            is_requested: false,
+            last_request: None,
+            calls: VecDeque::new(),
+            leaderless_since: None,
+            last_message: cx.now,
+        }
+    }
+
+    // Messages.
+
+    /// A known member has sent a message.
+    pub(super) fn handle_member_message(&mut self, cx: &Context) {
+        self.last_message = cx.now;
+    }
+
+    /// A sender that is neither known nor removed has sent a message.
+    pub(super) fn handle_unknown_sender(&mut self, id: u64) {
+        if self.unknown_senders.len() < UNKNOWN_MAX {
+            self.unknown_senders.insert(id);
+        }
+    }
+
+    /// Another member asks for the member list. It gets the one that is applied here.
+    pub(super) fn handle_members_request(&self, cx: &Context, from: u64, call: u64) {
+        let is_ignored = cx.config.failpoints().is(Failpoint::VotesForRemovedMembers);
+        let reply = if is_removed(cx, from) && !is_ignored {
+            Reply::Removed
+        } else {
+            let state_machine = cx.state_machine.borrow();
+            let nodes = state_machine.membership.membership().nodes();
+            Reply::Members(nodes.map(|(id, it)| (*id, it.urls.clone())).collect())
+        };
+        cx.outbox.borrow_mut().reply(from, call, reply);
+    }
+
+    /// A leader says that this member was removed. One message is not enough, so the others are asked.
+    pub(super) fn handle_removal_notice(&mut self, cx: &Context, from: u64, call: u64) {
+        self.is_requested = true;
+        cx.outbox
+            .borrow_mut()
+            .reply(from, call, Reply::Acknowledged);
+    }
+
+    /// A member has replied to a call.
+    pub(super) fn handle_reply(&mut self, cx: &Context, from: u64, reply: &Reply) {
+        match reply {
+            Reply::Removed => {
+                self.removed_by.insert(from);
+            }
+            Reply::Members(members) => {
+                self.removed_by.remove(&from);
+                self.handle_members(cx, from, members);
+            }
+            _ => {}
+        }
+        if self.knows(cx, from) {
+            self.handle_member_message(cx);
+        }
+    }
+
+    /// The list of an unknown sender counts only if it contains both the sender and this member.
+    fn handle_members(&mut self, cx: &Context, from: u64, members: &NamedMembers) {
+        let lists = |id: u64| members.iter().any(|(listed, _)| *listed == id);
+        if !(self.knows(cx, from) || lists(from) && lists(cx.id)) {
+            return;
+        }
+        for (id, urls) in members {
+            let has_room = self.discovered.len() < UNKNOWN_MAX;
+            if *id != cx.id && has_room && !is_removed(cx, *id) && !self.is_listed(cx, *id) {
+                self.discovered.insert(*id, urls.clone());
+                self.has_changed = true;
+            }
+        }
+    }
+
+    // Steps.
+
+    /// Asks for the member list if it is time. Returns whether it has sent a request.
+    pub(super) fn poll(&mut self, cx: &Context) -> bool {
+        let since = self.leaderless_since.unwrap_or(cx.now);
+        self.leaderless_since = cx.leader().is_none().then_some(since);
+        if self.deadline(cx).is_none_or(|at| at > cx.now) {
+            return false;
+        }
+        let mut receivers = self.known_members(cx);
+        if self.is_cut_off(cx) {
+            receivers.extend(&self.unknown_senders);
+        }
+        receivers.remove(&cx.id);
+        self.unknown_senders.clear();
+        self.is_requested = false;
+        self.last_request = Some(cx.now);
+        let mut outbox = cx.outbox.borrow_mut();
+        let timeout = cx.config.election_timeout * ELECTION_TIMEOUTS;
+        let is_late = |(at, _): &mut (Duration, u64)| *at + timeout <= cx.now;
+        while let Some((_, call)) = self.calls.pop_front_if(is_late) {
+            outbox.forget_call(call);
+        }
+        for to in &receivers {
+            let (call, _reply) = outbox.call(*to, Request::ListMembers);
+            self.calls.push_back((cx.now, call));
+        }
+        !receivers.is_empty()
+    }
+
+    /// Forgets members that the log lists as removed. A leader also notifies them, and then returns true.
+    pub(super) fn poll_removed(&mut self, cx: &Context, is_raft_leader: bool) -> bool {
+        let removed = Arc::clone(cx.state_machine.borrow().state.removed());
+        if removed.len() == self.notified.len() {
+            return false;
+        }
+        self.discovered.retain(|id, _| !removed.contains(id));
+        let before = std::mem::replace(&mut self.notified, Arc::clone(&removed));
+        if !is_raft_leader {
+            return false;
+        }
+        let mut has_sent = false;
+        for id in removed.difference(&before).filter(|id| **id != cx.id) {
+            let outbox = Rc::clone(&cx.outbox);
+            cx.spawn(notify_removed(outbox, *id, cx.config.election_timeout));
+            has_sent = true;
+        }
+        has_sent
+    }
+
+    /// When to ask for the member list next.
+    pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
+        let timeout = cx.config.election_timeout;
+        let after = |pause| self.last_request.map_or(Duration::ZERO, |at| at + pause);
+        if self.is_requested || self.may_be_removed() || !self.unknown_senders.is_empty() {
+            return Some(after(timeout / 4));
+        }
+        let since = self.leaderless_since?;
+        Some((since + timeout).max(after(timeout)))
+    }
+
+    // Answers.
+
+    /// Members that the own log may not list yet.
+    pub(super) fn discovered(&self) -> impl Iterator<Item = (&u64, &Vec<String>)> {
+        self.discovered.iter()
+    }
+
+    /// Whether there are more of them than in the last call.
+    pub(super) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Whether messages of this sender count, unless it was removed.
+    pub(super) fn knows(&self, cx: &Context, id: u64) -> bool {
+        // Almost always true: the newest membership is published.
+        cx.published.members.iter().any(|member| member.id == id)
+            || cx.config.failpoints().is(Failpoint::AcceptsNonMembers)
+            || self.is_listed(cx, id)
+    }
+
+    /// Whether some member says that this one was removed.
+    pub(super) fn may_be_removed(&self) -> bool {
+        !self.removed_by.is_empty()
+    }
+
+    /// Whether this member was removed. A leader that removes itself hands over first. The replies of others count only
+    /// without a leader: a member that was made a new cluster (`--force-new-cluster`) has removed all others, and they go on.
+    pub(super) fn is_removed(&self, cx: &Context, is_raft_leader: bool) -> bool {
+        let is_ignored = cx.config.failpoints().is(Failpoint::IgnoresRemoval);
+        let by_own_log = is_removed(cx, cx.id) && !is_raft_leader;
+        let by_others = || cx.leader().is_none() && self.is_removed_by_majority(cx);
+        !is_ignored && (by_own_log || by_others())
+    }
+
+    /// Whether a majority of the other voters that this member last knew say that it was removed. One of two is enough: the
+    /// other one may be removed as well.
+    fn is_removed_by_majority(&self, cx: &Context) -> bool {
+        if !self.may_be_removed() {
+            return false;
+        }
+        let newest = metrics::newest_membership(&cx.raft);
+        let voters: BTreeSet<u64> = match newest.log_id() {
+            Some(_) => newest.membership().voter_ids().collect(),
+            None => cx.config.known_members.keys().copied().collect(),
+        };
+        if voters.is_empty() {
+            // It waits to join, and the operator named no members.
+            return true;
+        }
+        let others = || voters.iter().filter(|id| **id != cx.id);
+        let needed = match others().count() {
+            2 => 1,
+            count => count / 2 + 1,
+        };
+        let agreeing = others().filter(|id| self.removed_by.contains(id));
+        agreeing.count() >= needed
+    }
+
+    fn is_listed(&self, cx: &Context, id: u64) -> bool {
+        let lists = |it: &StoredMembership| it.membership().get_node(&id).is_some();
+        let newest = metrics::newest_membership(&cx.raft);
+        // A joining member accepts everybody if the operator named no members.
+        let accepts_all = newest.log_id().is_none() && cx.config.known_members.is_empty();
+        accepts_all
+            || lists(&newest)
+            || lists(&cx.state_machine.borrow().membership)
+            || self.discovered.contains_key(&id)
+    }
+
+    fn known_members(&self, cx: &Context) -> BTreeSet<u64> {
+        let newest = metrics::newest_membership(&cx.raft);
+        let nodes = newest.membership().nodes().map(|(id, _)| id);
+        nodes.chain(self.discovered.keys()).copied().collect()
+    }
+
+    /// Whether no known member has sent anything for long, and the cluster can go on without this member.
+    fn is_cut_off(&self, cx: &Context) -> bool {
+        let silence = cx.now - self.last_message;
+        let voters: Vec<u64> = cx.raft.voter_ids().collect();
+        let is_needed = voters.len() <= 2 && voters.contains(&cx.id);
+        silence >= cx.config.election_timeout * ELECTION_TIMEOUTS && !is_needed
+    }
+}
+
+/// Whether a member was removed, as far as this one has applied the log.
+pub(super) fn is_removed(cx: &Context, id: u64) -> bool {
+    cx.state_machine.borrow().state.removed().contains(&id)
+}
+
+/// Whether a request is rejected because its sender was removed. The present leader may still send: it hands over before it
+/// goes. If it asks for votes, it has been away and does not know of its removal.
+pub(super) fn is_from_removed(cx: &Context, from: u64, body: &Body) -> bool {
+    let asks_for_votes = matches!(body, Body::Request(Request::Vote(_) | Request::PreVote(_)));
+    let is_leader = metrics::leader(&cx.raft) == Some(from) && !asks_for_votes;
+    let asks_for_members = matches!(body, Body::Request(Request::ListMembers));
+    let is_ignored = (asks_for_votes || asks_for_members)
+        && cx.config.failpoints().is(Failpoint::VotesForRemovedMembers);
+    !is_leader && !is_ignored && is_removed(cx, from)
+}

@@ -1,0 +1,206 @@
+//! Messages: which protocol handles what another member sends, and what goes out to the members and the disk.
+
+use std::rc::Rc;
+
+use super::Member;
+use super::check_quorum::is_sent_by_leader;
+use super::divergence::conflict_with_append;
+use super::member_discovery::{is_from_removed, is_removed};
+use super::read_index;
+use crate::failpoint::Failpoint;
+use crate::member::Output;
+use crate::raft::disk_op::DiskOp;
+use crate::raft::message::{Body, Forwarded, MessageKind, PeerMessage};
+use crate::raft::network::{Reply, Request};
+use crate::raft::outbox::OutgoingMessage;
+use crate::raft::snapshot_send::Chunk;
+use crate::raft::{metrics, rpc};
+
+/// A message whose term is further ahead than this is dropped: no real cluster has so many elections. A member keeps the
+/// highest term it has seen, and there is none after the last one, so accepting such a message would end all elections.
+const TERMS_AHEAD_MAX: u64 = 1 << 32;
+
+impl Member {
+    /// Another member has sent a message.
+    pub(super) fn handle_message(&mut self, from: u64, message: PeerMessage) {
+        // No member sends messages to itself.
+        if from == self.cx.id || self.uses_up_terms(&message) || message.has_gaps() {
+            return;
+        }
+        let failpoints = self
+            .cx
+            .config
+            .failpoints()
+            .is(Failpoint::TrustsOneRemovalNotice);
+        if failpoints && message.kind() == MessageKind::RemovalNotice {
+            return self.stop(Output::Removed);
+        }
+        let PeerMessage { call, body } = message;
+        match body {
+            Body::Reply(reply) => self.handle_reply(from, call, reply),
+            body if is_from_removed(&self.cx, from, &body) => {
+                let mut outbox = self.cx.outbox.borrow_mut();
+                outbox.reply(from, call, Reply::Removed);
+            }
+            _ if !is_removed(&self.cx, from) && !self.member_discovery.knows(&self.cx, from) => {
+                self.member_discovery.handle_unknown_sender(from);
+            }
+            body => {
+                self.member_discovery.handle_member_message(&self.cx);
+                match body {
+                    Body::Forwarded(forwarded) => self.handle_forwarded(from, call, forwarded),
+                    Body::Request(request) => self.handle_request(from, call, request),
+                    Body::Reply(_) => unreachable!("replies are handled above"),
+                }
+            }
+        }
+    }
+
+    /// Only the receiver of a call may reply, and only once.
+    fn handle_reply(&mut self, from: u64, call: u64, reply: Reply) {
+        if !self.cx.outbox.borrow().is_pending(from, call) {
+            return;
+        }
+        self.member_discovery.handle_reply(&self.cx, from, &reply);
+        self.cx
+            .executor
+            .enter(|| self.cx.outbox.borrow_mut().finish_call(call, Ok(reply)));
+    }
+
+    fn handle_request(&mut self, from: u64, call: u64, request: Request) {
+        match request {
+            Request::Chunk(chunk) => return self.handle_chunk(from, call, chunk),
+            Request::Compare(hashes) => {
+                self.corruption_check.handle_hashes(&self.cx, from, &hashes);
+                return self.report_corruption();
+            }
+            Request::ListMembers => {
+                return self
+                    .member_discovery
+                    .handle_members_request(&self.cx, from, call);
+            }
+            Request::RemovalNotice => {
+                return self
+                    .member_discovery
+                    .handle_removal_notice(&self.cx, from, call);
+            }
+            // A corrupt member does not accept leadership. The old leader is silent now, so a sound member gets elected.
+            Request::Transfer(_) if self.corruption_check.is_corrupt() => return,
+            _ => {}
+        }
+        if let Request::Append(append) | Request::AppendInOrder(append) = &request {
+            if let Some(index) = conflict_with_append(&self.cx, append) {
+                return self.stop(Output::Diverged {
+                    leader: from,
+                    index,
+                });
+            }
+            self.check_quorum
+                .handle_leader_message(&self.cx, append.vote);
+        }
+        let (raft, outbox) = (self.cx.raft.clone(), Rc::clone(&self.cx.outbox));
+        self.cx.spawn(async move {
+            let reply = rpc::serve(&raft, request).await;
+            outbox.borrow_mut().reply(from, call, reply);
+        });
+    }
+
+    fn handle_chunk(&mut self, from: u64, call: u64, chunk: Chunk) {
+        let cx = &self.cx;
+        self.check_quorum.handle_leader_message(cx, chunk.vote());
+        if let Err(index) = self.snapshot_install.handle_chunk(cx, from, call, chunk) {
+            self.stop(Output::Diverged {
+                leader: from,
+                index,
+            });
+        }
+    }
+
+    fn handle_forwarded(&mut self, from: u64, number: u64, forwarded: Forwarded) {
+        let cx = &mut self.cx;
+        match forwarded {
+            Forwarded::Proposals { term, proposals } => {
+                self.proposals
+                    .handle_forwarded(cx, from, number, term, proposals);
+            }
+            Forwarded::ProposalResults(results) => self.proposals.handle_results(cx, from, results),
+            Forwarded::ReadIndexRequest => self.read_index.handle_request(cx, from, number),
+            Forwarded::ReadIndex { term, index } => {
+                let response = Some((term, index));
+                self.read_index.handle_response(cx, from, number, response);
+            }
+            Forwarded::NoReadIndex => self.read_index.handle_response(cx, from, number, None),
+            Forwarded::LeadershipCheck { term } => {
+                read_index::respond_to_quorum_check(cx, from, number, term);
+            }
+            Forwarded::LeadershipConfirmed { term } => {
+                self.read_index
+                    .handle_quorum_check_response(cx, from, number, term);
+            }
+            Forwarded::LeaseRequests(queries) => {
+                self.lease_requests.handle_forwarded(cx, from, queries);
+                self.confirm_lease_requests();
+            }
+            Forwarded::LeaseResponses(responses) => {
+                self.lease_requests.handle_responses(cx, from, responses);
+            }
+            Forwarded::Change { term, change } => {
+                self.membership_changes
+                    .handle_forwarded(cx, from, number, term, change);
+            }
+            Forwarded::ChangeResult { index, result } => {
+                self.membership_changes
+                    .handle_result(cx, from, number, index, result);
+            }
+        }
+    }
+
+    /// Whether a message names a term so far ahead that no elections can have led there.
+    fn uses_up_terms(&self, message: &PeerMessage) -> bool {
+        let own = || metrics::vote(&self.cx.raft).leader_id.term;
+        let named = message.term();
+        named.is_some_and(|term| term > own().saturating_add(TERMS_AHEAD_MAX))
+    }
+
+    /// A message to another member may not have arrived, though it may have. Questions are repeated after a while. Forwarded
+    /// proposals are not: they must not be proposed twice.
+    pub(super) fn handle_unreachable(&mut self, message: PeerMessage, reason: String) {
+        match message.body {
+            Body::Request(_) => self.cx.executor.enter(|| {
+                let mut outbox = self.cx.outbox.borrow_mut();
+                outbox.finish_call(message.call, Err(reason));
+            }),
+            Body::Forwarded(Forwarded::ReadIndexRequest | Forwarded::LeadershipCheck { .. }) => {
+                self.read_index.handle_unreachable(&self.cx, message.call);
+            }
+            Body::Reply(_) | Body::Forwarded(_) => {}
+        }
+    }
+
+    /// Moves what raft has to write and to send to the outputs.
+    pub(super) fn flush_outbox(&mut self) {
+        loop {
+            let disk_op = self.cx.outbox.borrow_mut().next_disk();
+            let Some(disk_op) = disk_op else { break };
+            if let DiskOp::Write { records, .. } = &disk_op {
+                let bytes = records.iter().map(|record| record.encoded_len() as u64);
+                self.checkpoints.handle_log_write(bytes.sum());
+            }
+            self.cx.output(Output::Disk(disk_op));
+        }
+        // During a transfer the target needs the rest of the log.
+        let is_transferring = self.leader_transfer.has_transferred(self.cx.term());
+        let is_silent = self.check_quorum.is_silent(&self.cx) && !is_transferring;
+        loop {
+            let next = self.cx.outbox.borrow_mut().next_message();
+            let Some(OutgoingMessage { to, message }) = next else {
+                break;
+            };
+            if is_silent && is_sent_by_leader(&message) {
+                self.handle_unreachable(message, "no quorum answers this leader".into());
+            } else {
+                self.cx.output(Output::Send { to, message });
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The outputs of a member. The caller performs them in their order.
+
+use std::sync::Arc;
+
+use crate::api::error::RequestError;
+use crate::api::lease::LeaseResponse;
+use crate::api::response::{CommandResponse, MemberInfo};
+use crate::raft::PeerMessage;
+use crate::raft::disk_op::DiskOp;
+use crate::state::published::Published;
+
+/// One action for the caller.
+pub enum Output {
+    /// Work for the disk, strictly first in, first out.
+    Disk(DiskOp),
+    /// A message for another member. It may be lost. If the caller knows that, it returns the message as
+    /// [`crate::member::Input::PeerUnreachable`].
+    Send {
+        /// The receiver.
+        to: u64,
+        /// The message.
+        message: PeerMessage,
+    },
+    /// The state that clients see from now on. It comes before the responses that depend on it.
+    Publish(Arc<Published>),
+    /// The response to a proposal.
+    Answer {
+        /// The token of the proposal.
+        token: u64,
+        /// The response or the error.
+        answer: Result<CommandResponse, RequestError>,
+    },
+    /// Linearizable reads may go on: the published view holds every write that was acknowledged before the reads were
+    /// requested.
+    ReadIndexReached {
+        /// The tokens of all reads that shared the read index.
+        tokens: Vec<u64>,
+        /// Ok if the reads may go on.
+        result: Result<(), RequestError>,
+    },
+    /// Background compaction is done up to this revision.
+    Compacted {
+        /// The compact revision.
+        revision: i64,
+    },
+    /// The response to a lease request.
+    LeaseResponse {
+        /// The token of the request.
+        token: u64,
+        /// The response or the error.
+        answer: Result<LeaseResponse, RequestError>,
+    },
+    /// The response to a change of the membership.
+    MembershipAnswer {
+        /// The token of the request.
+        token: u64,
+        /// All members after the change, or the error.
+        answer: Result<Arc<[MemberInfo]>, RequestError>,
+    },
+    /// The response to a leader transfer.
+    TransferAnswer {
+        /// The token of the request.
+        token: u64,
+        /// Ok if the requested member leads now.
+        answer: Result<(), RequestError>,
+    },
+    /// This member was removed from the cluster. It takes no part any more: stop it.
+    Removed,
+    /// This member has applied an entry that its leader's log lacks: other disks have lost acknowledged writes. It takes no
+    /// part any more: stop it, and keep its disk, which may be the only one that has them.
+    Diverged {
+        /// The leader.
+        leader: u64,
+        /// The index of such an entry, or the last applied index of this member.
+        index: u64,
+    },
+    /// This member's state differs from that of the others. It rejects writes and linearizable reads from now on.
+    Corrupt {
+        /// The index at which the states differ.
+        index: u64,
+        /// Whether a majority has another state. Otherwise only the leader has.
+        by_majority: bool,
+    },
+    /// A majority has the same state as this member, which had given way to its leader. It serves again.
+    CorruptionCleared,
+}

@@ -1,0 +1,226 @@
+//! Publishing: what clients see, and when they see something new.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Member;
+use crate::api::command::MemberAttributes;
+use crate::api::error::RequestError;
+use crate::api::response::MemberInfo;
+use crate::failpoint::Failpoint;
+use crate::member::Output;
+use crate::mvcc::Store;
+use crate::raft::membership::MembershipConfig;
+use crate::raft::metrics::RaftStatus;
+use crate::raft::state_machine::StateMachineData;
+use crate::raft::types::StoredMembership;
+use crate::state::StateView;
+use crate::state::published::Published;
+use crate::state::quota::MemoryQuota;
+
+/// Bytes per lease that count against the quota, so that it limits their number.
+pub(super) const LEASE_BYTES: u64 = 64;
+
+/// The published facts that do not come from the keys.
+#[derive(PartialEq, Eq)]
+struct Status {
+    applied: u64,
+    committed: u64,
+    term: u64,
+    leader: Option<u64>,
+    reads_need_no_quorum: bool,
+    refusal: Option<RequestError>,
+}
+
+impl Status {
+    fn of(published: &Published) -> Self {
+        Self {
+            applied: published.applied,
+            committed: published.committed,
+            term: published.term,
+            leader: published.leader,
+            reads_need_no_quorum: published.reads_need_no_quorum,
+            refusal: published.refusal.clone(),
+        }
+    }
+}
+
+impl Member {
+    /// Publishes a new view if anything has changed. `raft` is the newest status of raft, and `leader` the leader that this
+    /// member is in contact with.
+    pub(super) fn publish(&mut self, raft: &RaftStatus, leader: Option<u64>) {
+        let state_machine = self.cx.state_machine.borrow();
+        let status = self.status(raft, leader, &state_machine);
+        let (kv, old) = (state_machine.state.kv(), &self.cx.published);
+        let has_new_revision = kv.compact_revision() != old.view.compact_revision()
+            || kv.revision() != old.view.revision();
+        // Background compaction lowers what counts against the quota.
+        let bytes_in_use = self.counted_bytes(kv);
+        let has_compacted =
+            !self.background_compaction.is_running() && bytes_in_use != old.bytes_in_use;
+        let has_discovered = self.member_discovery.take_changed();
+        let is_same = !has_new_revision && !has_compacted && !has_discovered;
+        if is_same && status == Status::of(old) {
+            return;
+        }
+        let view = self.visible_state(&state_machine);
+        let list = |it: &StoredMembership| list_members(it.membership(), &view.members);
+        let mut newest = list(&raft.membership);
+        let is_complete = !self.add_discovered(&mut newest);
+        let members = same_or_new(&old.members, newest);
+        let committed_members = match state_machine.membership.log_id() {
+            // Almost always: the newest membership is applied.
+            at @ Some(_) if at == raft.membership.log_id() && is_complete => Arc::clone(&members),
+            Some(_) => same_or_new(&old.committed_members, list(&state_machine.membership)),
+            None if is_initial(&raft.membership) && is_complete => Arc::clone(&members),
+            None => same_or_new(&old.committed_members, Vec::new()),
+        };
+        let published = Published {
+            view: view.kv,
+            bytes_in_use,
+            memory_bytes: kv.memory_bytes(),
+            memory_quota: least_memory(raft.membership.membership(), &view.members),
+            applied: status.applied,
+            committed: status.committed,
+            term: status.term,
+            leader: status.leader,
+            reads_need_no_quorum: status.reads_need_no_quorum,
+            refusal: status.refusal,
+            members,
+            committed_members,
+            compactions: Arc::clone(kv.compactions()),
+        };
+        drop(state_machine);
+        self.cx.published = published.clone();
+        self.cx.output(Output::Publish(Arc::new(published)));
+    }
+
+    /// Adds the members that others have named and the log does not list. Returns whether there are any.
+    fn add_discovered(&self, members: &mut Vec<MemberInfo>) -> bool {
+        let listed = members.len();
+        for (id, urls) in self.member_discovery.discovered() {
+            if members.iter().all(|member| member.id != *id) {
+                members.push(MemberInfo {
+                    id: *id,
+                    name: String::new(),
+                    peer_urls: urls.clone(),
+                    client_urls: Vec::new(),
+                    is_learner: false,
+                });
+            }
+        }
+        let has_added = members.len() > listed;
+        members.sort_unstable_by_key(|member| member.id);
+        has_added
+    }
+
+    /// The bytes that count against the quota.
+    fn counted_bytes(&self, kv: &Store) -> u64 {
+        let counted = kv.bytes_in_use() + LEASE_BYTES * kv.leases().len() as u64;
+        match self
+            .cx
+            .config
+            .failpoints()
+            .is(Failpoint::CountsCompactedBytes)
+        {
+            true => counted.max(self.cx.published.bytes_in_use),
+            false => counted,
+        }
+    }
+
+    /// The state that clients see.
+    fn visible_state(&self, state_machine: &StateMachineData) -> StateView {
+        match (state_machine.last_applied, self.cx.config.failpoints()) {
+            (Some(last), failpoints) if failpoints.is(Failpoint::ShowsUncommitted) => {
+                let entries = self.log_compaction.entries_after(last.index());
+                state_machine.with_entries(last.index(), &entries).view()
+            }
+            _ => state_machine.state.view(),
+        }
+    }
+
+    fn status(
+        &self,
+        raft: &RaftStatus,
+        leader: Option<u64>,
+        state_machine: &StateMachineData,
+    ) -> Status {
+        let last_applied = state_machine.last_applied;
+        let applied = last_applied.map_or(0, |id| id.index());
+        let has_applied_term =
+            last_applied.is_some_and(|id| id.committed_leader_id().term == raft.term);
+        Status {
+            applied,
+            committed: raft.committed.max(applied),
+            term: raft.term,
+            leader,
+            reads_need_no_quorum: raft.is_only_voter(self.cx.id)
+                && leader == Some(self.cx.id)
+                && has_applied_term
+                && !self.corruption_check.is_corrupt(),
+            refusal: self.error_for_all_clients(&raft.membership, leader),
+        }
+    }
+
+    /// The error for all requests, including serializable reads. None if this member serves clients.
+    fn error_for_all_clients(
+        &self,
+        newest: &StoredMembership,
+        leader: Option<u64>,
+    ) -> Option<RequestError> {
+        if self.corruption_check.is_confirmed() {
+            return Some(RequestError::Corrupt);
+        }
+        let is_listed = || newest.membership().get_node(&self.cx.id).is_some();
+        let may_be_removed =
+            self.member_discovery.may_be_removed() || newest.log_id().is_some() && !is_listed();
+        (leader.is_none() && may_be_removed).then_some(RequestError::Stopped)
+    }
+}
+
+/// Whether this is the initial membership of a cluster, which needs no agreement.
+fn is_initial(membership: &StoredMembership) -> bool {
+    membership.log_id().is_some_and(|at| at.index() == 0)
+}
+
+/// Returns the old list if the new one is equal, so that a reader can compare the pointers.
+fn same_or_new(old: &Arc<[MemberInfo]>, new: Vec<MemberInfo>) -> Arc<[MemberInfo]> {
+    match *new == **old {
+        true => Arc::clone(old),
+        false => new.into(),
+    }
+}
+
+/// The smallest memory quota of any member, running or not: each must be able to start.
+fn least_memory(
+    membership: &MembershipConfig,
+    published: &BTreeMap<u64, MemberAttributes>,
+) -> Option<MemoryQuota> {
+    let quotas = membership.nodes().filter_map(|(id, _)| {
+        let bytes = published.get(id)?.memory_quota_bytes;
+        (bytes > 0).then_some(MemoryQuota { member: *id, bytes })
+    });
+    quotas.min_by_key(|quota| quota.bytes)
+}
+
+/// The members with the attributes that they have published, by id.
+pub(super) fn list_members(
+    membership: &MembershipConfig,
+    published: &BTreeMap<u64, MemberAttributes>,
+) -> Vec<MemberInfo> {
+    membership
+        .nodes()
+        .map(|(id, peer)| {
+            let attributes = published.get(id);
+            MemberInfo {
+                id: *id,
+                name: attributes.map(|a| a.name.clone()).unwrap_or_default(),
+                peer_urls: peer.urls.clone(),
+                client_urls: attributes
+                    .map(|a| a.client_urls.clone())
+                    .unwrap_or_default(),
+                is_learner: !peer.auto_promote && !membership.voter_ids().any(|voter| voter == *id),
+            }
+        })
+        .collect()
+}

@@ -1,0 +1,495 @@
+//! Linearizable reads on any member: raft's read index (§6.4 of the raft dissertation).
+//!
+//! All clients that wait share one read index request. It has three steps:
+//! 1. **Read index**: the leader takes its commit index. Another member asks the leader for a read index.
+//! 2. **Quorum check**: the leader makes sure that there was no later leader when it took the index (`quorum_check.rs`).
+//! 3. **Wait for apply**: the reads go on once this member has applied the log up to the index.
+//!
+//! A read index is valid only for clients that waited before it was requested, and only while its leader leads in the same
+//! term, as far as this member knows. Otherwise the clients wait for the next request. They also do if the request takes
+//! longer than an election timeout, since the process may have been paused. Every client has a deadline.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::context::{Context, RESEND_INTERVAL};
+use super::lease_requests::PendingLeaseRequest;
+use crate::api::error::RequestError;
+use crate::failpoint::Failpoint;
+use crate::member::Output;
+use crate::raft::message::Forwarded;
+use crate::raft::read_index::read_index;
+use crate::raft::request_id::first_request_id;
+
+mod quorum_check;
+
+use quorum_check::QuorumCheck;
+
+/// The clients that wait for a read index, and the request for it.
+pub(super) struct ReadIndex {
+    /// Wait for the next request.
+    waiting: Vec<Waiter>,
+    /// Reads of this member's clients without a response.
+    reads: usize,
+    request: Option<ReadIndexRequest>,
+    /// Have a read index that this member has yet to apply.
+    applying: VecDeque<WaitForApply>,
+    /// The last valid read index, and when it came.
+    last: Option<(Leader, u64, Duration)>,
+    /// What came of requests: from raft on this leader, before the quorum check, or from another member.
+    results: Rc<RefCell<VecDeque<NumberedResult>>>,
+    /// The number of the next request. Earlier incarnations of this member have used smaller ones.
+    next_number: u64,
+    /// The next request starts no earlier than this.
+    retry_at: Duration,
+    /// The pause after the next failure.
+    retry_pause: Duration,
+}
+
+/// The number of a request and its read index.
+type NumberedResult = (u64, Result<u64, RequestError>);
+
+struct Waiter {
+    deadline: Duration,
+    client: ReadClient,
+}
+
+enum ReadClient {
+    /// Reads of this member's clients, by their tokens.
+    Reads(Vec<u64>),
+    /// Another member's read index request with this number.
+    Member { member: u64, number: u64 },
+    /// Only a leader that passes the quorum check may respond to it.
+    LeaseRequest(PendingLeaseRequest),
+}
+
+struct ReadIndexRequest {
+    number: u64,
+    leader: Leader,
+    started: Duration,
+    waiters: Vec<Waiter>,
+    /// Set on the leader once it has a read index.
+    quorum_check: Option<QuorumCheck>,
+    /// When to ask the leader or the voters again: messages may be lost.
+    resend_at: Duration,
+}
+
+struct WaitForApply {
+    leader: Leader,
+    index: u64,
+    waiters: Vec<Waiter>,
+}
+
+/// The leader of a term.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Leader {
+    term: u64,
+    id: u64,
+}
+
+/// The pause after a failed request. It doubles with every failure in a row, up to the second value.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(160);
+
+/// The pause after a message that is known to be lost.
+const LOST_MESSAGE_PAUSE: Duration = Duration::from_millis(50);
+
+impl ReadIndex {
+    pub(super) fn new(incarnation: u32) -> Self {
+        Self {
+            waiting: Vec::new(),
+            reads: 0,
+            request: None,
+            applying: VecDeque::new(),
+            last: None,
+            results: Rc::default(),
+            next_number: first_request_id(incarnation) + 1,
+            retry_at: Duration::ZERO,
+            retry_pause: RETRY_PAUSE_MIN,
+        }
+    }
+
+    /// Clients of this member want to read.
+    pub(super) fn handle_reads(&mut self, cx: &mut Context, mut tokens: Vec<u64>) {
+        let free = cx.config.limits.reads_max - self.reads;
+        let rejected = tokens.split_off(tokens.len().min(free));
+        if !rejected.is_empty() {
+            respond(cx, rejected, Err(RequestError::TooManyRequests));
+        }
+        self.reads += tokens.len();
+        self.waiting.push(Waiter {
+            deadline: cx.request_deadline(),
+            client: ReadClient::Reads(tokens),
+        });
+    }
+
+    /// These lease requests have to wait for a quorum check of this leader.
+    pub(super) fn handle_lease_requests(&mut self, requests: Vec<PendingLeaseRequest>) {
+        self.waiting
+            .extend(requests.into_iter().map(|request| Waiter {
+                deadline: request.deadline,
+                client: ReadClient::LeaseRequest(request),
+            }));
+    }
+
+    /// Another member asks for a read index. It waits only for its newest request.
+    pub(super) fn handle_request(&mut self, cx: &mut Context, member: u64, number: u64) {
+        if !cx.is_leader() {
+            return cx.send(member, number, Forwarded::NoReadIndex);
+        }
+        let is_older = |it: &Waiter| matches!(it.client, ReadClient::Member { member: of, .. } if of == member);
+        self.waiting.retain(|it| !is_older(it));
+        self.waiting.push(Waiter {
+            deadline: cx.request_deadline(),
+            client: ReadClient::Member { member, number },
+        });
+    }
+
+    /// Another member responds with its term and a read index, or with none because it does not lead.
+    pub(super) fn handle_response(
+        &mut self,
+        cx: &Context,
+        from: u64,
+        number: u64,
+        response: Option<(u64, u64)>,
+    ) {
+        let is_expected = self.request.as_ref().is_some_and(|request| {
+            request.number == number
+                && request.leader.id == from
+                && response.is_none_or(|(term, _)| term == request.leader.term)
+        });
+        if !is_expected || from == cx.id {
+            return;
+        }
+        let error = RequestError::NotLeader { leader: None };
+        let result = response.map(|(_, index)| index).ok_or(error);
+        self.results.borrow_mut().push_back((number, result));
+    }
+
+    /// A voter responds to a quorum check of this leader.
+    pub(super) fn handle_quorum_check_response(
+        &mut self,
+        cx: &mut Context,
+        from: u64,
+        number: u64,
+        term: u64,
+    ) {
+        let leader = Leader { term, id: cx.id };
+        let has_passed = |request: &mut ReadIndexRequest| {
+            let is_expected = request.number == number && request.leader == leader;
+            let check = request.quorum_check.as_mut().filter(|_| is_expected);
+            check.is_some_and(|check| check.handle_response(from))
+        };
+        if let Some(mut request) = self.request.take_if(has_passed)
+            && let Some(check) = request.quorum_check.take()
+        {
+            self.wait_for_apply(cx, request, check.index);
+        }
+    }
+
+    /// A message of the request with this number may not have arrived.
+    pub(super) fn handle_unreachable(&mut self, cx: &Context, number: u64) {
+        let soon = cx.now + LOST_MESSAGE_PAUSE;
+        if let Some(request) = self.request.as_mut()
+            && request.number == number
+        {
+            request.resend_at = request.resend_at.min(soon);
+        }
+    }
+
+    /// Starts a request for all clients that wait, unless one is in progress. If another member leads, `forward` takes the
+    /// lease requests.
+    pub(super) fn start(
+        &mut self,
+        cx: &mut Context,
+        forward: impl FnMut(&mut Context, PendingLeaseRequest),
+    ) {
+        if self.request.is_some() {
+            return self.resend(cx);
+        }
+        if self.waiting.is_empty() || self.retry_at > cx.now {
+            return;
+        }
+        let Some(leader) = known_leader(cx) else {
+            return;
+        };
+        let mut waiters = std::mem::take(&mut self.waiting);
+        if leader.id != cx.id {
+            waiters = keep_reads(cx, waiters, forward);
+            if waiters.is_empty() {
+                return;
+            }
+        }
+        let number = self.next_number;
+        self.next_number += 1;
+        let request = ReadIndexRequest {
+            number,
+            leader,
+            started: cx.now,
+            waiters,
+            quorum_check: None,
+            resend_at: cx.now + RESEND_INTERVAL,
+        };
+        if let Some((index, at)) = self.reused_index(cx, leader) {
+            self.wait_for_apply(cx, request, index);
+            self.last = Some((leader, index, at));
+            return;
+        }
+        self.request = Some(request);
+        if leader.id != cx.id {
+            return cx.send(leader.id, number, Forwarded::ReadIndexRequest);
+        }
+        let (raft, results) = (cx.raft.clone(), Rc::clone(&self.results));
+        cx.spawn(async move {
+            let result = read_index(&raft).await;
+            results.borrow_mut().push_back((number, result));
+        });
+    }
+
+    /// Handles the results of requests, and responds to the reads that may go on and to those that time out. Returns the
+    /// lease requests that this leader may respond to now.
+    pub(super) fn poll(&mut self, cx: &mut Context) -> Vec<PendingLeaseRequest> {
+        self.restart_invalid(cx);
+        loop {
+            let next = self.results.borrow_mut().pop_front();
+            let Some((number, result)) = next else { break };
+            if let Some(request) = self.request.take_if(|request| request.number == number) {
+                self.handle_result(cx, request, result);
+            }
+        }
+        let lease_requests = self.finish_applied(cx);
+        for client in self.take_expired(cx.now) {
+            self.fail(cx, client, RequestError::TimedOut);
+        }
+        lease_requests
+    }
+
+    /// Answers all waiting clients with an error.
+    pub(super) fn close(&mut self, cx: &mut Context, error: &RequestError) {
+        let applying = std::mem::take(&mut self.applying).into_iter();
+        let request = self.request.take().into_iter();
+        let mut waiters = std::mem::take(&mut self.waiting);
+        waiters.extend(applying.flat_map(|it| it.waiters));
+        waiters.extend(request.flat_map(|it| it.waiters));
+        for waiter in waiters {
+            self.fail(cx, waiter.client, error.clone());
+        }
+    }
+
+    /// When to start a request, to send one again, or to time out a client.
+    pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
+        let next = match &self.request {
+            // Raft is about to give this leader its read index.
+            Some(request) if request.leader.id == cx.id && request.quorum_check.is_none() => None,
+            Some(request) => Some(request.resend_at),
+            None if self.waiting.is_empty() || cx.leader().is_none() => None,
+            None => Some(self.retry_at.max(cx.now)),
+        };
+        next.into_iter().chain(self.client_deadline()).min()
+    }
+
+    fn handle_result(
+        &mut self,
+        cx: &mut Context,
+        request: ReadIndexRequest,
+        result: Result<u64, RequestError>,
+    ) {
+        match result {
+            Ok(index) if request.leader.id == cx.id => {
+                let check = QuorumCheck::new(cx, request.leader.term, index);
+                self.continue_quorum_check(cx, request, check);
+            }
+            Ok(index) => self.wait_for_apply(cx, request, index),
+            Err(RequestError::Stopped) => {
+                for waiter in request.waiters {
+                    self.fail(cx, waiter.client, RequestError::Stopped);
+                }
+            }
+            Err(_) => {
+                self.retry_at = cx.now + self.retry_pause;
+                self.retry_pause = (self.retry_pause * 2).min(RETRY_PAUSE_MAX);
+                self.wait_again(request.waiters);
+            }
+        }
+    }
+
+    /// Goes on if a quorum has responded. Otherwise asks the voters that have not.
+    fn continue_quorum_check(
+        &mut self,
+        cx: &mut Context,
+        mut request: ReadIndexRequest,
+        check: QuorumCheck,
+    ) {
+        if check.has_quorum() {
+            return self.wait_for_apply(cx, request, check.index);
+        }
+        check.send(cx, request.leader.term, request.number);
+        request.resend_at = cx.now + cx.config.heartbeat;
+        request.quorum_check = Some(check);
+        self.request = Some(request);
+    }
+
+    /// The read index is valid. Other members get it at once, and wait for apply themselves.
+    fn wait_for_apply(&mut self, cx: &mut Context, request: ReadIndexRequest, index: u64) {
+        let leader = request.leader;
+        self.retry_pause = RETRY_PAUSE_MIN;
+        self.last = Some((leader, index, cx.now));
+        let mut waiters = request.waiters;
+        waiters.retain(|waiter| {
+            let ReadClient::Member { member, number } = waiter.client else {
+                return true;
+            };
+            let term = leader.term;
+            cx.send(member, number, Forwarded::ReadIndex { term, index });
+            false
+        });
+        self.applying.push_back(WaitForApply {
+            leader,
+            index,
+            waiters,
+        });
+    }
+
+    /// Ends the waits whose index is applied. Returns their lease requests.
+    fn finish_applied(&mut self, cx: &mut Context) -> Vec<PendingLeaseRequest> {
+        let applied = cx.applied();
+        let mut lease_requests = Vec::new();
+        while let Some(wait) = self.applying.pop_front_if(|it| it.index <= applied) {
+            let mut reads = Vec::new();
+            for waiter in wait.waiters {
+                match waiter.client {
+                    ReadClient::Reads(mut tokens) => reads.append(&mut tokens),
+                    ReadClient::LeaseRequest(request) => lease_requests.push(request),
+                    ReadClient::Member { .. } => {}
+                }
+            }
+            self.reads -= reads.len();
+            if !reads.is_empty() {
+                respond(cx, reads, Ok(()));
+            }
+        }
+        lease_requests
+    }
+
+    /// Asks the leader or the voters again if it is time.
+    fn resend(&mut self, cx: &mut Context) {
+        let is_due = |request: &mut ReadIndexRequest| request.resend_at <= cx.now;
+        let Some(mut request) = self.request.take_if(is_due) else {
+            return;
+        };
+        if request.leader.id != cx.id {
+            request.resend_at = cx.now + RESEND_INTERVAL;
+            cx.send(
+                request.leader.id,
+                request.number,
+                Forwarded::ReadIndexRequest,
+            );
+        } else if let Some(check) = request.quorum_check.take() {
+            return self.continue_quorum_check(cx, request, check);
+        }
+        self.request = Some(request);
+    }
+
+    /// Clients wait for the next request if there is another leader or term, or if their request took too long.
+    fn restart_invalid(&mut self, cx: &Context) {
+        let leader = known_leader(cx);
+        let oldest = cx.now.saturating_sub(cx.config.election_timeout);
+        let is_invalid =
+            |it: &mut ReadIndexRequest| Some(it.leader) != leader || it.started < oldest;
+        if let Some(request) = self.request.take_if(is_invalid) {
+            self.wait_again(request.waiters);
+        }
+        if self.applying.iter().any(|it| Some(it.leader) != leader) {
+            let applying = std::mem::take(&mut self.applying).into_iter();
+            self.wait_again(applying.flat_map(|it| it.waiters).collect());
+        }
+    }
+
+    /// Clients of an earlier request go before those that wait for their first.
+    fn wait_again(&mut self, mut waiters: Vec<Waiter>) {
+        waiters.append(&mut self.waiting);
+        self.waiting = waiters;
+    }
+
+    fn client_deadline(&self) -> Option<Duration> {
+        let applying = self.applying.iter().flat_map(|it| &it.waiters);
+        let request = self.request.iter().flat_map(|it| &it.waiters);
+        let all = applying.chain(request).chain(&self.waiting);
+        all.map(|waiter| waiter.deadline).min()
+    }
+
+    fn take_expired(&mut self, now: Duration) -> Vec<ReadClient> {
+        if self.client_deadline().is_none_or(|deadline| deadline > now) {
+            return Vec::new();
+        }
+        let applying = self.applying.iter_mut().map(|it| &mut it.waiters);
+        let request = self.request.iter_mut().map(|it| &mut it.waiters);
+        let mut expired = Vec::new();
+        for waiters in applying.chain(request).chain([&mut self.waiting]) {
+            expired.extend(waiters.extract_if(.., |waiter| waiter.deadline <= now));
+        }
+        self.applying.retain(|it| !it.waiters.is_empty());
+        self.request.take_if(|it| it.waiters.is_empty());
+        expired.into_iter().map(|waiter| waiter.client).collect()
+    }
+
+    fn fail(&mut self, cx: &mut Context, client: ReadClient, error: RequestError) {
+        match client {
+            ReadClient::Reads(tokens) => {
+                self.reads -= tokens.len();
+                respond(cx, tokens, Err(error));
+            }
+            // The other member has deadlines of its own.
+            ReadClient::Member { .. } => {}
+            ReadClient::LeaseRequest(request) => {
+                cx.respond_to_lease_request(request.client, Err(error))
+            }
+        }
+    }
+
+    /// An old read index and when it came. The failpoint uses it again.
+    fn reused_index(&self, cx: &Context, leader: Leader) -> Option<(u64, Duration)> {
+        let is_enabled = cx.config.failpoints().is(Failpoint::ReusesReadIndex);
+        let (of, index, at) = self.last.filter(|_| is_enabled)?;
+        let is_fresh = leader.id == cx.id || cx.now < at + RESEND_INTERVAL;
+        (of == leader && is_fresh).then_some((index, at))
+    }
+}
+
+/// The leader of a term checks whether it has a quorum. A voter responds unless it has voted in a later term.
+pub(super) fn respond_to_quorum_check(cx: &mut Context, leader: u64, number: u64, term: u64) {
+    if cx.log.voted_term() <= term {
+        cx.send(leader, number, Forwarded::LeadershipConfirmed { term });
+    }
+}
+
+fn known_leader(cx: &Context) -> Option<Leader> {
+    let term = cx.term();
+    cx.leader().map(|id| Leader { term, id })
+}
+
+/// Keeps the reads of this member's clients. The others need a leader: members get an error, and `forward` takes the lease
+/// requests.
+fn keep_reads(
+    cx: &mut Context,
+    waiters: Vec<Waiter>,
+    mut forward: impl FnMut(&mut Context, PendingLeaseRequest),
+) -> Vec<Waiter> {
+    let mut reads = Vec::new();
+    for waiter in waiters {
+        match waiter.client {
+            ReadClient::Reads(_) => reads.push(waiter),
+            ReadClient::Member { member, number } => {
+                cx.send(member, number, Forwarded::NoReadIndex)
+            }
+            ReadClient::LeaseRequest(request) => forward(cx, request),
+        }
+    }
+    reads
+}
+
+fn respond(cx: &mut Context, tokens: Vec<u64>, result: Result<(), RequestError>) {
+    cx.output(Output::ReadIndexReached { tokens, result });
+}

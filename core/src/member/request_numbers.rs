@@ -1,0 +1,75 @@
+//! Numbers for the requests that members forward to each other, and the detection of duplicates.
+
+use crate::raft::request_id::first_request_id;
+use crate::raft::request_id::incarnation_of;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Numbers the requests of this member, and remembers those of the others.
+pub(super) struct RequestNumbers {
+    next: u64,
+    /// The numbers received from each other member, by incarnation, the newest last.
+    received: BTreeMap<u64, Vec<(u64, Received)>>,
+}
+
+/// The numbers received from one incarnation. All up to the floor count as received.
+#[derive(Default)]
+struct Received {
+    floor: u64,
+    above: BTreeSet<u64>,
+}
+
+/// Incarnations remembered per member. Their numbers are random, so their order says nothing. No request of an older one
+/// arrives any more.
+const INCARNATIONS_MAX: usize = 16;
+
+/// Numbers remembered above the floor. An older request that arrives late counts as a duplicate.
+const RECEIVED_MAX: usize = 1024;
+
+impl RequestNumbers {
+    pub(super) fn new(incarnation: u32) -> Self {
+        Self {
+            next: first_request_id(incarnation) + 1,
+            received: BTreeMap::new(),
+        }
+    }
+
+    /// The number that [`RequestNumbers::take`] returns next.
+    pub(super) fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// Numbers a request of this member.
+    pub(super) fn take(&mut self) -> u64 {
+        self.next += 1;
+        self.next - 1
+    }
+
+    /// Registers a request of another member. Returns false if it is a duplicate.
+    pub(super) fn receive(&mut self, from: u64, number: u64) -> bool {
+        let incarnation = incarnation_of(number);
+        let all = self.received.entry(from).or_default();
+        if let Some((_, received)) = all.iter_mut().find(|it| it.0 == incarnation) {
+            return received.insert(number);
+        }
+        if all.len() == INCARNATIONS_MAX {
+            all.remove(0);
+        }
+        let mut received = Received::default();
+        received.insert(number);
+        all.push((incarnation, received));
+        true
+    }
+}
+
+impl Received {
+    /// Returns false if the number was there before.
+    fn insert(&mut self, number: u64) -> bool {
+        if number <= self.floor || !self.above.insert(number) {
+            return false;
+        }
+        if self.above.len() > RECEIVED_MAX {
+            self.floor = self.above.pop_first().unwrap_or(self.floor);
+        }
+        true
+    }
+}

@@ -1,0 +1,104 @@
+//! Snapshot install: takes in the chunks of the leader's snapshot and installs it when it is complete.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::context::Context;
+use super::divergence::conflict_with_snapshot;
+use crate::raft::metrics;
+use crate::raft::network::Reply;
+use crate::raft::snapshot_install::Installer;
+use crate::raft::snapshot_receive::{
+    ChunkResult, IncomingSnapshot, SharedInstallation, snapshot_reply,
+};
+use crate::raft::snapshot_send::Chunk;
+use crate::raft::types::{Snapshot, Vote};
+
+/// The snapshot that arrives, and the installation of complete ones.
+pub(super) struct SnapshotInstall {
+    incoming: IncomingSnapshot,
+    installer: Installer,
+}
+
+impl SnapshotInstall {
+    pub(super) fn new(cx: &Context) -> Self {
+        let failpoints = cx.config.failpoints();
+        Self {
+            incoming: IncomingSnapshot::new(cx.config.election_timeout),
+            installer: Installer::new(&cx.raft, &cx.outbox, &cx.log, &cx.state_machine, failpoints),
+        }
+    }
+
+    /// A leader sends a chunk. If the snapshot contradicts what this member has applied, it is not installed.
+    ///
+    /// # Errors
+    /// The index at which the histories differ.
+    pub(super) fn handle_chunk(
+        &mut self,
+        cx: &Context,
+        from: u64,
+        call: u64,
+        chunk: Chunk,
+    ) -> Result<(), u64> {
+        let own = metrics::vote(&cx.raft);
+        if own > chunk.vote() {
+            let mut outbox = cx.outbox.borrow_mut();
+            outbox.reply(from, call, snapshot_reply(own));
+            return Ok(());
+        }
+        let reply = match self.incoming.handle_chunk(call, chunk, cx.now) {
+            ChunkResult::Acknowledged => Reply::Acknowledged,
+            ChunkResult::Installing => return Ok(()),
+            ChunkResult::Installed(reply) => reply,
+            ChunkResult::Rejected(reason) => Reply::Failed(reason),
+            ChunkResult::Complete {
+                vote,
+                snapshot,
+                installation,
+            } => {
+                if let Some(index) = conflict_with_snapshot(cx, vote, &snapshot) {
+                    return Err(index);
+                }
+                self.install(cx, from, vote, *snapshot, installation);
+                Reply::Acknowledged
+            }
+        };
+        cx.outbox.borrow_mut().reply(from, call, reply);
+        Ok(())
+    }
+
+    /// Drops a snapshot that has stopped arriving.
+    pub(super) fn poll(&mut self, cx: &Context) {
+        self.incoming.drop_expired(cx.now);
+    }
+
+    /// When the snapshot that arrives is dropped if there is no further chunk.
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.incoming.deadline()
+    }
+
+    /// Whether a snapshot is arriving.
+    #[cfg(test)]
+    pub(super) fn is_receiving(&self) -> bool {
+        self.incoming.is_receiving()
+    }
+
+    /// Installs a snapshot. The leader gets the result if it has asked for it.
+    fn install(
+        &self,
+        cx: &Context,
+        from: u64,
+        vote: Vote,
+        snapshot: Snapshot,
+        installation: SharedInstallation,
+    ) {
+        let outbox = Rc::clone(&cx.outbox);
+        let installed = self.installer.install(vote, snapshot);
+        cx.spawn(async move {
+            let reply = installed.await;
+            if let Some(call) = installation.borrow_mut().finish(reply.clone()) {
+                outbox.borrow_mut().reply(from, call, reply);
+            }
+        });
+    }
+}

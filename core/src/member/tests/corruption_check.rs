@@ -1,0 +1,224 @@
+//! Corruption checks, also with reordered messages.
+
+use super::*;
+use crate::raft::types::command_in;
+use crate::state::State;
+
+impl Cluster {
+    fn write_in_batches(&mut self, at: u64, tokens: std::ops::Range<u64>) {
+        let tokens: Vec<u64> = tokens.collect();
+        for tokens in tokens.chunks(7) {
+            let proposal = |token: &u64| Proposal {
+                token: *token,
+                command: put_of(*token),
+            };
+            let proposals = tokens.iter().map(proposal).collect();
+            self.handle(at, Input::Propose(proposals));
+            self.pass(Duration::from_millis(1));
+        }
+    }
+}
+
+fn put_of(token: u64) -> Command {
+    Request::Put(PutRequest {
+        key: (token % 50).to_be_bytes().to_vec(),
+        value: token.to_be_bytes().to_vec(),
+        ..PutRequest::default()
+    })
+    .into()
+}
+
+impl Cluster {
+    /// Three members with equal states. Then one gets another state.
+    fn with_corrupt_member(pick: impl Fn(&Cluster, u64) -> u64) -> (Self, u64, u64) {
+        let mut cluster = Cluster::new(3);
+        cluster.pass(Duration::from_secs(5));
+        let leader = cluster.leader().expect("a leader");
+        cluster.write_in_batches(leader, 0..600);
+        cluster.pass(Duration::from_secs(12));
+        assert_eq!(cluster.corrupt, [], "equal states have equal hashes");
+        let wrong = pick(&cluster, leader);
+        {
+            let mut machine_data = cluster.members[&wrong].cx.state_machine.borrow_mut();
+            let applied = machine_data.state.applied().expect("something was applied");
+            let mut state = State::from_view(&machine_data.state.view(), applied - 1);
+            state.apply(applied, &put_of(7)).expect("a put too many");
+            machine_data.state = state;
+        }
+        (cluster, leader, wrong)
+    }
+
+    fn assert_rejects_requests(&mut self, at: u64) {
+        self.put(at, 2_000, "k");
+        assert_eq!(self.answers.get(&2_000), Some(&Err(RequestError::Corrupt)));
+        self.handle(at, Input::ReadIndex { tokens: vec![1] });
+        assert_eq!(self.reads.get(&1), Some(&Err(RequestError::Corrupt)));
+    }
+}
+
+fn a_follower(_: &Cluster, leader: u64) -> u64 {
+    (1..=3).find(|id| *id != leader).expect("a follower")
+}
+
+#[test]
+fn a_corrupt_follower_reports_it_and_rejects_requests() {
+    let (mut cluster, leader, wrong) = Cluster::with_corrupt_member(a_follower);
+    cluster.write_in_batches(leader, 1_000..1_600);
+    cluster.pass(Duration::from_secs(12));
+    assert_eq!(cluster.corrupt, [wrong]);
+    cluster.assert_rejects_requests(wrong);
+    cluster.put(leader, 2_001, "k");
+    assert!(matches!(cluster.answers.get(&2_001), Some(Ok(_))));
+}
+
+#[test]
+fn a_corrupt_leader_reports_it_and_gives_up_leadership() {
+    let (mut cluster, leader, wrong) = Cluster::with_corrupt_member(|_, leader| leader);
+    // So many writes that the members forget older hashes.
+    for round in 0..12 {
+        let at = cluster.leader().unwrap_or(leader);
+        cluster.write_in_batches(at, 10_000 + 2_000 * round..12_000 + 2_000 * round);
+        cluster.pass(Duration::from_secs(1));
+    }
+    assert_eq!(cluster.corrupt, [wrong], "a majority disagrees with it");
+    let next = cluster.leader().expect("a leader");
+    assert_ne!(next, wrong);
+    cluster.assert_rejects_requests(wrong);
+    cluster.put(next, 2_001, "k");
+    assert!(matches!(cluster.answers.get(&2_001), Some(Ok(_))));
+}
+
+#[test]
+fn a_corrupt_member_is_not_elected() {
+    let (mut cluster, leader, wrong) = Cluster::with_corrupt_member(a_follower);
+    cluster.write_in_batches(leader, 1_000..1_600);
+    cluster.pass(Duration::from_secs(12));
+    assert_eq!(cluster.corrupt, [wrong]);
+    let since = cluster.now;
+    cluster.cut_off = vec![leader];
+    cluster.pass(Duration::from_secs(20));
+    let next = cluster.leader().expect("the other one is elected");
+    assert!(next != wrong && next != leader);
+    let mut named = cluster.leaders.values().flatten();
+    assert!(!named.any(|(at, _, whom)| *at > since && *whom == Some(wrong)));
+    cluster.write_in_batches(next, 3_000..3_600);
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(30));
+    assert_eq!(cluster.corrupt, [wrong], "it convinces no other member");
+}
+
+#[test]
+fn without_a_majority_a_follower_gives_way_to_its_leader_after_some_checks() {
+    let (mut cluster, leader, wrong) = Cluster::with_corrupt_member(a_follower);
+    let third = (1..=3).find(|id| *id != leader && *id != wrong);
+    cluster.cut_off = third.into_iter().collect();
+    cluster.write_in_batches(leader, 1_000..1_600);
+    let interval = cluster.members[&wrong].cx.config.comparison_interval;
+    let interval = interval.expect("states are compared");
+    cluster.pass(interval * 2);
+    assert_eq!(cluster.corrupt, [], "the third may decide");
+    cluster.pass(interval * 2);
+    assert_eq!(cluster.corrupt, [wrong]);
+    assert_eq!(cluster.leader(), Some(leader));
+}
+
+#[test]
+fn a_follower_that_gave_way_serves_again_once_a_majority_agrees_with_it() {
+    let (mut cluster, leader, wrong) = Cluster::with_corrupt_member(|_, leader| leader);
+    let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+    let (second, third) = (others[0], others[1]);
+    cluster.mute = Some(third);
+    cluster.write_in_batches(leader, 1_000..1_600);
+    cluster.pass(Duration::from_secs(30));
+    assert_eq!(
+        cluster.corrupt,
+        [second],
+        "only the leader disagrees with it"
+    );
+    cluster.mute = None;
+    cluster.pass(Duration::from_secs(30));
+    assert_eq!(cluster.corrupt, [second, wrong]);
+    assert_eq!(cluster.corruption_cleared, [second]);
+    let next = cluster.leader().expect("a leader");
+    assert_ne!(next, wrong);
+    for (token, at) in [(2_001, second), (2_002, third)] {
+        cluster.put(at, token, "k");
+        cluster.pass(Duration::from_secs(1));
+        assert!(matches!(cluster.answers.get(&token), Some(Ok(_))));
+    }
+}
+
+#[test]
+fn a_corrupt_member_stands_for_election_if_no_other_can_be_elected_and_hands_over() {
+    let (mut cluster, leader, wrong) = Cluster::with_corrupt_member(a_follower);
+    let third = (1..=3).find(|id| *id != leader && *id != wrong);
+    let third = third.expect("another follower");
+    cluster.write_in_batches(leader, 1_000..1_600);
+    cluster.pass(Duration::from_secs(12));
+    assert_eq!(cluster.corrupt, [wrong]);
+    // Only the corrupt member has the last entries of the failed leader.
+    cluster.cut_off = vec![third];
+    cluster.put(leader, 2_000, "last");
+    cluster.cut_off = vec![leader];
+    cluster.pass(Duration::from_secs(15));
+    assert_eq!(cluster.leader(), Some(third));
+    cluster.put(third, 2_001, "next");
+    cluster.pass(Duration::from_secs(1));
+    assert!(matches!(cluster.answers.get(&2_001), Some(Ok(_))));
+}
+
+#[test]
+fn reordered_messages_do_no_harm() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
+    for round in 0..10 {
+        cluster.reorders = true;
+        cluster.rng_state = round + 1;
+        let leader = cluster.leader().expect("a leader");
+        cluster.write_in_batches(leader, round * 1_000..round * 1_000 + 500);
+        cluster.pass(Duration::from_secs(2));
+        cluster.reorders = false;
+        cluster.pass(Duration::from_secs(2));
+    }
+    let acknowledged = cluster.answers.values().filter(|a| a.is_ok()).count();
+    assert!(acknowledged > 4_900, "{acknowledged} of 5000");
+    let hashes: Vec<u64> = cluster.members.values().map(Member::state_hash).collect();
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
+    assert!(cluster.corrupt.is_empty());
+}
+
+#[test]
+fn a_corrupt_member_is_found_without_new_writes() {
+    for leads in [false, true] {
+        let (mut cluster, leader, wrong) =
+            Cluster::with_corrupt_member(|cluster, leader| match leads {
+                true => leader,
+                false => a_follower(cluster, leader),
+            });
+        cluster.pass(Duration::from_secs(12));
+        assert_eq!(cluster.corrupt, [wrong]);
+        assert_eq!(
+            cluster.members[&wrong].published().refusal,
+            Some(RequestError::Corrupt)
+        );
+        cluster.assert_rejects_requests(wrong);
+        assert!(!leads || cluster.leader() != Some(leader), "another leads");
+    }
+}
+
+#[test]
+fn a_member_that_restarts_with_another_history_is_found_without_new_writes() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
+    let leader = cluster.leader().expect("a leader");
+    cluster.write_in_batches(leader, 0..100);
+    cluster.pass(Duration::from_secs(1));
+    let wrong = a_follower(&cluster, leader);
+    cluster.members.remove(&wrong);
+    let disk = cluster.disks.get_mut(&wrong).expect("it ran");
+    let put = disk.entries.values_mut().rev().find_map(command_in);
+    *put.expect("clients wrote") = put_of(7);
+    cluster.start(wrong, 3, 1);
+    cluster.pass(Duration::from_secs(12));
+    assert_eq!(cluster.corrupt, [wrong]);
+}

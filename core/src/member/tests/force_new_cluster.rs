@@ -1,0 +1,81 @@
+//! Force new cluster: one member continues with its data after the others are lost.
+
+use super::*;
+use crate::raft::force_new_cluster;
+use crate::raft::types::Vote;
+use crate::storage::codec;
+use crate::storage::wal::Record;
+
+/// Starts member 1 from its disk, with a membership of its own at the end of the log.
+fn force_new_cluster_on_member_1(cluster: &mut Cluster) {
+    let mut recovered = cluster.disks[&1].recovered();
+    let urls = vec!["http://127.0.0.1:1".to_owned()];
+    let records = force_new_cluster(&mut recovered.log, 1, urls);
+    cluster.disks.get_mut(&1).expect("a disk").write(records);
+    cluster.members.clear();
+    let mut alone = settings(1, 3, 9);
+    alone.initial_members.clear();
+    cluster.start_with(alone);
+    cluster.pass(Duration::from_secs(1));
+}
+
+fn assert_serves_alone(cluster: &mut Cluster, token: u64) {
+    assert_eq!(cluster.leader(), Some(1));
+    let published = cluster.members[&1].published();
+    let ids: Vec<u64> = published
+        .committed_members
+        .iter()
+        .map(|member| member.id)
+        .collect();
+    assert_eq!(ids, [1]);
+    cluster.put(1, token, "new");
+    assert!(matches!(cluster.answers.get(&token), Some(Ok(_))));
+}
+
+#[test]
+fn a_forced_new_cluster_keeps_all_data_over_restarts() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
+    let leader = cluster.leader().expect("a leader");
+    for token in 0..20 {
+        cluster.put(leader, token, &format!("k{token}"));
+    }
+    cluster.pass(Duration::from_secs(1));
+    force_new_cluster_on_member_1(&mut cluster);
+    assert_serves_alone(&mut cluster, 100);
+    assert_eq!(cluster.members[&1].published().view.revision(), 22);
+    cluster.members.clear();
+    let mut again = settings(1, 3, 10);
+    again.initial_members.clear();
+    cluster.start_with(again);
+    cluster.pass(Duration::from_secs(1));
+    assert_serves_alone(&mut cluster, 101);
+    assert_eq!(cluster.members[&1].published().view.revision(), 23);
+}
+
+#[test]
+fn a_new_cluster_can_be_forced_without_any_log_entries() {
+    let vote = Record::Vote(codec::encode(&Vote::new(3, 2)));
+    for records in [vec![], vec![vote]] {
+        let mut cluster = Cluster::new(0);
+        cluster.disks.entry(1).or_default().write(records);
+        force_new_cluster_on_member_1(&mut cluster);
+        assert_serves_alone(&mut cluster, 100);
+    }
+}
+
+#[test]
+fn the_other_members_of_a_forced_new_cluster_are_removed() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(5));
+    let others = [2, 3].map(|id| cluster.members.remove(&id).expect("a member"));
+    force_new_cluster_on_member_1(&mut cluster);
+    assert_serves_alone(&mut cluster, 100);
+    for (id, member) in [2, 3].into_iter().zip(others) {
+        cluster.members.insert(id, member);
+    }
+    cluster.pass(Duration::from_secs(10));
+    assert_eq!(cluster.leader(), Some(1));
+    cluster.removed.sort_unstable();
+    assert_eq!(cluster.removed, [2, 3]);
+}

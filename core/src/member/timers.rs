@@ -1,0 +1,78 @@
+//! Everything that can wake a member without an input.
+
+use std::time::Duration;
+
+use super::Member;
+
+/// What a timeout is for, so that a trace can name it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Timer {
+    /// Raft: elections, replication, pauses of its tasks.
+    Raft,
+    /// Raft has tasks that can run at once.
+    RaftTasks,
+    /// A client's proposal times out.
+    ProposalTimeout,
+    /// Proposals wait to be sent to the leader.
+    ProposalForwarding,
+    /// A heartbeat is due, or the leader has been silent for too long.
+    CheckQuorum,
+    /// A linearizable read has to go on, or times out.
+    ReadIndex,
+    /// The next slice of a background compaction is due.
+    BackgroundCompaction,
+    /// A lease expires, or a lease request has to go on.
+    Leases,
+    /// The next auto compaction is due.
+    AutoCompaction,
+    /// A change of the membership has to go on, or times out.
+    MembershipChange,
+    /// A leader transfer times out.
+    LeaderTransfer,
+    /// An incoming snapshot is given up.
+    SnapshotInstall,
+    /// The other members are asked who the members are.
+    MemberDiscovery,
+    /// The next corruption check is due.
+    CorruptionCheck,
+}
+
+impl Member {
+    /// The next timeout and what it is for.
+    pub fn next_timer(&self) -> Option<(Duration, Timer)> {
+        if self.is_stopped {
+            return None;
+        }
+        let timers = self.timers().into_iter();
+        let set = timers.filter_map(|(timer, at)| Some((at?, timer)));
+        set.min_by_key(|(at, _)| *at)
+    }
+
+    fn timers(&self) -> [(Timer, Option<Duration>); 14] {
+        let cx = &self.cx;
+        let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
+        let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
+        [
+            (Timer::Raft, raft),
+            (Timer::RaftTasks, raft_tasks),
+            (Timer::ProposalTimeout, self.proposals.deadline()),
+            (Timer::ProposalForwarding, self.proposals.send_at(cx)),
+            (Timer::CheckQuorum, self.check_quorum.deadline()),
+            (Timer::ReadIndex, self.read_index.deadline(cx)),
+            (
+                Timer::BackgroundCompaction,
+                self.background_compaction.deadline(),
+            ),
+            (Timer::Leases, self.lease_requests.deadline(cx)),
+            (Timer::AutoCompaction, self.auto_compactor.deadline()),
+            (
+                Timer::MembershipChange,
+                self.membership_changes.deadline(cx),
+            ),
+            (Timer::LeaderTransfer, self.leader_transfer.deadline()),
+            (Timer::SnapshotInstall, self.snapshot_install.deadline()),
+            (Timer::MemberDiscovery, self.member_discovery.deadline(cx)),
+            (Timer::CorruptionCheck, self.corruption_check.deadline(cx)),
+        ]
+    }
+}

@@ -1,0 +1,240 @@
+//! Compares the store with the model after random steps.
+
+use metastore_proto::mvccpb::KeyValue;
+use proptest::prelude::*;
+use prost::Message as _;
+
+use super::*;
+use crate::api::lease::LeaseTerms;
+use crate::mvcc::generate::{self, LEASE};
+use crate::mvcc::model::{Model, ModelChange};
+use crate::storage::snapshot;
+
+#[derive(Clone, Debug)]
+enum Step {
+    Put(PutRequest),
+    Delete(DeleteRangeRequest),
+    Txn(TxnRequest),
+    /// Revisions back from the newest one.
+    Compact(i64),
+    RemoveCompacted(usize),
+    Range(RangeRequest),
+    Grant,
+    Revoke,
+    Restore,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        8 => generate::put().prop_map(Step::Put),
+        3 => generate::delete_range().prop_map(Step::Delete),
+        4 => generate::txn().prop_map(Step::Txn),
+        2 => (-1i64..8).prop_map(Step::Compact),
+        3 => (0usize..40).prop_map(Step::RemoveCompacted),
+        4 => generate::range().prop_map(Step::Range),
+        2 => Just(Step::Grant),
+        1 => Just(Step::Revoke),
+        1 => Just(Step::Restore),
+    ]
+}
+
+/// The changes of one revision, as in the model.
+fn changes_of(events: &RevisionEvents) -> Vec<ModelChange> {
+    let model_change = |change: &Change| {
+        let record = &change.record;
+        (
+            record.key().to_vec(),
+            (!record.is_tombstone()).then(|| record.to_key_value()),
+        )
+    };
+    events.changes.iter().map(model_change).collect()
+}
+
+/// Checks that all responses of the view equal those of the model.
+fn compare_all(view: &View, model: &Model) {
+    assert_eq!(
+        (view.revision(), view.compact_revision()),
+        (model.revision(), model.compact_revision)
+    );
+    for revision in 0..=model.revision() + 1 {
+        assert_eq!(
+            view.range(&everything(revision)),
+            model.range(&everything(revision))
+        );
+    }
+    let first = model.compact_revision.max(2);
+    let events: Vec<_> = view
+        .events(first, usize::MAX)
+        .expect("a readable revision")
+        .collect();
+    assert_eq!(events.len() as i64, model.revision() - first + 1);
+    for events in &events {
+        assert_eq!(
+            changes_of(events),
+            model.events[events.revision as usize],
+            "revision {}",
+            events.revision
+        );
+        for (index, change) in events.changes.iter().enumerate() {
+            let key = change.record.key();
+            let within = changes_of(events)[..index]
+                .iter()
+                .rev()
+                .find(|(other, _)| other == key)
+                .cloned();
+            let before = model.states[events.revision as usize - 1].get(key).cloned();
+            let known = before.filter(|_| events.revision > model.compact_revision);
+            let previous = within.map_or(known, |(_, value)| value);
+            assert_eq!(change.previous.as_ref().map(Record::to_key_value), previous);
+        }
+    }
+}
+
+fn restored(store: &Store) -> Store {
+    let extra = b"extra data".to_vec();
+    let bytes: Vec<u8> = snapshot::Encoder::new(store.view(), &extra)
+        .flatten()
+        .collect();
+    let (mut copy, copied_extra) = snapshot::decode(&bytes).expect("a snapshot decodes");
+    copy.validate();
+    assert_eq!(copied_extra, extra);
+    assert_eq!(copy.state_hash(), store.state_hash());
+    let again: Vec<u8> = snapshot::Encoder::new(copy.view(), &extra)
+        .flatten()
+        .collect();
+    assert_eq!(again, bytes, "equal states give equal bytes");
+    let terms: Vec<LeaseTerms> = store.leases().terms().collect();
+    copy.restore_leases(&terms).expect("the leases of the keys");
+    copy.validate();
+    assert_eq!(copy.leases(), store.leases());
+    copy
+}
+
+fn change_lease(step: &Step, store: &mut Store, model: &mut Model, changes: &mut Changes) {
+    if matches!(step, Step::Grant) {
+        let granted = store.leases.grant(0, LEASE, 60).is_ok();
+        assert_eq!(granted, !model.leases.contains(&LEASE));
+        model.leases.extend(granted.then_some(LEASE));
+    } else {
+        let revoked = store.revoke_lease(LEASE, changes).ok();
+        let revision = revoked.and_then(|response| Some(response.header?.revision));
+        assert_eq!(revision, model.revoke(LEASE));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+
+    /// Applies random steps to the store and the model. All responses and views must agree.
+    #[test]
+    fn the_store_agrees_with_the_model(steps in prop::collection::vec(step(), 1..60)) {
+        let (mut store, mut model) = (Store::new(), Model::new());
+        store.leases.grant(0, LEASE, 60).expect("a new id");
+        model.leases.push(LEASE);
+        let mut changes = Changes::new();
+        let mut early: Option<(View, i64)> = None;
+        for step in &steps {
+            changes.clear();
+            let before = model.revision();
+            match step {
+                Step::Put(put) => prop_assert_eq!(store.put(put, &mut changes), model.put(put)),
+                Step::Delete(delete) => {
+                    prop_assert_eq!(store.delete_range(delete, &mut changes), Ok(model.delete_range(delete)));
+                }
+                Step::Txn(txn) => {
+                    if crate::mvcc::txn::is_read_only(txn) {
+                        prop_assert_eq!(store.view().txn_read_only(txn), model.txn(txn));
+                    }
+                    prop_assert_eq!(store.txn(txn, &mut changes), model.txn(txn));
+                }
+                Step::Compact(back) => {
+                    let request = CompactionRequest { revision: model.revision() - back, physical: false };
+                    prop_assert_eq!(store.compact(&request), model.compact(request.revision));
+                }
+                Step::RemoveCompacted(keys) => {
+                    let hash = (store.state_hash(), store.view().hash_kv(0));
+                    store.remove_compacted(*keys);
+                    prop_assert_eq!((store.state_hash(), store.view().hash_kv(0)), hash);
+                }
+                Step::Range(range) => {
+                    let response = model.range(range);
+                    prop_assert_eq!(&read_both_ways(&store.view(), range), &response);
+                    let limits = crate::api::validate::TxnLimits::default();
+                    if let (Ok(()), Ok(response)) = (crate::api::validate::range_stream(range, &limits), response) {
+                        let chunks: Vec<_> = store.view().range_stream(range, 12).expect("the range succeeds").collect();
+                        prop_assert_eq!(merged(chunks), response);
+                    }
+                }
+                Step::Grant | Step::Revoke => change_lease(step, &mut store, &mut model, &mut changes),
+                Step::Restore => store = restored(&store),
+            }
+            store.validate();
+            if model.revision() > before {
+                let changes: Vec<ModelChange> = changes_of(&RevisionEvents {
+                    revision: model.revision(),
+                    changes: changes.as_slice().to_vec(),
+                });
+                prop_assert_eq!(&changes, &model.events[model.revision() as usize]);
+            } else {
+                prop_assert!(changes.is_empty(), "without a new revision there are no changes");
+            }
+            if early.is_none() && model.revision() > 8 {
+                early = Some((store.view(), model.compact_revision));
+            }
+        }
+        compare_all(&store.view(), &model);
+        if let Some((view, compact_revision)) = early {
+            let at = view.revision();
+            for revision in compact_revision.max(1)..=at {
+                let past = view.range(&everything(revision)).expect("the view has this revision");
+                let expected: Vec<KeyValue> = model.states[revision as usize].values().cloned().collect();
+                prop_assert_eq!(past.kvs, expected, "a view never changes");
+            }
+        }
+        while store.remove_compacted(3) == CompactionProgress::More {
+            store.validate();
+        }
+        store.validate();
+        compare_all(&store.view(), &model);
+        let records = store.view().retained().map(Record::size).sum::<u64>();
+        prop_assert_eq!(store.bytes_in_use(), records, "background compaction removes every compacted record");
+    }
+}
+
+/// Merges the chunks of a stream.
+fn merged(chunks: Vec<RangeResponse>) -> RangeResponse {
+    let (last, rest) = chunks.split_last().expect("there is always a chunk");
+    let mut kvs = Vec::new();
+    for chunk in rest {
+        assert!(
+            chunk.header.is_none() && !chunk.more && chunk.count == 0,
+            "only the last chunk has totals"
+        );
+        assert!(!chunk.kvs.is_empty(), "only the last chunk may be empty");
+        kvs.extend(chunk.kvs.iter().cloned());
+    }
+    kvs.extend(last.kvs.iter().cloned());
+    RangeResponse {
+        kvs,
+        ..last.clone()
+    }
+}
+
+/// Reads a range as a whole and, if possible, in pieces.
+fn read_both_ways(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
+    let response = view.range(range);
+    if !range.keys_only && !range.count_only {
+        assert_eq!(in_pieces(view, range), response);
+    }
+    response
+}
+
+/// Decodes a range from its pieces, as a client does.
+fn in_pieces(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
+    let (message, entries) = view.range_in_pieces(range, 12)?;
+    let length = message.encoded_len() + entries.encoded_len();
+    let mut bytes = message.encode_to_vec();
+    bytes.extend(entries.flatten());
+    assert_eq!(bytes.len(), length, "the encoded length is correct");
+    Ok(RangeResponse::decode(&*bytes).expect("a message"))
+}

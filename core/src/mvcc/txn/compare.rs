@@ -1,0 +1,85 @@
+//! Compare: one condition of a transaction, evaluated on the state before it.
+
+use std::cmp::Ordering;
+
+use metastore_proto::etcdserverpb::Compare;
+use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+
+use crate::api::error::KvError;
+use crate::api::key::KeyRange;
+use crate::mvcc::work::Work;
+use crate::mvcc::{Record, View};
+
+/// Whether the condition is true for every existing key in its range. If there is none, all numbers compare as 0.
+///
+/// # Errors
+/// If the total cost exceeds the limit.
+pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<bool, KvError> {
+    let mut exists = false;
+    for record in view.newest_retained(KeyRange::new(&compare.key, &compare.range_end)) {
+        work.add(scan_cost(record, compare))?;
+        if record.is_tombstone() {
+            continue;
+        }
+        exists = true;
+        if !holds_for(Some(record), compare) {
+            return Ok(false);
+        }
+    }
+    // A missing key has no value, so any comparison of its value is false, even "not equal".
+    let zeros_hold = || compare.target != CompareTarget::Value as i32 && holds_for(None, compare);
+    Ok(exists || zeros_hold())
+}
+
+/// The cost of comparing one key.
+fn scan_cost(record: &Record, compare: &Compare) -> u64 {
+    let bytes = match &compare.target_union {
+        Some(TargetUnion::Value(given)) => record.value().len().min(given.len()),
+        _ => 0,
+    };
+    Work::SCAN + Work::for_bytes(bytes as u64)
+}
+
+fn holds_for(record: Option<&Record>, compare: &Compare) -> bool {
+    let ordering = match CompareTarget::try_from(compare.target) {
+        Ok(CompareTarget::Value) => {
+            let given = match &compare.target_union {
+                Some(TargetUnion::Value(value)) => value.as_slice(),
+                _ => &[],
+            };
+            record.map_or(&[][..], Record::value).cmp(given)
+        }
+        Ok(target) => record
+            .map_or(0, |record| stored(record, target))
+            .cmp(&given(compare, target)),
+        Err(_) => Ordering::Equal,
+    };
+    match CompareResult::try_from(compare.result) {
+        Ok(CompareResult::Equal) => ordering.is_eq(),
+        Ok(CompareResult::NotEqual) => ordering.is_ne(),
+        Ok(CompareResult::Greater) => ordering.is_gt(),
+        Ok(CompareResult::Less) => ordering.is_lt(),
+        Err(_) => true,
+    }
+}
+
+fn stored(record: &Record, target: CompareTarget) -> i64 {
+    match target {
+        CompareTarget::Version => record.version(),
+        CompareTarget::Create => record.create_revision(),
+        CompareTarget::Mod => record.mod_revision(),
+        CompareTarget::Lease => record.lease(),
+        CompareTarget::Value => unreachable!("values are compared as bytes"),
+    }
+}
+
+/// The number in the request. 0 if there is none, or if it is for another target.
+fn given(compare: &Compare, target: CompareTarget) -> i64 {
+    match (&compare.target_union, target) {
+        (Some(TargetUnion::Version(number)), CompareTarget::Version) => *number,
+        (Some(TargetUnion::CreateRevision(number)), CompareTarget::Create) => *number,
+        (Some(TargetUnion::ModRevision(number)), CompareTarget::Mod) => *number,
+        (Some(TargetUnion::Lease(number)), CompareTarget::Lease) => *number,
+        _ => 0,
+    }
+}

@@ -1,0 +1,140 @@
+//! Compacts the log in memory. Entries that no active follower needs are removed. Above a size limit all others are
+//! removed, too.
+//!
+//! openraft makes a snapshot in memory after a number of entries. That only copies a root, and the entries before it
+//! can go. A few thousand transactions of the largest size would be gigabytes, so snapshots are also made by size. The
+//! log on the disk is not affected.
+
+use super::log_storage::LogStorage;
+use super::retention::SharedLogRetention;
+use super::runtime::Executor;
+use super::types::{Entry, Raft};
+use crate::config::{MemberConfig, MemberLimits};
+
+/// Watches the size of the log and has openraft purge entries.
+pub(crate) struct LogCompaction {
+    log: LogStorage,
+    retention: SharedLogRetention,
+    /// Entries kept before a snapshot, for followers that are unreachable for a moment.
+    entries_kept: u64,
+    limits: MemberLimits,
+    /// The applied index when a snapshot was requested, until there is a snapshot.
+    requested_at: Option<u64>,
+    /// The size of the log at which the next snapshot is requested.
+    bytes_due: usize,
+    /// Entries up to this index should be purged.
+    target: u64,
+    /// Whether the size of the log is the reason.
+    is_too_large: bool,
+    /// openraft was told to purge up to this index.
+    purged: u64,
+}
+
+/// What a compaction of the log depends on.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CompactionStatus {
+    /// The applied index.
+    pub(crate) applied: u64,
+    /// The index of the newest snapshot in memory.
+    pub(crate) snapshot: Option<u64>,
+    /// The last entry that all active followers have. None without active followers.
+    pub(crate) replicated: Option<u64>,
+    /// The approximate size of the state in bytes.
+    pub(crate) state_bytes: u64,
+}
+
+impl LogCompaction {
+    pub(crate) fn new(
+        log: LogStorage,
+        retention: SharedLogRetention,
+        config: &MemberConfig,
+    ) -> Self {
+        let limits = config.limits;
+        Self {
+            log,
+            retention,
+            entries_kept: config.catch_up_entries,
+            limits,
+            requested_at: None,
+            bytes_due: limits.log_bytes_max,
+            target: 0,
+            is_too_large: false,
+            purged: 0,
+        }
+    }
+
+    /// The entries in memory after this index.
+    pub(crate) fn entries_after(&self, index: u64) -> Vec<Entry> {
+        self.log.entries_after(index)
+    }
+
+    /// The approximate size of the entries in memory.
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.log.bytes()
+    }
+
+    /// Checks the log once and starts the snapshot or purge that is due.
+    pub(crate) fn poll(&mut self, executor: &Executor, raft: &Raft, status: CompactionStatus) {
+        self.poll_size(executor, raft, status);
+        if let Some(snapshot) = status.snapshot {
+            self.target = self.target.max(snapshot.saturating_sub(self.entries_kept));
+        }
+        let (to, is_needed) = self.purge_limit(status);
+        let due = to >= self.purged + self.limits.compaction_entries
+            || (self.is_too_large && to > self.purged);
+        if !due {
+            return;
+        }
+        self.purged = to;
+        if is_needed {
+            // Not earlier: a peer that is given up while the log still has its entries would be sent the same ones
+            // again and again.
+            self.retention.borrow_mut().release(to);
+        }
+        if to == self.target {
+            self.is_too_large = false;
+            self.bytes_due = self.limits.log_bytes_max;
+        }
+        let raft = raft.clone();
+        drop(executor.spawn(async move { raft.trigger().purge_log(to).await }));
+    }
+
+    /// Requests a snapshot when the log is too large. When it exists, all but the newest few bytes should be purged.
+    fn poll_size(&mut self, executor: &Executor, raft: &Raft, status: CompactionStatus) {
+        match self.requested_at {
+            None if self.log.bytes() > self.bytes_due => {
+                self.requested_at = Some(status.applied);
+                let raft = raft.clone();
+                drop(executor.spawn(async move { raft.trigger().snapshot().await }));
+            }
+            Some(requested_at)
+                if status
+                    .snapshot
+                    .is_some_and(|snapshot| snapshot >= requested_at) =>
+            {
+                self.requested_at = None;
+                self.bytes_due = self.log.bytes() + self.limits.log_bytes_step;
+                if let Some(last) = self.log.last_over_size(self.limits.log_bytes_kept) {
+                    self.target = self.target.max(last.min(requested_at));
+                    self.is_too_large = true;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the index up to which the log can be purged now, and whether a peer still needs some of these entries.
+    /// Active followers and receivers of snapshots hold the purge back until the log exceeds a quarter of the state and
+    /// the limit for them.
+    fn purge_limit(&self, status: CompactionStatus) -> (u64, bool) {
+        let retained = [status.replicated, self.retention.borrow().oldest_snapshot()];
+        let Some(retained) = retained.into_iter().flatten().min() else {
+            return (self.target, false);
+        };
+        let state_bytes = usize::try_from(status.state_bytes).unwrap_or(usize::MAX);
+        if self.log.bytes() > self.limits.log_bytes_held_max.max(state_bytes / 4) {
+            return (self.target, true);
+        }
+        (self.target.min(retained), false)
+    }
+}

@@ -1,0 +1,412 @@
+//! The log storage for openraft. Recent entries are in memory, and every change also goes to the disk, in order.
+//!
+//! The log on the disk and this one are compacted independently. openraft purges the entries before its snapshot in
+//! memory. The disk keeps all entries after the last *checkpoint*, because a restart replays them.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::rc::Rc;
+
+use openraft::entry::RaftEntry;
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
+
+use super::outbox::SharedOutbox;
+use super::types::{Entry, LogId, TypeConfig, Vote};
+use crate::storage::codec;
+use crate::storage::wal::Record;
+
+/// The log. It has one writer (openraft) and any number of readers (replication), all on the member's thread.
+#[derive(Clone)]
+pub struct LogStorage {
+    log: Rc<RefCell<Log>>,
+    outbox: SharedOutbox,
+    /// The maximum size of one read for a peer. A read always returns at least one entry.
+    read_bytes: usize,
+}
+
+/// The log that a restart finds on the disk.
+#[derive(Debug, Default)]
+pub struct RecoveredLog {
+    /// The last durable vote.
+    pub vote: Option<Vote>,
+    /// The last recorded commit position. It may lag.
+    pub committed: Option<LogId>,
+    /// The position of the checkpoint. The entries begin after it.
+    pub purged: Option<LogId>,
+    /// The entries after the checkpoint, without gaps.
+    pub entries: Vec<Entry>,
+}
+
+impl LogStorage {
+    /// The approximate size of the entries in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.log.borrow().bytes
+    }
+
+    /// The term of the newest vote that openraft has sent to the disk, or 0. A vote leaves this member only when it is
+    /// durable, so no other member has a vote of a later term from this one.
+    pub(crate) fn voted_term(&self) -> u64 {
+        self.log.borrow().vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
+    /// The entries in memory after this index.
+    pub(crate) fn entries_after(&self, index: u64) -> Vec<Entry> {
+        let log = self.log.borrow();
+        let stored = log.range(index + 1, u64::MAX);
+        stored.map(|stored| stored.entry.clone()).collect()
+    }
+
+    /// Whether all entries from this index on are in memory.
+    pub(crate) fn holds(&self, index: u64) -> bool {
+        self.log.borrow().first_index() <= index
+    }
+
+    /// Whether the entry at this position is in memory.
+    pub(crate) fn contains(&self, id: LogId) -> bool {
+        let log = self.log.borrow();
+        let mut at = log.range(id.index(), id.index() + 1);
+        at.next().is_some_and(|stored| stored.entry.log_id() == id)
+    }
+
+    /// The position with this index, if it is in memory or was the last to be purged.
+    pub(crate) fn id_at(&self, index: u64) -> Option<LogId> {
+        let log = self.log.borrow();
+        let mut at = log.range(index, index.saturating_add(1));
+        let stored = at.next().filter(|stored| stored.entry.index() == index);
+        let purged = || log.purged.filter(|id| id.index() == index);
+        stored.map(|it| it.entry.log_id()).or_else(purged)
+    }
+
+    /// The last entry that exceeds `bytes` together with all newer ones. None if all fit.
+    pub(crate) fn last_over_size(&self, bytes: usize) -> Option<u64> {
+        let log = self.log.borrow();
+        let mut bytes_left = bytes;
+        for stored in log.entries.iter().rev() {
+            if stored.bytes > bytes_left {
+                return Some(stored.entry.index());
+            }
+            bytes_left -= stored.bytes;
+        }
+        None
+    }
+}
+
+impl RecoveredLog {
+    /// Makes the log continue after its checkpoint. Returns what has to be written to the disk before anything is
+    /// appended.
+    ///
+    /// A checkpoint is durable on its own, so after a crash it may be ahead of the synced log: its state has entries
+    /// that only other members had synced, or it came as a snapshot. Then the log starts again right after the
+    /// checkpoint. A second call changes nothing.
+    pub(super) fn follow_checkpoint(&mut self) -> Vec<Record> {
+        let Some(purged) = self.purged else {
+            return Vec::new();
+        };
+        let mut records = Vec::new();
+        // Terms never decrease along a log. So entries of an earlier term than the checkpoint do not belong after it:
+        // they were truncated when the snapshot was installed, and the truncation was not synced.
+        let conflict = |entry: &Entry| {
+            entry.log_id().committed_leader_id().term < purged.committed_leader_id().term
+        };
+        if self.entries.first().is_some_and(conflict) {
+            self.entries.clear();
+            let index = purged.index() + 1;
+            records.push(Record::TruncateFrom { index });
+        }
+        if self.entries.is_empty() {
+            records.push(purge_record(purged));
+        }
+        records
+    }
+
+    /// The approximate size of the entries.
+    pub fn bytes(&self) -> u64 {
+        self.entries
+            .iter()
+            .map(|entry| entry_bytes(entry) as u64)
+            .sum()
+    }
+}
+
+struct Log {
+    vote: Option<Vote>,
+    committed: Option<LogId>,
+    purged: Option<LogId>,
+    /// Without gaps. The first one follows `purged`.
+    entries: VecDeque<StoredEntry>,
+    /// The size of all entries.
+    bytes: usize,
+}
+
+struct StoredEntry {
+    entry: Entry,
+    bytes: usize,
+}
+
+impl LogStorage {
+    /// Starts from the recovered log. If the log on the disk has to start again, the records for that go to the outbox.
+    pub(crate) fn new(
+        mut recovered: RecoveredLog,
+        outbox: SharedOutbox,
+        read_bytes: usize,
+    ) -> Self {
+        let records = recovered.follow_checkpoint();
+        if !records.is_empty() {
+            outbox.borrow_mut().write_without_sync(records);
+        }
+        let first = recovered.purged.as_ref().map_or(0, |id| id.index() + 1);
+        let contiguous = (first..)
+            .zip(&recovered.entries)
+            .all(|(index, entry)| entry.index() == index);
+        assert!(
+            contiguous,
+            "recovered entries are contiguous and follow the checkpoint"
+        );
+        let bytes = recovered.entries.iter().map(entry_bytes).sum();
+        let entries = recovered.entries.into_iter().map(|entry| StoredEntry {
+            bytes: entry_bytes(&entry),
+            entry,
+        });
+        let log = Log {
+            vote: recovered.vote,
+            committed: recovered.committed,
+            purged: recovered.purged,
+            entries: entries.collect(),
+            bytes,
+        };
+        Self {
+            log: Rc::new(RefCell::new(log)),
+            outbox,
+            read_bytes,
+        }
+    }
+}
+
+/// The capacity that the log always keeps, in entries. A few megabytes.
+const CAPACITY_MIN: usize = 1 << 16;
+
+impl Log {
+    /// A replay of many entries or a slow follower needs a large capacity, which is then rarely needed again.
+    fn shrink(&mut self) {
+        let (used, there) = (self.entries.len(), self.entries.capacity());
+        if there > CAPACITY_MIN && used < there / 4 {
+            self.entries.shrink_to(CAPACITY_MIN.max(2 * used));
+        }
+    }
+
+    fn first_index(&self) -> u64 {
+        let after_purged = || self.purged.as_ref().map_or(0, |id| id.index() + 1);
+        self.entries
+            .front()
+            .map_or_else(after_purged, |stored| stored.entry.index())
+    }
+
+    fn last_log_id(&self) -> Option<LogId> {
+        self.entries
+            .back()
+            .map(|stored| stored.entry.log_id())
+            .or(self.purged)
+    }
+
+    /// The entries in memory with indexes in `[start, end)`.
+    fn range(&self, start: u64, end: u64) -> impl Iterator<Item = &StoredEntry> {
+        let first = self.first_index();
+        let skip = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
+        let take = usize::try_from(end.saturating_sub(start.max(first))).unwrap_or(usize::MAX);
+        self.entries.iter().skip(skip).take(take)
+    }
+}
+
+fn purge_record(log_id: LogId) -> Record {
+    Record::Purge {
+        index: log_id.index(),
+        payload: codec::encode(&log_id),
+    }
+}
+
+/// The approximate size of an entry in a message, without encoding it.
+pub(super) fn entry_bytes(entry: &Entry) -> usize {
+    const FRAME: usize = 32;
+    match &entry.payload {
+        openraft::EntryPayload::Normal(command) => command.encoded_len() + FRAME,
+        _ => FRAME,
+    }
+}
+
+impl RaftLogReader<TypeConfig> for LogStorage {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry>, io::Error> {
+        let start = match range.start_bound() {
+            Bound::Included(&start) => start,
+            Bound::Excluded(&before) => before + 1,
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(&last) => last + 1,
+            Bound::Excluded(&end) => end,
+            Bound::Unbounded => u64::MAX,
+        };
+        Ok(self
+            .log
+            .borrow()
+            .range(start, end)
+            .map(|stored| stored.entry.clone())
+            .collect())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+        Ok(self.log.borrow().vote)
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> Result<Vec<Entry>, io::Error> {
+        let log = self.log.borrow();
+        let mut bytes_left = self.read_bytes;
+        let mut entries = Vec::new();
+        for stored in log.range(start, end) {
+            if !entries.is_empty() && stored.bytes > bytes_left {
+                break;
+            }
+            bytes_left = bytes_left.saturating_sub(stored.bytes);
+            entries.push(stored.entry.clone());
+        }
+        Ok(entries)
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStorage {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        let log = self.log.borrow();
+        Ok(LogState {
+            last_purged_log_id: log.purged,
+            last_log_id: log.last_log_id(),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.log.borrow_mut().vote = Some(*vote);
+        let durable = self
+            .outbox
+            .borrow_mut()
+            .write_synced(vec![Record::Vote(codec::encode(vote))]);
+        durable.await.unwrap_or_else(|_| {
+            Err(io::Error::other(
+                "the member stopped before its vote was durable",
+            ))
+        })
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        self.log.borrow_mut().committed = committed;
+        if let Some(committed) = committed {
+            self.outbox
+                .borrow_mut()
+                .write_without_sync(vec![Record::Committed(codec::encode(&committed))]);
+        }
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        Ok(self.log.borrow().committed)
+    }
+
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: IOFlushed<TypeConfig>,
+    ) -> Result<(), io::Error>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let mut log = self.log.borrow_mut();
+        let mut records = Vec::new();
+        for entry in entries {
+            if let Some(last) = log.last_log_id() {
+                assert_eq!(
+                    entry.index(),
+                    last.index() + 1,
+                    "entries are appended without gaps"
+                );
+            }
+            let payload = codec::encode(&entry);
+            let bytes = payload.len();
+            records.push(Record::Entry {
+                index: entry.index(),
+                payload,
+            });
+            log.bytes += bytes;
+            log.entries.push_back(StoredEntry { entry, bytes });
+        }
+        self.outbox
+            .borrow_mut()
+            .write_with_callback(records, callback);
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
+        let mut log = self.log.borrow_mut();
+        let first = log.first_index();
+        let keep = last_log_id.map_or(first, |id| id.index() + 1);
+        assert!(
+            keep >= first,
+            "entries below the checkpoint are committed and never truncated"
+        );
+        let keep_entries = usize::try_from(keep - first).unwrap_or(usize::MAX);
+        while log.entries.len() > keep_entries {
+            log.bytes -= log.entries.pop_back().map_or(0, |stored| stored.bytes);
+        }
+        self.outbox
+            .borrow_mut()
+            .write_without_sync(vec![Record::TruncateFrom { index: keep }]);
+        Ok(())
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
+        let mut log = self.log.borrow_mut();
+        if log
+            .purged
+            .as_ref()
+            .is_some_and(|purged| purged.index() >= log_id.index())
+        {
+            return Ok(());
+        }
+        let beyond_the_end = log
+            .last_log_id()
+            .is_none_or(|last| last.index() < log_id.index());
+        while log
+            .entries
+            .front()
+            .is_some_and(|stored| stored.entry.index() <= log_id.index())
+        {
+            log.bytes -= log.entries.pop_front().map_or(0, |stored| stored.bytes);
+        }
+        log.shrink();
+        log.purged = Some(log_id);
+        // A purge is written to the disk only if the log starts again after an installed snapshot. Otherwise a restart
+        // may need the purged entries: only a snapshot in memory has them, and a crash loses it.
+        if beyond_the_end {
+            let record = purge_record(log_id);
+            self.outbox.borrow_mut().write_without_sync(vec![record]);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,86 @@
+//! Membership changes in raft.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, Membership};
+
+use super::types::{Peer, Raft};
+use crate::api::error::{MembershipError, RequestError};
+use crate::api::membership::MembershipChange;
+
+/// All members as openraft stores them.
+pub(crate) type MembershipConfig = Membership<u64, Peer>;
+
+/// A membership change for openraft.
+pub(crate) struct MembershipStep(ChangeMembers<u64, Peer>);
+
+impl MembershipStep {
+    /// The change that a client requested.
+    pub(crate) fn of(change: MembershipChange, membership: &MembershipConfig) -> Self {
+        Self(match change {
+            MembershipChange::Add {
+                id,
+                peer_urls,
+                learner,
+            } => {
+                let peer = Peer {
+                    urls: peer_urls,
+                    auto_promote: !learner,
+                };
+                ChangeMembers::AddNodes(BTreeMap::from([(id, peer)]))
+            }
+            MembershipChange::Remove { id } => {
+                let ids = BTreeSet::from([id]);
+                match membership.voter_ids().any(|voter| voter == id) {
+                    true => ChangeMembers::RemoveVoters(ids),
+                    false => ChangeMembers::RemoveNodes(ids),
+                }
+            }
+            MembershipChange::Update { id, peer_urls } => {
+                let peer = Peer {
+                    urls: peer_urls,
+                    auto_promote: membership
+                        .get_node(&id)
+                        .is_some_and(|peer| peer.auto_promote),
+                };
+                ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]))
+            }
+            MembershipChange::Promote { id } => ChangeMembers::AddVoterIds(BTreeSet::from([id])),
+        })
+    }
+
+    /// Leaves a joint membership that an earlier leader did not leave. None if the membership is not joint.
+    pub(crate) fn unfinished(membership: &MembershipConfig) -> Option<Self> {
+        let joint = membership.get_joint_config().len() > 1;
+        joint.then(|| Self(ChangeMembers::AddVoterIds(BTreeSet::new())))
+    }
+
+    /// Makes the change. If voters are added or removed, it goes through a joint membership.
+    pub(crate) async fn run(self, raft: Raft) -> Result<(), RequestError> {
+        match raft.change_membership(self.0, false).await {
+            Ok(_) => Ok(()),
+            Err(RaftError::Fatal(_)) => Err(RequestError::Stopped),
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::EmptyMembership(_),
+            ))) => Err(RequestError::Membership(MembershipError::NotEnoughStarted)),
+            // A change may take two entries, and the first one may be in the log.
+            Err(RaftError::APIError(_)) => Err(RequestError::LeaderChanged),
+        }
+    }
+}
+
+/// Whether the leader has to complete this membership.
+pub(crate) fn is_unfinished(membership: &MembershipConfig) -> bool {
+    MembershipStep::unfinished(membership).is_some() || joining_voters(membership).next().is_some()
+}
+
+/// The learners that become voters when they have caught up.
+pub(crate) fn joining_voters(membership: &MembershipConfig) -> impl Iterator<Item = u64> {
+    let auto_promote = |id: &u64| {
+        membership
+            .get_node(id)
+            .is_some_and(|peer| peer.auto_promote)
+    };
+    membership.learner_ids().filter(auto_promote)
+}

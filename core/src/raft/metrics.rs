@@ -1,0 +1,150 @@
+//! What openraft knows of the members: the leader, their logs, and when they last responded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::state_machine::StateMachineData;
+use super::types::{LogId, Raft, StoredMembership, TypeConfig, Vote};
+
+/// What the leader knows of all members. Empty on other members.
+pub(crate) struct Progress {
+    /// The last entry that each member is known to have, including the leader.
+    pub(crate) matched: BTreeMap<u64, u64>,
+    /// The members that responded recently, including the leader.
+    pub(crate) active: BTreeSet<u64>,
+}
+
+impl Progress {
+    /// The progress at `now`. A member is active if it responded within `time`.
+    pub(crate) fn of(raft: &Raft, now: Duration, time: Duration) -> Self {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let replication = metrics.replication.iter().flatten();
+        let mut matched: BTreeMap<u64, u64> = replication
+            .filter_map(|(id, at)| Some((*id, at.as_ref()?.index())))
+            .collect();
+        let mut active: BTreeSet<u64> = active_members(&metrics, now, time).collect();
+        if metrics.replication.is_some() {
+            matched.insert(metrics.id, metrics.last_log_index.unwrap_or(0));
+            active.insert(metrics.id);
+        }
+        Self { matched, active }
+    }
+}
+
+/// What openraft knows of this member and its followers.
+pub(crate) struct RaftStatus {
+    pub(crate) term: u64,
+    pub(crate) leader: Option<u64>,
+    /// When this leader sent the newest message that a quorum has answered. None if it does not lead, or if no quorum
+    /// has answered yet.
+    pub(crate) quorum_answered: Option<Duration>,
+    /// The last entry known to be committed.
+    pub(crate) committed: u64,
+    /// The index of the newest snapshot in memory.
+    pub(crate) snapshot: Option<u64>,
+    /// The last entry that all active followers have. None without active followers.
+    pub(crate) replicated: Option<u64>,
+    /// The newest membership. It may be uncommitted.
+    pub(crate) membership: Arc<StoredMembership>,
+}
+
+impl RaftStatus {
+    /// The status at `now`. A follower is active if it responded within `time`.
+    pub(crate) fn at(raft: &Raft, now: Duration, time: Duration) -> Self {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        Self {
+            term: metrics.current_term,
+            leader: metrics.current_leader,
+            quorum_answered: metrics.last_quorum_acked.map(|at| at.to_epoch()),
+            committed: metrics.local_committed.map_or(0, |id| id.index()),
+            snapshot: metrics.snapshot.map(|id| id.index()),
+            replicated: replicated(&metrics, now, time),
+            membership: Arc::clone(&metrics.membership_config),
+        }
+    }
+
+    /// Whether this member is the only voter.
+    pub(crate) fn is_only_voter(&self, id: u64) -> bool {
+        is_only_voter(&self.membership, id)
+    }
+}
+
+/// Whether a member is the only voter.
+pub(crate) fn is_only_voter(membership: &StoredMembership, id: u64) -> bool {
+    // This runs in every step, and `voter_ids` would allocate a set each time.
+    let configurations = membership.membership().get_joint_config();
+    let mut voters = configurations.iter().flatten().peekable();
+    voters.peek().is_some() && voters.all(|voter| *voter == id)
+}
+
+/// Whether this member leads. A removed leader does not lead after it has stepped down, but it may still know itself as
+/// the last leader.
+pub(crate) fn leads(raft: &Raft) -> bool {
+    raft.metrics().borrow_watched().state.is_leader()
+}
+
+/// The current leader that openraft knows, which may be this member.
+pub(crate) fn leader(raft: &Raft) -> Option<u64> {
+    raft.metrics().borrow_watched().current_leader
+}
+
+/// The index of the last entry in this member's log.
+pub(crate) fn last_log_index(raft: &Raft) -> Option<u64> {
+    raft.metrics().borrow_watched().last_log_index
+}
+
+/// The newest membership in the log. It may be uncommitted.
+pub(crate) fn newest_membership(raft: &Raft) -> Arc<StoredMembership> {
+    Arc::clone(&raft.metrics().borrow_watched().membership_config)
+}
+
+/// The last durable vote of this member.
+pub(crate) fn vote(raft: &Raft) -> Vote {
+    raft.metrics().borrow_watched().vote
+}
+
+/// Whether the newest membership and all entries of earlier terms are committed and applied.
+pub(crate) fn membership_is_settled(raft: &Raft, data: &StateMachineData) -> bool {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let caught_up = data
+        .last_applied
+        .is_some_and(|id| id.committed_leader_id().term == metrics.current_term);
+    caught_up
+        && metrics.membership_config == metrics.committed_membership_config
+        && data.membership.log_id() == metrics.membership_config.log_id()
+}
+
+/// The newest term that this member knows, and the last entry that it knows to be committed.
+pub(crate) fn term_and_committed(raft: &Raft) -> (u64, Option<LogId>) {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    (metrics.current_term, metrics.local_committed)
+}
+
+fn replicated(metrics: &RaftMetrics<TypeConfig>, now: Duration, time: Duration) -> Option<u64> {
+    let replication = metrics.replication.as_ref()?;
+    active_members(metrics, now, time)
+        .filter(|id| *id != metrics.id)
+        .filter_map(|id| replication.get(&id).copied().flatten())
+        .map(|at: LogId| at.index())
+        .min()
+}
+
+fn active_members(
+    metrics: &RaftMetrics<TypeConfig>,
+    now: Duration,
+    time: Duration,
+) -> impl Iterator<Item = u64> {
+    let since = now.saturating_sub(time);
+    let heartbeats = metrics.heartbeat.iter().flatten();
+    heartbeats
+        .filter(move |(_, at)| at.is_some_and(|at| at.to_epoch() >= since))
+        .map(|(id, _)| *id)
+}

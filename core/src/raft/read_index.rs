@@ -1,0 +1,28 @@
+//! The read index of a leader (§6.4 of the raft dissertation).
+
+use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::raft::linearizable_read::LinearizerOption;
+
+use super::types::Raft;
+use crate::api::error::RequestError;
+
+/// Returns the index that a state must have reached to contain every write that was acknowledged before this call, in
+/// any term. That is everything the leader knows to be committed, and the first entry of its term. The caller must
+/// confirm the leadership *afterwards* (§6.4 of the raft dissertation).
+pub(crate) async fn read_index(raft: &Raft) -> Result<u64, RequestError> {
+    // The lease proves nothing. It only avoids a round of heartbeats here: a leader without a lease waits for a regular
+    // heartbeat.
+    let within_lease = LinearizerOption::new(None, false);
+    match raft.get_read_linearizer(within_lease).await {
+        Ok(linearizer) => Ok(linearizer.read_log_id().index()),
+        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+            Err(RequestError::NotLeader {
+                leader: forward.leader_id,
+            })
+        }
+        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+            Err(RequestError::LeaderChanged)
+        }
+        Err(RaftError::Fatal(_)) => Err(RequestError::Stopped),
+    }
+}

@@ -1,0 +1,131 @@
+//! A pending request to a peer, and its timeout.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use openraft::AsyncRuntime;
+use openraft::type_config::alias::OneshotReceiverOf;
+
+use super::network::{Reply, Request};
+use super::outbox::SharedOutbox;
+use super::runtime::{Sleep, Stepped};
+use super::types::{Raft, TypeConfig};
+
+/// Resolves with the reply, or with the reason why there is none. Dropping it removes the request from the outbox.
+pub(super) struct Call {
+    number: u64,
+    outbox: SharedOutbox,
+    reply: OneshotReceiverOf<TypeConfig, Result<Reply, String>>,
+    timeout: Duration,
+    sleep: Sleep,
+}
+
+/// Why a request has no reply.
+pub(super) enum CallError {
+    /// The request or its reply may be lost. It can be sent again.
+    Lost(String),
+    /// The peer could not serve the request, or this member is stopping.
+    Failed(String),
+}
+
+impl Call {
+    /// Sends a request with a timeout. This must run in a task of the executor.
+    pub(super) fn start(
+        outbox: &SharedOutbox,
+        to: u64,
+        request: Request,
+        timeout: Duration,
+    ) -> Self {
+        let (number, reply) = outbox.borrow_mut().call(to, request);
+        Self {
+            number,
+            outbox: Rc::clone(outbox),
+            reply,
+            timeout,
+            sleep: Stepped::sleep(timeout),
+        }
+    }
+}
+
+impl Future for Call {
+    type Output = Result<Reply, CallError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Poll::Ready(reply) = Pin::new(&mut self.reply).poll(cx) {
+            return Poll::Ready(match reply {
+                Ok(Ok(Reply::Failed(reason))) => Err(CallError::Failed(reason)),
+                Ok(Ok(reply)) => Ok(reply),
+                Ok(Err(reason)) => Err(CallError::Lost(reason)),
+                Err(_) => Err(CallError::Failed("the member is stopping".into())),
+            });
+        }
+        let elapsed = Pin::new(&mut self.sleep).poll(cx);
+        elapsed.map(|()| {
+            Err(CallError::Lost(format!(
+                "no reply within {:?}",
+                self.timeout
+            )))
+        })
+    }
+}
+
+impl fmt::Display for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Lost(reason) | Self::Failed(reason)) = self;
+        f.write_str(reason)
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.outbox.borrow_mut().forget_call(self.number);
+    }
+}
+
+/// The maximum number of notices to a removed member.
+const REMOVAL_NOTICES_MAX: usize = 10;
+
+/// Notifies a member of its removal until it replies, or until all notices are sent.
+pub(crate) async fn notify_removed(outbox: SharedOutbox, to: u64, timeout: Duration) {
+    for _ in 0..REMOVAL_NOTICES_MAX {
+        let call = Call::start(&outbox, to, Request::RemovalNotice, timeout);
+        if call.await.is_ok() {
+            return;
+        }
+        Stepped::sleep(timeout).await;
+    }
+}
+
+/// Serves a request of a peer.
+pub(crate) async fn serve(raft: &Raft, request: Request) -> Reply {
+    let served = match request {
+        Request::Append(rpc) | Request::AppendInOrder(rpc) => raft
+            .append_entries(rpc)
+            .await
+            .map(Reply::Append)
+            .map_err(|e| e.to_string()),
+        Request::Vote(rpc) => raft
+            .vote(rpc)
+            .await
+            .map(Reply::Vote)
+            .map_err(|e| e.to_string()),
+        Request::PreVote(rpc) => raft
+            .pre_vote(rpc)
+            .await
+            .map(Reply::Vote)
+            .map_err(|e| e.to_string()),
+        Request::Transfer(rpc) => raft
+            .handle_transfer_leader(rpc)
+            .await
+            .map(Reply::Transfer)
+            .map_err(|e| e.to_string()),
+        Request::Chunk(_) | Request::RemovalNotice | Request::Compare(_) | Request::ListMembers => {
+            Err("openraft does not handle this request".into())
+        }
+    };
+    served.unwrap_or_else(Reply::Failed)
+}

@@ -1,0 +1,165 @@
+//! Installs the snapshot of a leader: first on the disk, then in openraft.
+//!
+//! openraft does one thing at a time. If it waited for the disk, its votes and appends would wait too. Writing a large
+//! state takes a while, or forever if the disk is full, and the other members may need this member's vote meanwhile.
+//!
+//! The written snapshot may then not be needed: this member has caught up by itself, or a newer leader does not want
+//! it. That is harmless. The disk holds only committed entries, and a restart begins there.
+//!
+//! A snapshot is not installed if the log has its last entry. Then the log has all earlier entries, too, and later
+//! entries may be on their way to the disk. openraft would lose track of those.
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::rc::Rc;
+use std::time::Duration;
+
+use openraft::async_runtime::Mutex as _;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::type_config::TypeConfigExt;
+
+use super::log_storage::LogStorage;
+use super::metrics;
+use super::network::Reply;
+use super::outbox::SharedOutbox;
+use super::runtime::Mutex;
+use super::snapshot_receive::snapshot_reply;
+use super::state_machine::{StateMachineData, checkpoint_from};
+use super::types::{LogId, Raft, Snapshot, TypeConfig, Vote};
+use crate::failpoint::{Failpoint, Failpoints};
+
+/// The pause before a failed write of a snapshot is repeated. The disk may have room again soon.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Installs snapshots one after the other. A snapshot that is not needed any more is dropped before it is written.
+#[derive(Clone)]
+pub(crate) struct Installer {
+    raft: Raft,
+    outbox: SharedOutbox,
+    log: LogStorage,
+    data: Rc<RefCell<StateMachineData>>,
+    lock: Rc<Mutex<()>>,
+    /// The number of the newest snapshot.
+    newest: Rc<Cell<u64>>,
+    /// The newest snapshot while it waits for the lock. It replaces earlier ones.
+    waiting: Rc<RefCell<Option<Snapshot>>>,
+    /// Whether to wait for the disk. False only for an injected fault.
+    waits_for_disk: bool,
+}
+
+impl Installer {
+    pub(crate) fn new(
+        raft: &Raft,
+        outbox: &SharedOutbox,
+        log: &LogStorage,
+        data: &Rc<RefCell<StateMachineData>>,
+        failpoints: Failpoints,
+    ) -> Self {
+        Self {
+            raft: raft.clone(),
+            outbox: Rc::clone(outbox),
+            log: log.clone(),
+            data: Rc::clone(data),
+            lock: Rc::new(Mutex::new(())),
+            newest: Rc::default(),
+            waiting: Rc::default(),
+            waits_for_disk: !failpoints.is(Failpoint::InstallsEarly),
+        }
+    }
+
+    /// Installs a snapshot from the leader with this vote, and returns the reply for the leader. The snapshot replaces
+    /// earlier ones whose installation has not begun.
+    pub(crate) fn install(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> impl Future<Output = Reply> + use<> {
+        let number = self.newest.get() + 1;
+        self.newest.set(number);
+        *self.waiting.borrow_mut() = Some(snapshot);
+        let this = self.clone();
+        async move {
+            let lock = Rc::clone(&this.lock);
+            let _guard = lock.lock().await;
+            let snapshot = match this.newest.get() > number {
+                true => None,
+                false => this.waiting.borrow_mut().take(),
+            };
+            let Some(snapshot) = snapshot else {
+                return superseded();
+            };
+            let Some(last) = snapshot.meta.last_log_id else {
+                return Reply::Failed("the snapshot is empty".into());
+            };
+            if let Err(reply) = this.write(number, vote, last.index(), &snapshot).await {
+                return reply;
+            }
+            match this.is_in_log(vote, last).await {
+                Ok(false) => {}
+                Ok(true) => return snapshot_reply(vote),
+                Err(reply) => return reply,
+            }
+            let installed = this.raft.install_full_snapshot(vote, snapshot).await;
+            installed
+                .map(Reply::Snapshot)
+                .unwrap_or_else(|error| Reply::Failed(error.to_string()))
+        }
+    }
+
+    /// Writes the snapshot until it is durable, and repeats failed writes. Returns a reply for the leader if the
+    /// snapshot is not needed.
+    async fn write(
+        &self,
+        number: u64,
+        vote: Vote,
+        index: u64,
+        snapshot: &Snapshot,
+    ) -> Result<(), Reply> {
+        loop {
+            self.check_needed(number, vote, index)?;
+            let state = (*snapshot.snapshot.view).clone();
+            let checkpoint = checkpoint_from(&snapshot.meta, state, index);
+            let written = self.outbox.borrow_mut().write_checkpoint(checkpoint);
+            if !self.waits_for_disk {
+                return Ok(());
+            }
+            match written.await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(_)) => TypeConfig::sleep(PAUSE).await,
+                Err(_) => return Err(Reply::Failed("the member is stopping".into())),
+            }
+        }
+    }
+
+    /// Whether the log has the last entry of a snapshot. openraft first follows the leader and completes everything
+    /// before that, so the log then has what this leader has appended.
+    async fn is_in_log(&self, vote: Vote, last: LogId) -> Result<bool, Reply> {
+        let nothing = AppendEntriesRequest {
+            vote,
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        match self.raft.append_entries(nothing).await {
+            Ok(AppendEntriesResponse::HigherVote(own)) => Err(snapshot_reply(own)),
+            Ok(_) => Ok(self.log.contains(last)),
+            Err(error) => Err(Reply::Failed(error.to_string())),
+        }
+    }
+
+    fn check_needed(&self, number: u64, vote: Vote, index: u64) -> Result<(), Reply> {
+        let own = metrics::vote(&self.raft);
+        let applied = self.data.borrow().last_applied.map(|id| id.index());
+        if own > vote || own == vote && applied >= Some(index) {
+            return Err(snapshot_reply(own));
+        }
+        if self.newest.get() > number {
+            return Err(superseded());
+        }
+        Ok(())
+    }
+}
+
+fn superseded() -> Reply {
+    Reply::Failed("a newer snapshot replaces it".into())
+}

@@ -1,0 +1,221 @@
+//! Receives a snapshot in chunks and decodes it. The memory for it is bounded by the received bytes.
+//!
+//! A repeated chunk is acknowledged again. If the last chunk is repeated after all have arrived, it asks for the result
+//! of the installation. The newest such request gets the result when there is one. Later requests get it at once.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use openraft::raft::SnapshotResponse;
+
+use super::network::Reply;
+use super::snapshot_send::{self, CHUNKS_MAX, Chunk};
+use super::state_machine::snapshot_from;
+use super::types::{Snapshot, Vote};
+use crate::storage::snapshot::Decoder;
+
+/// The minimum time without chunks after which an incomplete snapshot is dropped.
+const TIMEOUT_MIN: Duration = Duration::from_secs(30);
+
+/// The snapshot that this member receives or has received last. A newer one replaces it.
+pub(crate) struct IncomingSnapshot {
+    /// The time without chunks after which an incomplete snapshot is dropped.
+    timeout: Duration,
+    stage: Stage,
+    /// The newest transfer, by term and number. Chunks of earlier ones are late copies or come from a former leader.
+    newest: Option<(u64, u64)>,
+}
+
+#[derive(Default)]
+enum Stage {
+    /// Nothing has arrived, or it was dropped.
+    #[default]
+    Idle,
+    Receiving(Box<PartialSnapshot>),
+    /// All chunks have arrived. openraft is installing the snapshot, or has installed it.
+    Complete(SharedInstallation),
+}
+
+struct PartialSnapshot {
+    decoder: Decoder,
+    /// The chunk that is decoded next.
+    next: u64,
+    /// Later chunks that have already arrived.
+    early: BTreeMap<u64, Chunk>,
+    last_chunk_at: Duration,
+}
+
+/// An installation, shared by the receiver and the installer.
+pub(crate) type SharedInstallation = Rc<RefCell<Installation>>;
+
+/// The state of an installation.
+#[derive(Default)]
+pub(crate) struct Installation {
+    /// The newest request for the result.
+    waiting_call: Option<u64>,
+    reply: Option<Reply>,
+}
+
+/// The result of a chunk.
+pub(crate) enum ChunkResult {
+    /// Acknowledge it.
+    Acknowledged,
+    /// It asks for the result of the installation. There is none yet.
+    Installing,
+    /// It asks for the result of the installation, which is this.
+    Installed(Reply),
+    /// Acknowledge it. The snapshot is complete.
+    Complete {
+        /// The leader that sent it.
+        vote: Vote,
+        /// The snapshot to install.
+        snapshot: Box<Snapshot>,
+        /// Where the result goes.
+        installation: SharedInstallation,
+    },
+    /// The transfer was dropped for this reason.
+    Rejected(String),
+}
+
+/// Tells a leader that its snapshot is installed. If the vote is newer than its own, it tells the leader that it does
+/// not lead any more.
+pub(crate) fn snapshot_reply(own: Vote) -> Reply {
+    Reply::Snapshot(SnapshotResponse::new(own))
+}
+
+impl Installation {
+    /// Sets the result. Returns the request that waits for it, if there is one.
+    pub(crate) fn finish(&mut self, reply: Reply) -> Option<u64> {
+        self.reply = Some(reply);
+        self.waiting_call.take()
+    }
+
+    fn request_result(&mut self, call: u64) -> ChunkResult {
+        match &self.reply {
+            Some(reply) => ChunkResult::Installed(reply.clone()),
+            None => {
+                self.waiting_call = self.waiting_call.max(Some(call));
+                ChunkResult::Installing
+            }
+        }
+    }
+}
+
+impl IncomingSnapshot {
+    /// The time without chunks covers the timeout after which the leader sends a lost chunk again, twice.
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        Self {
+            timeout: TIMEOUT_MIN.max(snapshot_send::chunk_timeout(election_timeout) * 2),
+            stage: Stage::Idle,
+            newest: None,
+        }
+    }
+
+    /// Handles a chunk. `call` is the number of its request.
+    pub(crate) fn handle_chunk(&mut self, call: u64, chunk: Chunk, now: Duration) -> ChunkResult {
+        let transfer = (chunk.vote.leader_id.term, chunk.transfer);
+        if self.newest < Some(transfer) {
+            self.newest = Some(transfer);
+            self.stage = Stage::Receiving(Box::new(PartialSnapshot {
+                decoder: Decoder::new(),
+                next: 0,
+                early: BTreeMap::new(),
+                last_chunk_at: now,
+            }));
+        }
+        if self.newest > Some(transfer) {
+            return ChunkResult::Rejected("this transfer is over".into());
+        }
+        let incoming = match &mut self.stage {
+            Stage::Idle => return ChunkResult::Rejected("this transfer is over".into()),
+            Stage::Complete(installation) if chunk.last => {
+                return installation.borrow_mut().request_result(call);
+            }
+            Stage::Complete(_) => return ChunkResult::Acknowledged,
+            Stage::Receiving(incoming) => incoming,
+        };
+        incoming.last_chunk_at = now;
+        let vote = chunk.vote;
+        match incoming.handle_chunk(chunk) {
+            Ok(false) => ChunkResult::Acknowledged,
+            Ok(true) => self.finish(vote),
+            Err(reason) => self.give_up(reason),
+        }
+    }
+
+    fn finish(&mut self, vote: Vote) -> ChunkResult {
+        let Stage::Receiving(incoming) = std::mem::take(&mut self.stage) else {
+            return self.give_up("no chunks have arrived".into());
+        };
+        match decode(incoming.decoder) {
+            Ok(snapshot) => {
+                let installation = SharedInstallation::default();
+                self.stage = Stage::Complete(Rc::clone(&installation));
+                ChunkResult::Complete {
+                    vote,
+                    snapshot: Box::new(snapshot),
+                    installation,
+                }
+            }
+            Err(reason) => self.give_up(reason),
+        }
+    }
+
+    fn give_up(&mut self, reason: String) -> ChunkResult {
+        self.stage = Stage::Idle;
+        ChunkResult::Rejected(reason)
+    }
+
+    /// Drops an incomplete snapshot whose deadline has passed.
+    pub(crate) fn drop_expired(&mut self, now: Duration) {
+        if self.deadline().is_some_and(|at| at <= now) {
+            self.stage = Stage::Idle;
+        }
+    }
+
+    /// When the incomplete snapshot is dropped if no further chunk arrives.
+    pub(crate) fn deadline(&self) -> Option<Duration> {
+        match &self.stage {
+            Stage::Receiving(incoming) => Some(incoming.last_chunk_at + self.timeout),
+            Stage::Idle | Stage::Complete(_) => None,
+        }
+    }
+
+    /// Whether a snapshot is incomplete.
+    #[cfg(test)]
+    pub(crate) fn is_receiving(&self) -> bool {
+        matches!(self.stage, Stage::Receiving(_))
+    }
+}
+
+impl PartialSnapshot {
+    /// Handles a chunk. Returns whether the last one is decoded.
+    fn handle_chunk(&mut self, chunk: Chunk) -> Result<bool, String> {
+        if chunk.number < self.next {
+            return Ok(false);
+        }
+        if chunk.number >= self.next + CHUNKS_MAX as u64 {
+            return Err(format!("chunk {} is too far ahead", chunk.number));
+        }
+        self.early.insert(chunk.number, chunk);
+        while let Some(chunk) = self.early.remove(&self.next) {
+            let pushed = self.decoder.push(&chunk.frame);
+            pushed.map_err(|error| error.to_string())?;
+            self.next += 1;
+            if chunk.last {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn decode(decoder: Decoder) -> Result<Snapshot, String> {
+    let (store, about) = decoder.finish().map_err(|error| error.to_string())?;
+    snapshot_from(store, &about).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,200 @@
+//! Sends a snapshot to a peer in chunks. A few chunks are pending at the same time, and each is acknowledged.
+//!
+//! The last chunk is also acknowledged when it arrives, not when the snapshot is installed. After that the sender asks
+//! for the result of the installation by sending the last chunk again, which is small. The peer replies when it has a
+//! result. If a chunk or its reply may be lost, the chunk is sent again.
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use openraft::AsyncRuntime;
+use openraft::errors::{ReplicationClosed, StreamingError};
+use openraft::raft::SnapshotResponse;
+use openraft::rt::Instant as _;
+use serde::{Deserialize, Serialize};
+
+use super::network::{Reply, Request, mismatched, unreachable_peer};
+use super::outbox::SharedOutbox;
+use super::rpc::{Call, CallError};
+use super::runtime::{Instant, Stepped};
+use super::state_machine::checkpoint_from;
+use super::types::{Snapshot, TypeConfig, Vote};
+use crate::storage::snapshot::Encoder;
+
+/// The maximum number of unacknowledged chunks.
+pub(crate) const CHUNKS_MAX: usize = 4;
+
+/// The timeout of a chunk for a peer with this timeout for a small request. A chunk has half a megabyte, and the peer
+/// decodes it.
+pub(crate) fn chunk_timeout(small: Duration) -> Duration {
+    small * 5
+}
+
+/// After this many timeouts of a chunk, the transfer fails.
+const CHUNK_TRIES: u32 = 3;
+
+/// The pause before a lost chunk is sent again.
+const LOSS_PAUSE: Duration = Duration::from_millis(100);
+
+/// A chunk of a snapshot.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Chunk {
+    /// The leader that sends it.
+    pub(super) vote: Vote,
+    /// Identifies the transfer among those of this sender. Later ones have greater numbers.
+    pub(crate) transfer: u64,
+    /// Counts from 0.
+    pub(crate) number: u64,
+    /// Whether it is the last chunk.
+    pub(super) last: bool,
+    /// One frame of the snapshot.
+    #[serde(with = "crate::storage::codec::shared_bytes")]
+    pub(super) frame: Arc<[u8]>,
+}
+
+impl Chunk {
+    /// A chunk of this transfer.
+    pub(crate) fn new(
+        vote: Vote,
+        transfer: u64,
+        number: u64,
+        last: bool,
+        frame: Arc<[u8]>,
+    ) -> Self {
+        Self {
+            vote,
+            transfer,
+            number,
+            last,
+            frame,
+        }
+    }
+
+    /// The leader that sends it.
+    pub(crate) fn vote(&self) -> Vote {
+        self.vote
+    }
+
+    /// The size of its frame in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.frame.len()
+    }
+
+    /// Whether it is the last chunk.
+    #[cfg(test)]
+    pub(crate) fn is_last(&self) -> bool {
+        self.last
+    }
+}
+
+/// Sends snapshots to one peer.
+pub(super) struct SnapshotSender {
+    pub(super) target: u64,
+    pub(super) outbox: SharedOutbox,
+    /// The timeout of a small request.
+    pub(super) timeout: Duration,
+    /// The timeout of the installation, which starts when the peer has all chunks.
+    pub(super) install_timeout: Duration,
+    /// The maximum size of a chunk.
+    pub(super) chunk_bytes: usize,
+}
+
+/// Sends a snapshot and waits until it is installed. After a failure nothing more of it is sent.
+pub(super) async fn send(
+    sender: &SnapshotSender,
+    vote: Vote,
+    snapshot: Snapshot,
+    cancel: impl Future<Output = ReplicationClosed>,
+) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+    let transfer = pin!(sender.transfer(vote, snapshot));
+    match select(transfer, pin!(cancel)).await {
+        Either::Left((Ok(Reply::Snapshot(response)), _)) => Ok(response),
+        Either::Left((Ok(_), _)) => Err(mismatched().into()),
+        Either::Left((Err(reason), _)) => Err(unreachable_peer(reason).into()),
+        Either::Right((closed, _)) => Err(closed.into()),
+    }
+}
+
+impl SnapshotSender {
+    /// Sends all chunks, then asks for the result. Returns the first reply that is not an acknowledgement.
+    async fn transfer(&self, vote: Vote, snapshot: Snapshot) -> Result<Reply, String> {
+        let transfer = self.outbox.borrow_mut().next_number();
+        let index = snapshot.meta.last_log_id.map_or(0, |id| id.index());
+        let checkpoint = checkpoint_from(&snapshot.meta, *snapshot.snapshot.view, index);
+        let about = checkpoint.description.encode();
+        let mut frames = Encoder::with_frames(checkpoint.view, &about, self.chunk_bytes).peekable();
+        let mut pending = VecDeque::new();
+        let mut number = 0;
+        loop {
+            while pending.len() < CHUNKS_MAX
+                && let Some(frame) = frames.next()
+            {
+                let last = frames.peek().is_none();
+                let chunk = Chunk::new(vote, transfer, number, last, frame.into());
+                number += 1;
+                let call = self.start(&chunk, chunk_timeout(self.timeout));
+                pending.push_back((chunk, call));
+            }
+            let Some((chunk, call)) = pending.pop_front() else {
+                return Err("a snapshot without chunks".into());
+            };
+            match self.await_acknowledgement(&chunk, call).await? {
+                Reply::Acknowledged if chunk.last => {
+                    // Otherwise the snapshot would stay in memory while the peer installs it.
+                    drop(frames);
+                    return self.await_installation(&chunk).await;
+                }
+                Reply::Acknowledged => {}
+                other => return Ok(other),
+            }
+        }
+    }
+
+    fn start(&self, chunk: &Chunk, time: Duration) -> Call {
+        let request = Request::Chunk(chunk.clone());
+        Call::start(&self.outbox, self.target, request, time)
+    }
+
+    /// Waits for the reply to a chunk, and sends the chunk again if it may be lost.
+    async fn await_acknowledgement(&self, chunk: &Chunk, call: Call) -> Result<Reply, String> {
+        let time = chunk_timeout(self.timeout);
+        self.send_until_reply(chunk, call, time, time * CHUNK_TRIES)
+            .await
+    }
+
+    /// Asks for the result of the installation after the peer has received everything.
+    async fn await_installation(&self, last: &Chunk) -> Result<Reply, String> {
+        let call = self.start(last, self.timeout);
+        let reply = self.send_until_reply(last, call, self.timeout, self.install_timeout);
+        match reply.await? {
+            // The peer has restarted, and has only the last chunk.
+            Reply::Acknowledged => Err("the peer has lost the snapshot".into()),
+            other => Ok(other),
+        }
+    }
+
+    /// Sends a chunk again after each `time` without a reply, until `limit` has passed.
+    async fn send_until_reply(
+        &self,
+        chunk: &Chunk,
+        mut call: Call,
+        time: Duration,
+        limit: Duration,
+    ) -> Result<Reply, String> {
+        let end = Instant::now() + limit;
+        loop {
+            match call.await {
+                Ok(reply) => return Ok(reply),
+                Err(CallError::Lost(_)) if Instant::now() < end => {
+                    Stepped::sleep(LOSS_PAUSE).await;
+                    call = self.start(chunk, time);
+                }
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+    }
+}

@@ -1,0 +1,483 @@
+//! The state machine for openraft. It applies committed entries to the replicated state, one index at a time.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::io;
+use std::rc::Rc;
+
+use futures_util::{Stream, StreamExt};
+use openraft::entry::RaftEntry;
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::TypeConfigExt;
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use super::outbox::SharedOutbox;
+use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::api::command::{Command, Origin, Request};
+use crate::api::lease::{self};
+use crate::config::{MemberConfig, MemberLimits};
+use crate::failpoint::{Failpoint, Failpoints};
+use crate::mvcc::work::Work;
+use crate::mvcc::{Store, txn};
+use crate::raft::request_id::first_request_id;
+use crate::state::checkpoint::{BadMetadata, Checkpoint, EncodedMetadata, SnapshotMetadata};
+use crate::state::{Digest, LargeDelete, State, StateMetadata, StateView};
+use crate::storage::codec;
+
+/// The replicated state and its position in the log.
+pub(crate) struct StateMachineData {
+    pub(crate) state: State,
+    pub(crate) last_applied: Option<LogId>,
+    pub(crate) membership: StoredMembership,
+    /// Leases that were created or removed since the member last took this list.
+    pub(crate) affected_leases: Vec<i64>,
+    /// Whether a snapshot has replaced the state since the member last checked.
+    pub(crate) replaced_by_snapshot: bool,
+    /// Whether the member has started. Before that no other task waits for its thread.
+    pub(crate) is_started: bool,
+    /// Whether an entry is being applied in small steps on a copy of the state. Background compaction must pause
+    /// meanwhile, because the copy would bring back what it removes.
+    pub(crate) is_deleting: bool,
+    /// Hashes at indexes that are the same on every member, oldest first.
+    digests: VecDeque<StateDigest>,
+}
+
+/// The state at one index: the content of a snapshot in memory.
+#[derive(Clone)]
+pub struct SnapshotData {
+    pub(crate) view: Box<StateView>,
+}
+
+/// Entries between two stored hashes.
+const DIGEST_INTERVAL: u64 = 256;
+
+/// The maximum number of stored hashes.
+const DIGESTS_MAX: usize = 64;
+
+/// A hash of the effects of all entries up to an index. Corruption checks compare it between members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StateDigest {
+    pub(crate) index: u64,
+    pub(crate) digest: u32,
+}
+
+impl StateMachineData {
+    pub(crate) fn new() -> Self {
+        Self {
+            state: State::new(),
+            last_applied: None,
+            membership: StoredMembership::default(),
+            affected_leases: Vec::new(),
+            replaced_by_snapshot: false,
+            is_started: false,
+            is_deleting: false,
+            digests: VecDeque::new(),
+        }
+    }
+
+    /// The state machine data from a checkpoint.
+    pub(crate) fn restore(store: Store, description: &[u8]) -> Result<Self, BadMetadata> {
+        let description =
+            EncodedMetadata::decode(description).map_err(|e| BadMetadata(e.to_string()))?;
+        let meta: SnapshotMeta =
+            codec::decode(&description.meta).map_err(|e| BadMetadata(e.to_string()))?;
+        let applied = meta.last_log_id.as_ref().map(LogId::index);
+        let metadata = StateMetadata {
+            members: description.members,
+            leases: &description.leases,
+            removed: description.removed,
+            digest: Digest::from_value(description.digest),
+        };
+        let state = State::restore(store, applied, metadata)
+            .map_err(|reason| BadMetadata(reason.into()))?;
+        Ok(Self {
+            state,
+            last_applied: meta.last_log_id,
+            membership: meta.last_membership,
+            affected_leases: Vec::new(),
+            replaced_by_snapshot: false,
+            is_started: false,
+            is_deleting: false,
+            digests: VecDeque::new(),
+        })
+    }
+
+    /// A copy of the state for the disk. It takes O(1), because the keys are shared and not copied.
+    pub(crate) fn checkpoint(&self) -> Option<Checkpoint> {
+        let last = self.last_applied?;
+        Some(checkpoint_from(
+            &self.meta(),
+            self.state.view(),
+            last.index(),
+        ))
+    }
+
+    /// The state after uncommitted entries. An injected fault.
+    pub(crate) fn with_entries(&self, last: u64, entries: &[Entry]) -> State {
+        let mut ahead = State::from_view(&self.state.view(), last);
+        for (entry, index) in entries.iter().zip(last + 1..) {
+            if entry.index() != index {
+                break;
+            }
+            match &entry.payload {
+                // A compact revision ahead of the state would make background compaction run forever.
+                EntryPayload::Normal(command)
+                    if matches!(command.request(), Request::Compact(_)) =>
+                {
+                    break;
+                }
+                EntryPayload::Normal(command) => drop(ahead.apply_without_response(index, command)),
+                EntryPayload::Blank | EntryPayload::Membership(_) => ahead.skip(index),
+            }
+        }
+        ahead
+    }
+
+    fn record_digest(&mut self, index: u64) {
+        if !index.is_multiple_of(DIGEST_INTERVAL) {
+            return;
+        }
+        if self.digests.len() == DIGESTS_MAX {
+            self.digests.pop_front();
+        }
+        self.digests.push_back(StateDigest {
+            index,
+            digest: self.state.digest().value(),
+        });
+    }
+
+    /// The hash at the applied index, even if no member stores a hash at that index. Idle members have the same applied
+    /// index.
+    fn current_digest(&self) -> Option<StateDigest> {
+        self.last_applied.map(|at| StateDigest {
+            index: at.index(),
+            digest: self.state.digest().value(),
+        })
+    }
+
+    /// The newest stored hashes and the current one, oldest first.
+    pub(crate) fn newest_digests(&self, count: usize) -> Vec<StateDigest> {
+        let now = self.current_digest();
+        let before = |digest: &&StateDigest| now.is_none_or(|now| digest.index < now.index);
+        let digests: Vec<StateDigest> = self.digests.iter().filter(before).copied().collect();
+        let skipped = (digests.len() + 1).saturating_sub(count);
+        digests.into_iter().skip(skipped).chain(now).collect()
+    }
+
+    /// The own hashes at the indexes of these, as far as they are still stored.
+    pub(crate) fn digests_at(&self, digests: &[StateDigest]) -> Vec<StateDigest> {
+        let now = self.current_digest();
+        let before = |digest: &&StateDigest| now.is_none_or(|now| digest.index < now.index);
+        let wanted = |own: &StateDigest| digests.iter().any(|digest| digest.index == own.index);
+        let remembered = self.digests.iter().filter(before).copied();
+        remembered.chain(now).filter(wanted).collect()
+    }
+
+    fn meta(&self) -> SnapshotMeta {
+        SnapshotMeta {
+            last_log_id: self.last_applied,
+            last_membership: self.membership.clone(),
+        }
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            meta: self.meta(),
+            snapshot: SnapshotData {
+                view: Box::new(self.state.view()),
+            },
+        }
+    }
+}
+
+pub(crate) fn position_of(description: &[u8]) -> Result<Option<LogId>, BadMetadata> {
+    let description =
+        EncodedMetadata::decode(description).map_err(|e| BadMetadata(e.to_string()))?;
+    let meta: SnapshotMeta =
+        codec::decode(&description.meta).map_err(|e| BadMetadata(e.to_string()))?;
+    Ok(meta.last_log_id)
+}
+
+/// The snapshot from a checkpoint.
+pub(super) fn snapshot_from(store: Store, description: &[u8]) -> Result<Snapshot, BadMetadata> {
+    Ok(StateMachineData::restore(store, description)?.snapshot())
+}
+
+pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) -> Checkpoint {
+    let description = SnapshotMetadata {
+        meta: codec::encode(meta),
+        members: view.members.values().cloned().collect(),
+        leases: view.leases,
+        removed: view.removed.iter().copied().collect(),
+        digest: view.digest,
+    };
+    Checkpoint {
+        index,
+        view: view.kv,
+        description,
+        awaited: false,
+    }
+}
+
+/// The state machine that openraft drives.
+pub struct StateMachine {
+    id: u64,
+    /// The incarnation of the member.
+    incarnation: u32,
+    data: Rc<RefCell<StateMachineData>>,
+    outbox: SharedOutbox,
+    /// Whether openraft has built or installed a snapshot. It does not matter which one, because a newer one serves as
+    /// well. Keeping an old root would keep everything alive that was replaced since.
+    has_snapshot: Rc<Cell<bool>>,
+    failpoints: Failpoints,
+    /// Whether the next entry is the first one after a checkpoint or a snapshot.
+    is_restored: bool,
+    limits: MemberLimits,
+    /// The work of the entries in this batch since the last pause.
+    work: u64,
+}
+
+/// Builds a snapshot. That copies one root, whatever the size of the state.
+pub struct Builder {
+    /// The state between two batches of entries. openraft does not know yet that later entries are applied.
+    snapshot: Snapshot,
+    has_snapshot: Rc<Cell<bool>>,
+}
+
+/// More proposals than one incarnation makes: at a hundred thousand per second they last ninety years. The numbers of
+/// other incarnations are further away, except for one in 65,536. For those, responses are made that no client needs.
+const PROPOSALS_PER_INCARNATION: u64 = 1 << 48;
+
+/// A transaction with more ranges than this waits for background compaction.
+const RANGES_BEFORE_COMPACTION: usize = 64;
+
+impl StateMachine {
+    pub(crate) fn new(
+        config: &MemberConfig,
+        data: Rc<RefCell<StateMachineData>>,
+        outbox: SharedOutbox,
+    ) -> Self {
+        let has_snapshot = data.borrow().last_applied.is_some();
+        Self {
+            id: config.id,
+            incarnation: config.incarnation,
+            data,
+            outbox,
+            has_snapshot: Rc::new(Cell::new(has_snapshot)),
+            failpoints: config.failpoints(),
+            is_restored: has_snapshot,
+            limits: config.limits,
+            work: 0,
+        }
+    }
+
+    /// Applies an entry that deletes many keys, in small steps on a copy of the state, until the result can be made
+    /// visible. None for any other entry.
+    async fn prepare_large_delete(
+        &mut self,
+        entry: &Entry,
+        with_response: bool,
+    ) -> Option<LargeDelete> {
+        let EntryPayload::Normal(command) = &entry.payload else {
+            return None;
+        };
+        let keys = usize::try_from(self.limits.apply_work / Work::WRITE).unwrap_or(usize::MAX);
+        let mut delete = {
+            let mut data = self.data.borrow_mut();
+            let delete = data
+                .state
+                .begin_large_delete(command, with_response, keys)?;
+            data.is_deleting = true;
+            delete
+        };
+        while delete.delete_some(keys) {
+            if self.failpoints.is(Failpoint::ShowsPartialDeletes) {
+                self.data.borrow_mut().state.expose_partial_delete(&delete);
+            }
+            self.pause().await;
+        }
+        self.data.borrow_mut().is_deleting = false;
+        Some(delete)
+    }
+
+    /// Waits for background compaction if a transaction would have to skip the compacted records many times. They do
+    /// not count as work, since other members may have removed them already.
+    async fn await_compaction(&mut self, entry: &Entry) {
+        let EntryPayload::Normal(command) = &entry.payload else {
+            return;
+        };
+        let Request::Txn(txn) = command.request() else {
+            return;
+        };
+        let is_compaction_finished =
+            |data: &RefCell<StateMachineData>| data.borrow().state.kv().is_compaction_finished();
+        if is_compaction_finished(&self.data) || txn::ranges(txn) <= RANGES_BEFORE_COMPACTION {
+            return;
+        }
+        while !is_compaction_finished(&self.data) {
+            if self.data.borrow().is_started {
+                self.pause().await;
+            } else {
+                self.data.borrow_mut().state.remove_compacted(usize::MAX);
+            }
+        }
+    }
+
+    /// Lets other tasks of the member run. Otherwise other members could miss its heartbeats, and reads would wait
+    /// while entries are applied.
+    async fn pause(&mut self) {
+        if self.data.borrow().is_started {
+            TypeConfig::sleep(self.limits.apply_pause).await;
+        }
+    }
+
+    /// Applies an entry, or makes a prepared large delete visible.
+    fn apply_entry(&mut self, entry: &Entry, with_response: bool, deleted: Option<LargeDelete>) {
+        let mut data = self.data.borrow_mut();
+        let log_id = entry.log_id();
+        data.last_applied = Some(log_id);
+        match &entry.payload {
+            EntryPayload::Normal(command) => {
+                let index = log_id.index();
+                let response = match deleted {
+                    Some(deleted) => data.state.finish_large_delete(index, deleted),
+                    None if with_response => data.state.apply(index, command),
+                    None => data.state.apply_without_response(index, command),
+                };
+                if self.is_restored && self.failpoints.is(Failpoint::AppliesTwice) {
+                    data.state.apply_again(log_id.index(), command);
+                }
+                self.is_restored = false;
+                let affected_lease = lease::affected_lease(command.request());
+                data.affected_leases.extend(affected_lease);
+                self.outbox.borrow_mut().set_response(response);
+            }
+            EntryPayload::Blank => data.state.skip(log_id.index()),
+            EntryPayload::Membership(membership) => {
+                let before = data.membership.membership();
+                let left = before.nodes().map(|(id, _)| *id);
+                let left: Vec<u64> = left
+                    .filter(|id| membership.get_node(id).is_none())
+                    .collect();
+                data.state.remove_members(log_id.index(), &left);
+                data.membership = StoredMembership::new(Some(log_id), membership.clone());
+            }
+        }
+        data.record_digest(log_id.index());
+        self.work += data.state.take_work();
+    }
+
+    /// Responds to a client of this member whose proposal was made by another member.
+    fn respond_to_own_client(&self, command: &Command, log_id: LogId) {
+        if let Some(origin) = command.origin().filter(|it| it.member == self.id) {
+            let mut outbox = self.outbox.borrow_mut();
+            outbox.finish_applied(origin.number, log_id.index());
+        }
+    }
+
+    /// Whether a client of this member may wait for the response to an entry.
+    fn needs_response(&self, entry: &Entry, has_responder: bool) -> bool {
+        match &entry.payload {
+            EntryPayload::Normal(command) => match command.origin() {
+                None => has_responder,
+                Some(origin) => self.is_own_proposal(origin),
+            },
+            EntryPayload::Blank | EntryPayload::Membership(_) => false,
+        }
+    }
+
+    /// Whether this proposal comes from this incarnation of this member, so that a client may wait for it.
+    fn is_own_proposal(&self, origin: Origin) -> bool {
+        let since = origin
+            .number
+            .wrapping_sub(first_request_id(self.incarnation));
+        origin.member == self.id && since < PROPOSALS_PER_INCARNATION
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for Builder {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        self.has_snapshot.set(true);
+        Ok(self.snapshot.clone())
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let data = self.data.borrow();
+        Ok((data.last_applied, data.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        self.work = 0;
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            let with_response = self.needs_response(&entry, responder.is_some());
+            self.await_compaction(&entry).await;
+            let deleted = self.prepare_large_delete(&entry, with_response).await;
+            self.apply_entry(&entry, with_response, deleted);
+            match (responder, &entry.payload) {
+                (Some(responder), _) => responder.send(()),
+                (None, EntryPayload::Normal(command)) => {
+                    self.respond_to_own_client(command, entry.log_id())
+                }
+                (None, EntryPayload::Blank | EntryPayload::Membership(_)) => {}
+            }
+            self.outbox.borrow_mut().clear_response();
+            if self.work >= self.limits.apply_work {
+                self.work = 0;
+                self.pause().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        Builder {
+            snapshot: self.data.borrow().snapshot(),
+            has_snapshot: Rc::clone(&self.has_snapshot),
+        }
+    }
+
+    /// The snapshot is already durable, see `snapshot_install.rs`.
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: SnapshotData,
+    ) -> Result<(), io::Error> {
+        let index = meta
+            .last_log_id
+            .map(|id| id.index())
+            .ok_or_else(|| io::Error::other("the snapshot is empty"))?;
+        *self.data.borrow_mut() = StateMachineData {
+            state: State::from_view(&data.view, index),
+            last_applied: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+            affected_leases: Vec::new(),
+            replaced_by_snapshot: true,
+            is_started: true,
+            is_deleting: false,
+            digests: VecDeque::new(),
+        };
+        self.has_snapshot.set(true);
+        self.is_restored = true;
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        Ok(self
+            .has_snapshot
+            .get()
+            .then(|| self.data.borrow().snapshot()))
+    }
+}

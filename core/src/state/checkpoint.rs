@@ -1,0 +1,77 @@
+//! Checkpoints: the state as it is written to disk.
+
+use std::fmt;
+
+use prost::Message;
+
+use crate::api::command::MemberAttributes;
+use crate::api::lease::LeaseTerms;
+use crate::mvcc::View;
+use crate::mvcc::leases::Leases;
+use crate::state::Digest;
+
+/// A state to write to disk. A restart needs only this and the log after it.
+#[derive(Clone)]
+pub struct Checkpoint {
+    /// The index of the last applied entry.
+    pub index: u64,
+    /// The keys. They are shared with the current state.
+    pub view: View,
+    /// Everything except the keys.
+    pub description: SnapshotMetadata,
+    /// Whether this is a snapshot from the leader. It is installed once it is durable, and the member cannot catch up
+    /// before.
+    pub awaited: bool,
+}
+
+/// Everything in a checkpoint except the keys.
+#[derive(Clone)]
+pub struct SnapshotMetadata {
+    pub(crate) meta: Vec<u8>,
+    pub(crate) members: Vec<MemberAttributes>,
+    pub(crate) leases: Leases,
+    pub(crate) removed: Vec<u64>,
+    pub(crate) digest: Digest,
+}
+
+impl SnapshotMetadata {
+    /// Encodes the metadata. The time depends on the number of leases.
+    pub fn encode(&self) -> Vec<u8> {
+        let written = EncodedMetadata {
+            meta: self.meta.clone(),
+            members: self.members.clone(),
+            leases: self.leases.terms().collect(),
+            removed: self.removed.clone(),
+            digest: self.digest.value(),
+        };
+        written.encode_to_vec()
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct EncodedMetadata {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) meta: Vec<u8>,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) members: Vec<MemberAttributes>,
+    /// The leases without their keys. The records have the keys.
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) leases: Vec<LeaseTerms>,
+    /// The ids of all removed members.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub(crate) removed: Vec<u64>,
+    #[prost(fixed32, tag = "5")]
+    pub(crate) digest: u32,
+}
+
+/// The metadata of a checkpoint is invalid.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BadMetadata(pub(crate) String);
+
+impl fmt::Display for BadMetadata {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the checkpoint does not describe itself: {}", self.0)
+    }
+}
+
+impl std::error::Error for BadMetadata {}

@@ -1,0 +1,313 @@
+//! The keys of locks and elections. Each client has one key below the name, attached to its lease; this is its claim.
+//! The oldest key owns the name. When it is deleted, the next oldest key does.
+
+use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use metastore_proto::etcdserverpb::request_op::Request as Op;
+use metastore_proto::etcdserverpb::response_op::Response as Done;
+use metastore_proto::etcdserverpb::watch_create_request::FilterType;
+use metastore_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    WatchCreateRequest,
+};
+use metastore_proto::mvccpb::KeyValue;
+
+use crate::api::error::KvError;
+use crate::mvcc::View;
+
+/// The key of one client in the queue for a name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LockKey {
+    /// The prefix of all claims on the name.
+    pub prefix: Vec<u8>,
+    /// The key.
+    pub key: Vec<u8>,
+    /// The lease of the key.
+    pub lease: i64,
+    /// The create revision of the key. It decides the position in the queue.
+    pub revision: i64,
+}
+
+/// The position of a claim in the queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum QueuePosition {
+    /// It is the oldest claim and owns the name.
+    Owner,
+    /// It waits. The next older claim has this key.
+    WaitingFor(Vec<u8>),
+    /// Its key was deleted, by a client or because its lease ended.
+    Lost,
+}
+
+impl LockKey {
+    /// Reads the response to the transaction that claims the name. Returns the claim, and the record of its key if the
+    /// same lease had claimed the name before. `revision` is the revision of the response.
+    pub fn from_response(
+        name: &[u8],
+        lease: i64,
+        revision: i64,
+        response: TxnResponse,
+    ) -> (Self, Option<KeyValue>) {
+        let mut responses = response.responses.into_iter();
+        let found = responses.find_map(|done| match done.response {
+            Some(Done::ResponseRange(range)) => range.kvs.into_iter().next(),
+            _ => None,
+        });
+        let claim = Self {
+            prefix: prefix(name),
+            key: key(name, lease),
+            lease,
+            revision: found.as_ref().map_or(revision, |kv| kv.create_revision),
+        };
+        (claim, found)
+    }
+
+    /// The position of the claim in a view. The view must not be older than the response to the claim.
+    ///
+    /// # Errors
+    /// Never, because the ranges read the newest revision of the view.
+    pub fn place(&self, view: &View) -> Result<QueuePosition, KvError> {
+        let own = view.range(&RangeRequest {
+            key: self.key.clone(),
+            ..RangeRequest::default()
+        })?;
+        let still = own.kvs.first().map(|kv| kv.create_revision) == Some(self.revision);
+        if !still {
+            return Ok(QueuePosition::Lost);
+        }
+        let older = view.range(&RangeRequest {
+            max_create_revision: self.revision - 1,
+            ..first_by_creation(&self.prefix, SortOrder::Descend)
+        })?;
+        let before = older.kvs.into_iter().next();
+        Ok(before.map_or(QueuePosition::Owner, |kv| QueuePosition::WaitingFor(kv.key)))
+    }
+
+    /// The watches for deletes of the next older claim and of this one, from revision `from` on.
+    pub fn watches(&self, before: &[u8], from: i64) -> [WatchCreateRequest; 2] {
+        [before, &self.key].map(|key| WatchCreateRequest {
+            key: key.to_vec(),
+            start_revision: from,
+            filters: vec![FilterType::Noput.into()],
+            ..WatchCreateRequest::default()
+        })
+    }
+}
+
+/// Claims a name with a lease. If the lease has a claim already, reads it.
+pub fn claim_key(name: &[u8], lease: i64, value: Vec<u8>) -> TxnRequest {
+    let key = key(name, lease);
+    let get = RangeRequest {
+        key: key.clone(),
+        ..RangeRequest::default()
+    };
+    TxnRequest {
+        failure: vec![op(Op::RequestRange(get))],
+        ..update_value(&key, 0, lease, value)
+    }
+}
+
+/// Changes the value of a claim, if its key still has this create revision.
+pub fn update_value(key: &[u8], revision: i64, lease: i64, value: Vec<u8>) -> TxnRequest {
+    let put = PutRequest {
+        key: key.to_vec(),
+        value,
+        lease,
+        ..PutRequest::default()
+    };
+    TxnRequest {
+        compare: vec![created_at(key, revision)],
+        success: vec![op(Op::RequestPut(put))],
+        failure: Vec::new(),
+    }
+}
+
+/// Writes a claim again without changes, if its key still has this create revision.
+///
+/// Clients must do this with a claim that an earlier call of the same lease made. That call may have been cancelled. Then
+/// it does not delete the key any more, because the key has a new mod revision.
+pub fn touch_key(key: &[u8], revision: i64) -> TxnRequest {
+    let put = PutRequest {
+        key: key.to_vec(),
+        ignore_value: true,
+        ignore_lease: true,
+        ..PutRequest::default()
+    };
+    TxnRequest {
+        compare: vec![created_at(key, revision)],
+        success: vec![op(Op::RequestPut(put))],
+        failure: Vec::new(),
+    }
+}
+
+/// Deletes a claim, if its key still has this create revision.
+pub fn delete_key(key: &[u8], revision: i64) -> TxnRequest {
+    TxnRequest {
+        compare: vec![created_at(key, revision)],
+        success: vec![deletion(key)],
+        failure: Vec::new(),
+    }
+}
+
+/// Deletes the claim of a cancelled call, if its key still has this mod revision.
+pub fn delete_unchanged_key(key: &[u8], written: i64) -> TxnRequest {
+    let unwritten = Compare {
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(written)),
+        ..created_at(key, 0)
+    };
+    TxnRequest {
+        compare: vec![unwritten],
+        success: vec![deletion(key)],
+        failure: Vec::new(),
+    }
+}
+
+/// Reads the oldest or the newest claim below a prefix.
+pub fn first_by_creation(prefix: &[u8], order: SortOrder) -> RangeRequest {
+    RangeRequest {
+        key: prefix.to_vec(),
+        range_end: prefix_end(prefix),
+        limit: 1,
+        sort_order: order.into(),
+        sort_target: SortTarget::Create.into(),
+        ..RangeRequest::default()
+    }
+}
+
+/// The prefix of all claims on a name.
+pub fn prefix(name: &[u8]) -> Vec<u8> {
+    [name, b"/"].concat()
+}
+
+/// The first key after all keys with this prefix. The prefix must end in a slash.
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    let mut end = prefix.to_vec();
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    end
+}
+
+/// The key of a lease's claim on a name.
+pub fn key(name: &[u8], lease: i64) -> Vec<u8> {
+    [&prefix(name)[..], hexadecimal(lease).as_bytes()].concat()
+}
+
+/// Lower case without padding. Negative numbers have a sign.
+fn hexadecimal(lease: i64) -> String {
+    let sign = if lease < 0 { "-" } else { "" };
+    format!("{sign}{:x}", lease.unsigned_abs())
+}
+
+fn created_at(key: &[u8], revision: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Create.into(),
+        key: key.to_vec(),
+        range_end: Vec::new(),
+        target_union: Some(TargetUnion::CreateRevision(revision)),
+    }
+}
+
+fn deletion(key: &[u8]) -> RequestOp {
+    op(Op::RequestDeleteRange(DeleteRangeRequest {
+        key: key.to_vec(),
+        ..DeleteRangeRequest::default()
+    }))
+}
+
+fn op(request: Op) -> RequestOp {
+    RequestOp {
+        request: Some(request),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_proto::etcdserverpb::LeaseGrantRequest;
+
+    use super::*;
+    use crate::mvcc::{Changes, Store};
+
+    #[test]
+    fn the_key_of_a_claim_is_the_name_and_the_lease_in_hexadecimal() {
+        assert_eq!(key(b"name", 0x3269_57F0), b"name/326957f0");
+        assert_eq!(key(b"name", -255), b"name/-ff");
+        assert_eq!(hexadecimal(i64::MIN), "-8000000000000000");
+    }
+
+    #[test]
+    fn the_range_of_claims_ends_before_other_names() {
+        let (prefix, end) = (prefix(b"a"), prefix_end(&prefix(b"a")));
+        assert!(prefix.as_slice() <= b"a/ffff".as_slice() && b"a/ffff".as_slice() < end.as_slice());
+        assert!(end.as_slice() <= b"a0/1".as_slice());
+    }
+
+    #[test]
+    fn a_claim_renewed_by_another_call_is_not_retracted() {
+        let mut store = Store::new();
+        store
+            .grant_lease(1, &LeaseGrantRequest { id: 7, ttl: 60 })
+            .expect("a lease");
+        let mut txn = |request: &TxnRequest| {
+            let response = store
+                .txn(request, &mut Changes::new())
+                .expect("a valid transaction");
+            let revision = response.header.as_ref().map_or(0, |it| it.revision);
+            let left = store
+                .view()
+                .range(&first_by_creation(b"n/", SortOrder::Ascend));
+            let left = left.expect("the newest").kvs.pop();
+            (response.succeeded, revision, left)
+        };
+        let (made, created, _) = txn(&claim_key(b"n", 7, b"v".to_vec()));
+        assert!(made);
+        // The same lease claims the name again and finds its claim.
+        let (made, _, left) = txn(&claim_key(b"n", 7, Vec::new()));
+        let found = left.expect("a claim");
+        assert_eq!((made, found.create_revision), (false, created));
+        let (still, written, left) = txn(&touch_key(&found.key, created));
+        let renewed = left.expect("a claim");
+        assert!(still && written > created);
+        assert_eq!(
+            (renewed.create_revision, renewed.lease, &renewed.value[..]),
+            (created, 7, &b"v"[..])
+        );
+        let (late, _, left) = txn(&delete_unchanged_key(&found.key, created));
+        assert!(!late && left.is_some());
+        let (deleted, _, left) = txn(&delete_unchanged_key(&found.key, written));
+        assert!(deleted && left.is_none());
+        assert!(!txn(&touch_key(&found.key, created)).0);
+    }
+
+    #[test]
+    fn claims_are_ordered_by_create_revision() {
+        let mut store = Store::new();
+        let mut put = |key: &[u8]| {
+            let request = PutRequest {
+                key: key.to_vec(),
+                ..PutRequest::default()
+            };
+            let put = store.put(&request, &mut Changes::new());
+            put.expect("a valid put");
+            store.view()
+        };
+        let claim = |lease, revision| LockKey {
+            prefix: prefix(b"n"),
+            key: key(b"n", lease),
+            lease,
+            revision,
+        };
+        let before = put(b"n/2");
+        let after = put(b"n/1");
+        assert_eq!(claim(2, 2).place(&before), Ok(QueuePosition::Owner));
+        assert_eq!(
+            claim(1, 3).place(&after),
+            Ok(QueuePosition::WaitingFor(b"n/2".to_vec()))
+        );
+        assert_eq!(claim(2, 2).place(&after), Ok(QueuePosition::Owner));
+        assert_eq!(claim(3, 4).place(&after), Ok(QueuePosition::Lost));
+        assert_eq!(claim(1, 2).place(&after), Ok(QueuePosition::Lost));
+    }
+}

@@ -1,0 +1,65 @@
+//! The state that readers see.
+
+use std::sync::Arc;
+
+use crate::api::error::RequestError;
+use crate::api::response::MemberInfo;
+use crate::mvcc::{Compaction, View};
+use crate::state::quota::MemoryQuota;
+
+/// The state that readers see: the keys at one index and the status of the member. Published as one value.
+#[derive(Clone)]
+pub struct Published {
+    /// The keys and their history.
+    pub view: View,
+    /// Approximate size of the keys, their history and the leases, in bytes.
+    pub bytes_in_use: u64,
+    /// Approximate memory use in bytes: the same data and its indexes.
+    pub memory_bytes: u64,
+    /// The smallest memory quota of all members. `None` if no member has a limit.
+    pub memory_quota: Option<MemoryQuota>,
+    /// The index of the last applied entry. 0 if there is none.
+    pub applied: u64,
+    /// The index of the last entry known to be committed.
+    pub committed: u64,
+    /// The current term.
+    pub term: u64,
+    /// The leader, if known. It is unknown if this member heard nothing from it for an election timeout. On the leader
+    /// itself, it is unknown if no quorum responded for as long.
+    pub leader: Option<u64>,
+    /// Whether a read of this view is linearizable. That is so if this member leads and is the only voter: then no
+    /// write is acknowledged before it is in a published view.
+    pub reads_need_no_quorum: bool,
+    /// The error for all client requests, including serializable reads. `None` if they are served.
+    pub refusal: Option<RequestError>,
+    /// The members that this one talks to, by id: those in the newest membership of the log, committed or not, and
+    /// those that others have announced before the log has them.
+    pub members: Arc<[MemberInfo]>,
+    /// The members at the last applied entry, by id. Clients see these. Before the first entry, a new cluster has its
+    /// initial members.
+    pub committed_members: Arc<[MemberInfo]>,
+    /// The last compactions since this member started or installed a snapshot, oldest first. The first view with a
+    /// compaction still has the compacted records.
+    pub compactions: Arc<[Compaction]>,
+}
+
+impl Published {
+    /// The state before raft has started: these keys, and no status yet.
+    pub fn at_start(view: View, bytes_in_use: u64) -> Self {
+        Self {
+            view,
+            bytes_in_use,
+            memory_bytes: bytes_in_use,
+            memory_quota: None,
+            applied: 0,
+            committed: 0,
+            term: 0,
+            leader: None,
+            reads_need_no_quorum: false,
+            refusal: None,
+            members: Arc::new([]),
+            committed_members: Arc::new([]),
+            compactions: Arc::new([]),
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Formats on disk, as functions on bytes. The shell accesses the files.
+
+pub mod codec;
+pub mod snapshot;
+pub mod wal;

@@ -1,0 +1,329 @@
+//! The watch streams of one connection thread, their source of views, and the tasks that wait for responses.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use metastore_proto::etcdserverpb::WatchCreateRequest;
+
+use super::hub::{Hub, HubConfig, Next, StreamKey};
+use super::response::Response;
+use crate::failpoint::Failpoint;
+use crate::mvcc::View;
+use crate::state::published::Published;
+
+/// The source of published views.
+pub trait ViewSource {
+    /// Subscribes to views or unsubscribes. Every view published after subscribing is kept for [`ViewSource::take`].
+    fn want(&self, subscribe: bool);
+
+    /// The newest published view.
+    fn newest(&self) -> impl Deref<Target = Arc<Published>>;
+
+    /// The kept views since the last call, oldest first. See [`super::ViewQueue`] for which ones are kept.
+    fn take(&self) -> Vec<Arc<Published>>;
+}
+
+/// All watch streams of one thread, with views from a [`ViewSource`].
+///
+/// Every method first takes all published views. So a new watcher does not receive writes that were acknowledged before
+/// it was created.
+pub struct WatchStreams<S> {
+    source: S,
+    settings: HubConfig,
+    /// `None` while there are no streams.
+    hub: Option<Hub>,
+    /// The tasks that wait for a stream, by stream index.
+    wakers: Vec<Option<Waker>>,
+    ended: bool,
+}
+
+/// The streams have ended. There are no more responses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamsEnded;
+
+impl<S: ViewSource> WatchStreams<S> {
+    /// No streams.
+    pub fn new(source: S, settings: HubConfig) -> Self {
+        Self {
+            source,
+            settings,
+            hub: None,
+            wakers: Vec::new(),
+            ended: false,
+        }
+    }
+
+    /// The source of published views.
+    pub fn source(&self) -> &S {
+        &self.source
+    }
+
+    /// Opens a stream. It must be closed later.
+    pub fn open(&mut self) -> StreamKey {
+        let key = self.hub().open();
+        if self.wakers.len() <= key.index() {
+            self.wakers.resize_with(key.index() + 1, || None);
+        }
+        key
+    }
+
+    /// Closes a stream. After the last one, unsubscribes from views.
+    pub fn close(&mut self, stream: StreamKey) {
+        self.wakers[stream.index()] = None;
+        let hub = self.hub();
+        hub.close(stream);
+        if hub.streams() == 0 {
+            self.hub = None;
+            self.source.want(false);
+        }
+    }
+
+    /// Creates a watcher. The next response for it confirms that or has the error. [`WatchStreams::poll_timeout`] may be
+    /// earlier afterwards.
+    pub fn create(&mut self, now: Duration, stream: StreamKey, request: &WatchCreateRequest) {
+        self.with_newest(|hub, view| hub.create(view, now, stream, request));
+    }
+
+    /// Cancels a watcher.
+    pub fn cancel(&mut self, stream: StreamKey, watch_id: i64) {
+        self.with_newest(|hub, view| hub.cancel(view, stream, watch_id));
+    }
+
+    /// Requests a progress notification for a stream.
+    pub fn request_progress(&mut self, stream: StreamKey) {
+        self.with_newest(|hub, view| hub.request_progress(view, stream));
+    }
+
+    /// Returns the next response of a stream and the term for its header. If there is none, the task is woken later.
+    ///
+    /// # Errors
+    /// After [`WatchStreams::end`].
+    pub fn poll_next(
+        &mut self,
+        stream: StreamKey,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(Response, u64), StreamsEnded>> {
+        if self.ended {
+            return Poll::Ready(Err(StreamsEnded));
+        }
+        let (next, term) = self.with_newest_published(|hub, published| {
+            (hub.next(&published.view, stream), published.term)
+        });
+        match next {
+            Next::Response(response) => return Poll::Ready(Ok((response, term))),
+            Next::Again => cx.waker().wake_by_ref(),
+            Next::Idle => {}
+        }
+        let waker = &mut self.wakers[stream.index()];
+        match waker {
+            Some(waker) => waker.clone_from(cx.waker()),
+            None => *waker = Some(cx.waker().clone()),
+        }
+        Poll::Pending
+    }
+
+    /// Size of the queued responses of a stream, in bytes. Shared events count in full.
+    pub fn waiting_bytes(&self, stream: StreamKey) -> usize {
+        self.hub.as_ref().map_or(0, |hub| hub.waiting_bytes(stream))
+    }
+
+    /// When to call [`WatchStreams::turn`], even without new views.
+    pub fn poll_timeout(&self) -> Option<Duration> {
+        self.hub.as_ref()?.poll_timeout()
+    }
+
+    /// Passes new views to the streams and sends due progress notifications.
+    pub fn turn(&mut self, now: Duration) {
+        if self.hub.is_some() {
+            self.with_newest(|hub, view| hub.handle_timeout(view, now));
+        }
+    }
+
+    /// Ends all streams and wakes all waiting tasks.
+    pub fn end(&mut self) {
+        self.ended = true;
+        let waiting = self.wakers.iter_mut().filter_map(Option::take);
+        waiting.for_each(Waker::wake);
+    }
+
+    /// Returns the hub. Creates it if there is none.
+    fn hub(&mut self) -> &mut Hub {
+        self.hub.get_or_insert_with(|| {
+            // Subscribe before reading the newest view, so that no view is missed.
+            self.source.want(true);
+            Hub::new(self.settings, &self.source.newest().view)
+        })
+    }
+
+    /// Passes all new views to the hub, then calls `act` with the newest one.
+    fn with_newest_published<T>(&mut self, act: impl FnOnce(&mut Hub, &Published) -> T) -> T {
+        self.hub();
+        let hub = self.hub.as_mut().expect("the hub exists");
+        // Read the newest view before the kept ones. Then the kept ones include all views before it.
+        let published = self.source.newest();
+        let queued = self.source.take();
+        for published in &queued {
+            hub.advance(&published.view);
+        }
+        let newest: &Arc<Published> = match queued.last() {
+            Some(last) if is_newer(&last.view, &published.view) => last,
+            _ => &published,
+        };
+        let result = act(hub, newest);
+        let failpoints = self.settings.failpoints().is(Failpoint::LosesWakeUps);
+        let loses = failpoints && newest.view.revision() % 7 == 0;
+        // This call has taken the views for all streams of the thread, so it must wake the other streams.
+        for ready in hub.take_ready() {
+            let waker = self.wakers[ready.index()].take();
+            if let Some(waker) = waker.filter(|_| !loses) {
+                waker.wake();
+            }
+        }
+        result
+    }
+
+    fn with_newest<T>(&mut self, act: impl FnOnce(&mut Hub, &View) -> T) -> T {
+        self.with_newest_published(|hub, published| act(hub, &published.view))
+    }
+}
+
+fn is_newer(one: &View, other: &View) -> bool {
+    (one.revision(), one.compact_revision()) > (other.revision(), other.compact_revision())
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::cell::{Ref, RefCell};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Wake;
+
+    use metastore_proto::etcdserverpb::PutRequest;
+
+    use super::super::ViewQueue;
+    use super::*;
+    use crate::mvcc::{Changes, Store};
+
+    #[derive(Default)]
+    struct Count(AtomicUsize);
+
+    impl Wake for Count {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// The published views of a store.
+    struct StoreSource {
+        newest: RefCell<Arc<Published>>,
+        backlog: RefCell<Option<ViewQueue>>,
+    }
+
+    impl StoreSource {
+        fn new(store: &Store) -> Self {
+            Self {
+                newest: RefCell::new(published(store)),
+                backlog: RefCell::new(None),
+            }
+        }
+
+        fn publish(&self, store: &Store) {
+            let newest = published(store);
+            *self.newest.borrow_mut() = Arc::clone(&newest);
+            if let Some(backlog) = &mut *self.backlog.borrow_mut() {
+                backlog.put(&newest);
+            }
+        }
+    }
+
+    impl ViewSource for StoreSource {
+        fn want(&self, subscribe: bool) {
+            *self.backlog.borrow_mut() = subscribe.then(ViewQueue::default);
+        }
+
+        fn newest(&self) -> impl Deref<Target = Arc<Published>> {
+            Ref::map(self.newest.borrow(), |newest| newest)
+        }
+
+        fn take(&self) -> Vec<Arc<Published>> {
+            let mut backlog = self.backlog.borrow_mut();
+            backlog.as_mut().map_or(Vec::new(), ViewQueue::take)
+        }
+    }
+
+    pub(in crate::watch) fn published(store: &Store) -> Arc<Published> {
+        Arc::new(Published {
+            term: 7,
+            ..Published::at_start(store.view(), 0)
+        })
+    }
+
+    pub(in crate::watch) fn write(store: &mut Store) {
+        let request = PutRequest {
+            key: b"a".to_vec(),
+            ..PutRequest::default()
+        };
+        store
+            .put(&request, &mut Changes::new())
+            .expect("a valid put");
+    }
+
+    /// Reads all responses of a stream and returns their number.
+    fn read(streams: &mut WatchStreams<StoreSource>, stream: StreamKey, waker: &Waker) -> usize {
+        let mut cx = Context::from_waker(waker);
+        let mut count = 0;
+        while let Poll::Ready(Ok((_, term))) = streams.poll_next(stream, &mut cx) {
+            assert_eq!(term, 7);
+            count += 1;
+        }
+        count
+    }
+
+    #[test]
+    fn a_stream_is_woken_if_another_stream_took_the_view() {
+        let mut store = Store::new();
+        let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
+        let mut streams = WatchStreams::new(StoreSource::new(&store), settings);
+        let (one, other) = (streams.open(), streams.open());
+        let request = WatchCreateRequest {
+            key: b"a".to_vec(),
+            ..WatchCreateRequest::default()
+        };
+        let woken = [Arc::<Count>::default(), Arc::default()];
+        let [waker, other_waker] = woken.each_ref().map(|it| Waker::from(Arc::clone(it)));
+        for (stream, waker) in [(one, &waker), (other, &other_waker)] {
+            streams.create(Duration::ZERO, stream, &request);
+            assert_eq!(
+                read(&mut streams, stream, waker),
+                1,
+                "the watcher was created"
+            );
+        }
+        let before = woken[1].0.load(Ordering::SeqCst);
+        write(&mut store);
+        streams.source().publish(&store);
+        // This stream takes the view before the other one is woken for it.
+        assert_eq!(read(&mut streams, one, &waker), 1);
+        assert_eq!(woken[1].0.load(Ordering::SeqCst), before + 1);
+        assert_eq!(read(&mut streams, other, &other_waker), 1);
+        streams.end();
+        let mut cx = Context::from_waker(&waker);
+        assert!(matches!(
+            streams.poll_next(one, &mut cx),
+            Poll::Ready(Err(StreamsEnded))
+        ));
+    }
+
+    #[test]
+    fn views_are_subscribed_while_there_are_streams() {
+        let store = Store::new();
+        let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
+        let mut streams = WatchStreams::new(StoreSource::new(&store), settings);
+        assert!(streams.source().backlog.borrow().is_none());
+        let stream = streams.open();
+        assert!(streams.source().backlog.borrow().is_some());
+        streams.close(stream);
+        assert!(streams.source().backlog.borrow().is_none());
+    }
+}

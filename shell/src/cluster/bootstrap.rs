@@ -1,0 +1,379 @@
+//! Finds out who this member is and who the others are: from its data, from its flags, or from the cluster that it
+//! joins.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metastore_core::api::response::MemberInfo;
+
+use super::ids::{self, ClusterIds};
+use crate::config::{ClusterState, Config, ConfigError, Url};
+use crate::disk::data_dir::MemberIdentity;
+use crate::peers::discovery::{self, DiscoveredCluster, DiscoveryTimeout};
+
+/// What a member knows before it has read its log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Bootstrap {
+    pub(crate) identity: MemberIdentity,
+    /// The members that found a new cluster together; none if this member joins a cluster or has data.
+    pub(crate) initial_members: BTreeMap<u64, Vec<String>>,
+    /// The members to connect to until the log says who they are.
+    pub(crate) known_members: Arc<[MemberInfo]>,
+}
+
+/// Why it is unknown who this member is. Each text is one line that says what to change.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BootstrapError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(
+        "the data directory belongs to member {owner:?}, and --name is {name:?}; give each member a data directory of its own"
+    )]
+    DataOfOtherMember { owner: String, name: String },
+    #[error(
+        "cannot fetch cluster info from peer urls: {}; start those members first, or correct --initial-cluster", failed.join("; ")
+    )]
+    NoResponse { failed: Vec<String> },
+    #[error(
+        "--initial-cluster lists no other member to ask about the cluster; list all of them, or use --initial-cluster-state=new"
+    )]
+    NoOtherMember,
+    #[error(
+        "error validating peerURLs: member count is unequal: --initial-cluster lists {listed} members, the cluster has {}; \
+         list exactly the members that `member list` shows",
+        describe(members)
+    )]
+    CountDiffers {
+        listed: usize,
+        members: Vec<MemberInfo>,
+    },
+    #[error(
+        "error validating peerURLs: unmatched member while checking PeerURLs: the cluster has no member at {urls} \
+         ({name:?} in --initial-cluster), it has {}; add the member first, or make --initial-cluster equal to `member list`",
+        describe(members)
+    )]
+    Unmatched {
+        name: String,
+        urls: String,
+        members: Vec<MemberInfo>,
+    },
+    #[error(
+        "member {id:x} has already been bootstrapped: the cluster knows it as {name:?}, but its data is not in --data-dir, \
+         and without it this member could take back what it acknowledged; restore the data directory, or remove the \
+         member and add it anew: `member remove {id:x}`, then `member add`"
+    )]
+    AlreadyBootstrapped { id: u64, name: String },
+    #[error("cannot ask other members: {0}; raise the limit on open files or memory")]
+    System(#[from] io::Error),
+}
+
+/// How long a founding member asks the other initial members whether the cluster is new. Members that start together do
+/// not respond to each other: they listen, and serve only when they know who they are.
+const INITIAL_MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
+    total: Duration::from_millis(500),
+    after_first: Duration::from_millis(500),
+};
+
+/// How long a joining member asks the members of its cluster.
+const MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
+    total: Duration::from_secs(3),
+    after_first: Duration::from_millis(500),
+};
+
+/// Finds out who this member is. `stored` is the identity in its data directory, if it has data.
+pub(crate) fn bootstrap(
+    config: &Config,
+    stored: Option<&MemberIdentity>,
+) -> Result<Bootstrap, BootstrapError> {
+    match (stored, config.initial_cluster_state) {
+        (Some(stored), _) => from_data(config, stored),
+        (None, ClusterState::New) => found_cluster(config),
+        (None, ClusterState::Existing) => join_cluster(config),
+    }
+}
+
+/// A member with data ignores the flags of the first start, except to notice the data directory of another member.
+fn from_data(config: &Config, stored: &MemberIdentity) -> Result<Bootstrap, BootstrapError> {
+    let ids = ids(config);
+    let owner = ids.members.iter().find(|(_, id)| **id == stored.member_id);
+    if let Some((owner, _)) = owner
+        && *owner != config.name
+        && ids.members.contains_key(&config.name)
+    {
+        return Err(BootstrapError::DataOfOtherMember {
+            owner: owner.clone(),
+            name: config.name.clone(),
+        });
+    }
+    tracing::info!(
+        member_id = format!("{:x}", stored.member_id),
+        cluster_id = format!("{:x}", stored.cluster_id),
+        data_dir = %config.data_dir.display(),
+        "server has already been initialized; --initial-cluster flags are ignored"
+    );
+    Ok(Bootstrap {
+        identity: stored.clone(),
+        initial_members: BTreeMap::new(),
+        known_members: Arc::new([]),
+    })
+}
+
+impl Bootstrap {
+    /// Whether this member was added as a learner, as the members say that it asked.
+    pub(crate) fn joins_as_learner(&self) -> bool {
+        let mut members = self.known_members.iter();
+        members.any(|it| it.id == self.identity.member_id && it.is_learner)
+    }
+
+    /// Repeats the first start of a member that has an identity and an empty log. The last process ended between the
+    /// two, so it has neither voted nor acknowledged anything. A member that joins a cluster goes on waiting for its
+    /// leader, and asks again who the members are.
+    pub(crate) fn repeat_first_start(&mut self, config: &Config) {
+        if config.initial_cluster_state != ClusterState::New {
+            let others = other_peer_urls(config);
+            let results = discovery::discover(&others, MEMBERS_TIMEOUT).unwrap_or_default();
+            let mut clusters = results.into_iter().flatten();
+            let own = |it: &DiscoveredCluster| it.cluster_id == self.identity.cluster_id;
+            self.known_members = clusters
+                .find(own)
+                .map_or_else(Arc::default, |it| it.members.into());
+            return;
+        }
+        let ids = |it: &MemberIdentity| (it.cluster_id, it.member_id);
+        match from_flags(config) {
+            Ok(first) if ids(&first.identity) == ids(&self.identity) => {
+                self.initial_members = first.initial_members;
+                self.known_members = first.known_members;
+            }
+            // The flags have changed since then, so they are ignored.
+            Ok(_) | Err(_) => {}
+        }
+    }
+}
+
+/// Founds a cluster, unless another initial member knows that this member has started before. Then it has lost its
+/// data, and with them its votes and the writes that it acknowledged, so it must not count as a member any more. If
+/// nobody responds, the cluster is taken to be new.
+fn found_cluster(config: &Config) -> Result<Bootstrap, BootstrapError> {
+    let bootstrap = from_flags(config)?;
+    let others = other_peer_urls(config);
+    if !others.is_empty() {
+        let results = discovery::discover(&others, INITIAL_MEMBERS_TIMEOUT)?;
+        let clusters: Vec<_> = results.into_iter().flatten().collect();
+        reject_if_started(&clusters, bootstrap.identity.member_id)?;
+    }
+    Ok(bootstrap)
+}
+
+fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {
+    config.check_bootstrap()?;
+    let ids = ids(config);
+    let member_id = own_id(config, &ids)?;
+    let initial_members: BTreeMap<u64, Vec<String>> = config
+        .initial_cluster
+        .iter()
+        .filter_map(|(name, urls)| Some((*ids.members.get(name)?, to_strings(urls))))
+        .collect();
+    let known_members = config.initial_cluster.iter().filter_map(|(name, urls)| {
+        Some(MemberInfo {
+            id: *ids.members.get(name)?,
+            // A member has a name once it has started.
+            name: String::new(),
+            peer_urls: to_strings(urls),
+            client_urls: Vec::new(),
+            is_learner: false,
+        })
+    });
+    Ok(Bootstrap {
+        identity: MemberIdentity::new(ids.cluster_id, member_id, config.name.clone()),
+        known_members: known_members.collect(),
+        initial_members,
+    })
+}
+
+fn join_cluster(config: &Config) -> Result<Bootstrap, BootstrapError> {
+    config.check_bootstrap()?;
+    let others = other_peer_urls(config);
+    if others.is_empty() {
+        return Err(BootstrapError::NoOtherMember);
+    }
+    let (mut clusters, mut failed) = (Vec::new(), Vec::new());
+    for result in discovery::discover(&others, MEMBERS_TIMEOUT)? {
+        match result {
+            Ok(cluster) => clusters.push(cluster),
+            Err(reason) => failed.push(reason),
+        }
+    }
+    let (member_id, cluster) = choose_cluster(config, clusters, failed)?;
+    Ok(Bootstrap {
+        identity: MemberIdentity::new(cluster.cluster_id, member_id, config.name.clone()),
+        initial_members: BTreeMap::new(),
+        known_members: cluster.members.into(),
+    })
+}
+
+/// The first response that lists this member, and its id there. Other responses may come from members that are behind.
+/// If any response says that this member has started before, that counts.
+fn choose_cluster(
+    config: &Config,
+    clusters: Vec<DiscoveredCluster>,
+    failed: Vec<String>,
+) -> Result<(u64, DiscoveredCluster), BootstrapError> {
+    let mut first_error = None;
+    for cluster in &clusters {
+        let found = find_own_id(config, cluster)
+            .and_then(|id| reject_if_started(&clusters, id).map(|()| (id, cluster.clone())));
+        match found {
+            Ok(found) => return Ok(found),
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    Err(first_error.unwrap_or(BootstrapError::NoResponse { failed }))
+}
+
+/// A member has a name and client URLs from its first start on.
+fn reject_if_started(clusters: &[DiscoveredCluster], id: u64) -> Result<(), BootstrapError> {
+    let mut members = clusters.iter().flat_map(|cluster| &cluster.members);
+    let started = |it: &&MemberInfo| !it.name.is_empty() || !it.client_urls.is_empty();
+    match members.find(|it| it.id == id && started(it)) {
+        Some(MemberInfo { name, .. }) => Err(BootstrapError::AlreadyBootstrapped {
+            id,
+            name: name.clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// The id of this member in the cluster. Every member of `--initial-cluster` must be there with the same peer URLs.
+fn find_own_id(config: &Config, cluster: &DiscoveredCluster) -> Result<u64, BootstrapError> {
+    let members = &cluster.members;
+    if config.initial_cluster.len() != members.len() {
+        return Err(BootstrapError::CountDiffers {
+            listed: config.initial_cluster.len(),
+            members: members.clone(),
+        });
+    }
+    let mut own = None;
+    for (name, urls) in &config.initial_cluster {
+        let listed = sorted(to_strings(urls));
+        let same = members
+            .iter()
+            .find(|member| sorted(member.peer_urls.clone()) == listed);
+        let Some(same) = same else {
+            return Err(BootstrapError::Unmatched {
+                name: name.clone(),
+                urls: listed.join(","),
+                members: members.clone(),
+            });
+        };
+        if *name == config.name {
+            own = Some(same.id);
+        }
+    }
+    own.ok_or_else(|| ConfigError::NotInInitialCluster(config.name.clone()).into())
+}
+
+fn other_peer_urls(config: &Config) -> Vec<Url> {
+    let members = config.initial_cluster.iter();
+    let others = members.filter(|(name, _)| **name != config.name);
+    others.flat_map(|(_, urls)| urls.iter().cloned()).collect()
+}
+
+fn ids(config: &Config) -> ClusterIds {
+    ids::initial_ids(&config.initial_cluster, &config.initial_cluster_token)
+}
+
+fn own_id(config: &Config, ids: &ClusterIds) -> Result<u64, ConfigError> {
+    let id = ids.members.get(&config.name).copied();
+    id.ok_or_else(|| ConfigError::NotInInitialCluster(config.name.clone()))
+}
+
+fn to_strings(urls: &[Url]) -> Vec<String> {
+    urls.iter().map(Url::to_string).collect()
+}
+
+fn sorted(mut urls: Vec<String>) -> Vec<String> {
+    urls.sort_unstable();
+    urls
+}
+
+/// The number of members, and each with its name and peer URLs.
+fn describe(members: &[MemberInfo]) -> String {
+    let each = members.iter().map(|member| {
+        let name = match member.name.as_str() {
+            "" => "(not started)",
+            name => name,
+        };
+        format!("{name}={}", member.peer_urls.join(","))
+    });
+    format!("{}: {}", members.len(), each.collect::<Vec<_>>().join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{self, Action};
+
+    fn joining() -> Config {
+        let flags = "--name=b --initial-cluster=a=http://a:1,b=http://b:1 --initial-cluster-state=existing \
+                     --listen-peer-urls=http://127.0.0.1:1 --initial-advertise-peer-urls=http://b:1";
+        let startup = config::parse(
+            flags.split_whitespace().map(Into::into),
+            std::iter::empty(),
+            |_| Err(io::ErrorKind::NotFound.into()),
+        );
+        let Action::Run(config) = startup.expect("flags").action else {
+            panic!("the flags start a server");
+        };
+        *config
+    }
+
+    /// A response that lists these members, each with its id, its name and its host.
+    fn response(members: &[(u64, &str, &str)]) -> DiscoveredCluster {
+        let members = members.iter().map(|(id, name, host)| MemberInfo {
+            id: *id,
+            name: (*name).to_owned(),
+            peer_urls: vec![format!("http://{host}:1")],
+            client_urls: Vec::new(),
+            is_learner: false,
+        });
+        DiscoveredCluster {
+            cluster_id: 7,
+            members: members.collect(),
+        }
+    }
+
+    fn choose(responses: &[&DiscoveredCluster]) -> Result<u64, String> {
+        let responses = responses.iter().map(|it| (*it).clone()).collect();
+        let chosen = choose_cluster(&joining(), responses, vec!["a: silent".to_owned()]);
+        chosen.map(|it| it.0).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_joining_member_ignores_responses_of_members_that_are_behind() {
+        let before = response(&[(1, "a", "a")]);
+        let removed = response(&[(1, "a", "a"), (2, "b", "b")]);
+        let added = response(&[(1, "a", "a"), (3, "", "b")]);
+        let started = response(&[(1, "a", "a"), (3, "b", "b")]);
+        for behind in [&before, &removed, &response(&[])] {
+            assert_eq!(choose(&[behind, &added]), Ok(3));
+            assert_eq!(choose(&[&added, behind]), Ok(3));
+        }
+        for responses in [[&added, &started], [&started, &added]] {
+            let error = choose(&responses).expect_err("it has lost its data");
+            assert!(
+                error.starts_with("member 3 has already been bootstrapped"),
+                "{error}"
+            );
+        }
+        let error = choose(&[&before]).expect_err("it was not added");
+        assert!(error.contains("member count is unequal"), "{error}");
+        let error = choose(&[]).expect_err("nobody responds");
+        assert!(
+            error.contains("cannot fetch cluster info from peer urls: a: silent"),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,57 @@
+//! The thread that writes checkpoints, beside the log.
+
+use std::io;
+use std::sync::mpsc::Receiver;
+use std::thread::JoinHandle;
+
+use metastore_core::state::checkpoint::Checkpoint;
+use metastore_core::storage::snapshot::Encoder;
+
+use super::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints, Pace};
+use super::files::RealFiles;
+use crate::background;
+
+/// Starts the thread; it ends when its sender is gone. `on_done` gets the index of each checkpoint, and the bytes of
+/// its file or an error.
+pub(crate) fn spawn(
+    files: Checkpoints<RealFiles>,
+    checkpoints: Receiver<Checkpoint>,
+    mut on_done: impl FnMut(u64, Result<u64, String>) + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    background::spawn("checkpoint", move || {
+        for checkpoint in checkpoints {
+            let index = checkpoint.index;
+            let result = match write(&files, checkpoint) {
+                Ok(file) => {
+                    tracing::info!(index, bytes = file.bytes, "wrote a checkpoint");
+                    Ok(file.bytes)
+                }
+                Err(error) => {
+                    // The log keeps the entries that the checkpoint would have covered.
+                    tracing::error!(error = %error, index, "cannot write a checkpoint; the log keeps growing");
+                    Err(error.to_string())
+                }
+            };
+            on_done(index, result);
+        }
+    })
+}
+
+fn write(
+    files: &Checkpoints<RealFiles>,
+    checkpoint: Checkpoint,
+) -> Result<CheckpointFile, CheckpointError> {
+    // A member that installs a snapshot waits for this checkpoint, and votes meanwhile. So it is written without
+    // pauses, but in slices: a vote must not wait for all of it.
+    let pace = match checkpoint.awaited {
+        true => Pace::Slices,
+        false => Pace::SlicesWithPauses,
+    };
+    let chunks = Encoder::new(checkpoint.view, &checkpoint.description.encode());
+    let file = files.write(checkpoint.index, pace, chunks)?;
+    // The new checkpoint is valid even if the older ones stay. The next one tries again to remove them.
+    if let Err(error) = files.remove_older_than(&file) {
+        tracing::warn!(%error, "cannot remove older checkpoints; they take up space");
+    }
+    Ok(file)
+}

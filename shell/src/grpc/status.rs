@@ -1,0 +1,519 @@
+//! Errors as etcd's statuses, with the exact code and text. Clients recognise an error by its text.
+
+use metastore_core::api::error::KvError;
+use metastore_core::api::error::LeaseError;
+use metastore_core::api::error::MembershipError;
+use metastore_core::api::error::RequestError;
+use metastore_core::api::error::TransferError;
+use tonic::{Code, Status};
+
+/// The request that would be proposed exceeds `--max-request-bytes`.
+pub(crate) fn request_too_large() -> Status {
+    Status::invalid_argument("etcdserver: request is too large")
+}
+
+/// The outcome belongs to another kind of request, so a member of the cluster has a bug.
+pub(crate) fn unexpected_outcome(what: &str) -> Status {
+    Status::internal(format!("{what} got the answer to another kind of request"))
+}
+
+/// The transaction was executed, but its response is too large for the log and for gRPC. The code is that of a message
+/// which gRPC does not send.
+pub(crate) fn response_too_large() -> Status {
+    Status::resource_exhausted(
+        "the transaction was executed, and its answer is too large to be sent",
+    )
+}
+
+/// The space quota is used up.
+pub(crate) fn space_exceeded() -> Status {
+    Status::resource_exhausted("etcdserver: mvcc: database space exceeded")
+}
+
+/// The peer URLs of a member are invalid.
+pub(crate) fn bad_member_urls() -> Status {
+    Status::invalid_argument("etcdserver: given member URLs are invalid")
+}
+
+/// This member is a learner.
+pub(crate) fn not_supported_for_learner() -> Status {
+    Status::failed_precondition("etcdserver: rpc not supported for learner")
+}
+
+/// This member knows no leader.
+pub(crate) fn no_leader() -> Status {
+    Status::unavailable("etcdserver: no leader")
+}
+
+/// The server is shutting down.
+pub(crate) fn server_stopped() -> Status {
+    Status::unavailable(SERVER_STOPPED)
+}
+
+const SERVER_STOPPED: &str = "etcdserver: server stopped";
+
+/// The same text with the code Unknown, as etcd's lock and election services return the errors of the services that
+/// they use.
+///
+/// An exceeded deadline keeps its code. So does the end of the server, by which clients know to use another member.
+pub(crate) fn as_unknown(status: Status) -> Status {
+    match status.code() {
+        Code::DeadlineExceeded => status,
+        _ if status.message() == SERVER_STOPPED => status,
+        _ => Status::unknown(status.message()),
+    }
+}
+
+/// The deadline of the call has passed, and it has had no effect.
+pub(crate) fn deadline_exceeded() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
+}
+
+/// Authentication is off.
+pub(crate) fn auth_not_enabled() -> Status {
+    Status::failed_precondition("etcdserver: authentication is not enabled")
+}
+
+/// Authentication cannot be enabled without a root user.
+pub(crate) fn no_root_user() -> Status {
+    Status::failed_precondition("etcdserver: root user does not exist")
+}
+
+/// There is no user of that name.
+pub(crate) fn user_not_found() -> Status {
+    Status::failed_precondition("etcdserver: user name not found")
+}
+
+/// A user needs a name.
+pub(crate) fn user_name_empty() -> Status {
+    Status::invalid_argument("etcdserver: user name is empty")
+}
+
+/// There is no role of that name.
+pub(crate) fn role_not_found() -> Status {
+    Status::failed_precondition("etcdserver: role name not found")
+}
+
+/// A role needs a name.
+pub(crate) fn role_name_empty() -> Status {
+    Status::invalid_argument("etcdserver: role name is empty")
+}
+
+/// A permission without a valid range of keys.
+pub(crate) fn invalid_auth_management() -> Status {
+    Status::invalid_argument("etcdserver: invalid auth management")
+}
+
+/// A grant without a permission.
+pub(crate) fn permission_not_given() -> Status {
+    Status::invalid_argument("etcdserver: permission not given")
+}
+
+/// The status that grpc-go has for an error of tonic; `None` if both have the same. They differ for messages that are
+/// too large, before or after decompression, and for an unknown compression.
+pub(crate) fn from_transport(error: &Status) -> Option<Status> {
+    let text = error.message();
+    match error.code() {
+        Code::OutOfRange => {
+            let numbers = text.strip_prefix("Error, decoded message length too large: found ")?;
+            let (found, rest) = numbers.split_once(" bytes, the limit is: ")?;
+            let limit = rest.strip_suffix(" bytes")?;
+            let (found, limit): (u64, u64) = (found.parse().ok()?, limit.parse().ok()?);
+            Some(Status::resource_exhausted(format!(
+                "grpc: received message larger than max ({found} vs. {limit})"
+            )))
+        }
+        Code::ResourceExhausted => {
+            let limit = text.strip_prefix("Error decompressing: size limit, of ")?;
+            let (limit, _) = limit.split_once(" bytes, exceeded")?;
+            Some(Status::resource_exhausted(format!(
+                "grpc: received message after decompression larger than max {limit}"
+            )))
+        }
+        Code::Unimplemented => {
+            let encoding = text.strip_prefix("Content is compressed with `")?;
+            let encoding = encoding.strip_suffix("` which isn't supported")?;
+            Some(Status::unimplemented(format!(
+                "grpc: Decompressor is not installed for grpc-encoding \"{encoding}\""
+            )))
+        }
+        _ => None,
+    }
+}
+
+/// The status of an error in a stream of requests.
+pub(crate) fn from_request_stream(error: Status) -> Status {
+    from_transport(&error).unwrap_or(error)
+}
+
+/// The status of an error of a key-value request.
+pub(crate) fn from_kv(error: &KvError) -> Status {
+    let code = match error {
+        KvError::EmptyKey
+        | KvError::KeyNotFound
+        | KvError::ValueProvided
+        | KvError::LeaseProvided
+        | KvError::TooManyOperations
+        | KvError::DuplicateKey
+        | KvError::InvalidSortOption => Code::InvalidArgument,
+        KvError::Compacted | KvError::FutureRevision => Code::OutOfRange,
+        KvError::LeaseNotFound => Code::NotFound,
+        KvError::StreamSortUnsupported | KvError::StreamFilterUnsupported => Code::Unimplemented,
+    };
+    Status::new(code, error.to_string())
+}
+
+/// The status of an error of a lease request.
+pub(crate) fn from_lease(error: &LeaseError) -> Status {
+    let code = match error {
+        LeaseError::NotFound => Code::NotFound,
+        LeaseError::Exists => Code::FailedPrecondition,
+        LeaseError::TtlTooLarge => Code::OutOfRange,
+    };
+    Status::new(code, error.to_string())
+}
+
+/// The status of an error of a membership change.
+pub(crate) fn from_membership(error: MembershipError) -> Status {
+    let code = match error {
+        MembershipError::IdExists
+        | MembershipError::UrlExists
+        | MembershipError::NotLearner
+        | MembershipError::NotInSync
+        | MembershipError::TooManyLearners => Code::FailedPrecondition,
+        MembershipError::NotFound => Code::NotFound,
+        // The code etcd really sends: its own table says FailedPrecondition, the wire says Unknown.
+        MembershipError::NotEnoughStarted => Code::Unknown,
+        MembershipError::Unhealthy => Code::Unavailable,
+    };
+    Status::new(code, error.to_string())
+}
+
+/// The header `client-api-version` is not UTF-8.
+pub(crate) fn invalid_client_api_version() -> Status {
+    Status::invalid_argument("etcdserver: invalid client api version")
+}
+
+/// The status of an error of a leader transfer.
+pub(crate) fn from_transfer(error: TransferError) -> Status {
+    let code = match error {
+        TransferError::NotLeader | TransferError::BadTransferee => Code::FailedPrecondition,
+        TransferError::TooLong => Code::Unknown,
+    };
+    Status::new(code, error.to_string())
+}
+
+/// The status of an error of a write. Clients repeat a request after "leader changed", but a write whose leader changed
+/// may have been executed. So it has another status.
+pub(crate) fn from_write_error(error: &RequestError) -> Status {
+    match error {
+        RequestError::LeaderChanged => from_request_error(&RequestError::TimedOutLeaderLost),
+        other => from_request_error(other),
+    }
+}
+
+/// The status of an error of any request to the member.
+pub(crate) fn from_request_error(error: &RequestError) -> Status {
+    match error {
+        RequestError::Kv(error) => from_kv(error),
+        RequestError::Lease(error) => from_lease(error),
+        RequestError::Membership(error) => from_membership(*error),
+        RequestError::Transfer(error) => from_transfer(*error),
+        RequestError::Corrupt => Status::data_loss("etcdserver: corrupt cluster"),
+        RequestError::NotLeader { .. } => no_leader(),
+        RequestError::LeaderChanged => Status::unavailable("etcdserver: leader changed"),
+        // The code etcd really sends: its own table says ResourceExhausted, the wire says Unknown.
+        RequestError::TooManyRequests => Status::unknown("etcdserver: too many requests"),
+        RequestError::TimedOut => Status::unavailable("etcdserver: request timed out"),
+        RequestError::TimedOutLeaderLost => Status::unavailable(
+            "etcdserver: request timed out, possibly due to previous leader failure",
+        ),
+        RequestError::TimedOutDisconnected => {
+            Status::unavailable("etcdserver: request timed out, possibly due to connection lost")
+        }
+        RequestError::Stopped => server_stopped(),
+        RequestError::DeadlineExceeded => deadline_exceeded(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KV_ERRORS: [(KvError, Code, &str); 12] = [
+        (
+            KvError::EmptyKey,
+            Code::InvalidArgument,
+            "etcdserver: key is not provided",
+        ),
+        (
+            KvError::KeyNotFound,
+            Code::InvalidArgument,
+            "etcdserver: key not found",
+        ),
+        (
+            KvError::ValueProvided,
+            Code::InvalidArgument,
+            "etcdserver: value is provided",
+        ),
+        (
+            KvError::LeaseProvided,
+            Code::InvalidArgument,
+            "etcdserver: lease is provided",
+        ),
+        (
+            KvError::TooManyOperations,
+            Code::InvalidArgument,
+            "etcdserver: too many operations in txn request",
+        ),
+        (
+            KvError::DuplicateKey,
+            Code::InvalidArgument,
+            "etcdserver: duplicate key given in txn request",
+        ),
+        (
+            KvError::InvalidSortOption,
+            Code::InvalidArgument,
+            "etcdserver: invalid sort option",
+        ),
+        (
+            KvError::Compacted,
+            Code::OutOfRange,
+            "etcdserver: mvcc: required revision has been compacted",
+        ),
+        (
+            KvError::FutureRevision,
+            Code::OutOfRange,
+            "etcdserver: mvcc: required revision is a future revision",
+        ),
+        (
+            KvError::LeaseNotFound,
+            Code::NotFound,
+            "etcdserver: requested lease not found",
+        ),
+        (
+            KvError::StreamSortUnsupported,
+            Code::Unimplemented,
+            "RangeStream does not support custom sort orders",
+        ),
+        (
+            KvError::StreamFilterUnsupported,
+            Code::Unimplemented,
+            "RangeStream does not support revision filters",
+        ),
+    ];
+
+    const LEASE_ERRORS: [(LeaseError, Code, &str); 3] = [
+        (
+            LeaseError::NotFound,
+            Code::NotFound,
+            "etcdserver: requested lease not found",
+        ),
+        (
+            LeaseError::Exists,
+            Code::FailedPrecondition,
+            "etcdserver: lease already exists",
+        ),
+        (
+            LeaseError::TtlTooLarge,
+            Code::OutOfRange,
+            "etcdserver: too large lease TTL",
+        ),
+    ];
+
+    const MEMBERSHIP_ERRORS: [(MembershipError, Code, &str); 8] = [
+        (
+            MembershipError::IdExists,
+            Code::FailedPrecondition,
+            "etcdserver: member ID already exist",
+        ),
+        (
+            MembershipError::UrlExists,
+            Code::FailedPrecondition,
+            "etcdserver: Peer URLs already exists",
+        ),
+        (
+            MembershipError::NotFound,
+            Code::NotFound,
+            "etcdserver: member not found",
+        ),
+        (
+            MembershipError::NotLearner,
+            Code::FailedPrecondition,
+            "etcdserver: can only promote a learner member",
+        ),
+        (
+            MembershipError::NotInSync,
+            Code::FailedPrecondition,
+            "etcdserver: can only promote a learner member which is in sync with leader",
+        ),
+        (
+            MembershipError::TooManyLearners,
+            Code::FailedPrecondition,
+            "etcdserver: too many learner members in cluster",
+        ),
+        (
+            MembershipError::NotEnoughStarted,
+            Code::Unknown,
+            "etcdserver: re-configuration failed due to not enough started members",
+        ),
+        (
+            MembershipError::Unhealthy,
+            Code::Unavailable,
+            "etcdserver: unhealthy cluster",
+        ),
+    ];
+
+    const TRANSFER_ERRORS: [(TransferError, Code, &str); 3] = [
+        (
+            TransferError::NotLeader,
+            Code::FailedPrecondition,
+            "etcdserver: not leader",
+        ),
+        (
+            TransferError::BadTransferee,
+            Code::FailedPrecondition,
+            "etcdserver: bad leader transferee",
+        ),
+        (
+            TransferError::TooLong,
+            Code::Unknown,
+            "etcdserver: request timed out, leader transfer took too long",
+        ),
+    ];
+
+    /// Without `LeaderChanged`, whose status depends on the request.
+    const MEMBER_ERRORS: [(RequestError, Code, &str); 9] = [
+        (
+            RequestError::DeadlineExceeded,
+            Code::DeadlineExceeded,
+            "context deadline exceeded",
+        ),
+        (
+            RequestError::Corrupt,
+            Code::DataLoss,
+            "etcdserver: corrupt cluster",
+        ),
+        (
+            RequestError::NotLeader { leader: None },
+            Code::Unavailable,
+            "etcdserver: no leader",
+        ),
+        (
+            RequestError::NotLeader { leader: Some(7) },
+            Code::Unavailable,
+            "etcdserver: no leader",
+        ),
+        (
+            RequestError::TooManyRequests,
+            Code::Unknown,
+            "etcdserver: too many requests",
+        ),
+        (
+            RequestError::TimedOut,
+            Code::Unavailable,
+            "etcdserver: request timed out",
+        ),
+        (
+            RequestError::TimedOutLeaderLost,
+            Code::Unavailable,
+            "etcdserver: request timed out, possibly due to previous leader failure",
+        ),
+        (
+            RequestError::TimedOutDisconnected,
+            Code::Unavailable,
+            "etcdserver: request timed out, possibly due to connection lost",
+        ),
+        (
+            RequestError::Stopped,
+            Code::Unavailable,
+            "etcdserver: server stopped",
+        ),
+    ];
+
+    #[test]
+    fn every_error_has_etcds_code_and_text() {
+        let keys = KV_ERRORS.map(|(error, code, text)| (RequestError::Kv(error), code, text));
+        let leases =
+            LEASE_ERRORS.map(|(error, code, text)| (RequestError::Lease(error), code, text));
+        let members = MEMBERSHIP_ERRORS
+            .map(|(error, code, text)| (RequestError::Membership(error), code, text));
+        let transfers =
+            TRANSFER_ERRORS.map(|(error, code, text)| (RequestError::Transfer(error), code, text));
+        let all = keys.into_iter().chain(leases).chain(members);
+        for (error, code, text) in all.chain(transfers).chain(MEMBER_ERRORS) {
+            for status in [from_request_error(&error), from_write_error(&error)] {
+                assert_eq!((status.code(), status.message()), (code, text), "{error:?}");
+            }
+        }
+        for (status, code, text) in [
+            (
+                request_too_large(),
+                Code::InvalidArgument,
+                "etcdserver: request is too large",
+            ),
+            (
+                space_exceeded(),
+                Code::ResourceExhausted,
+                "etcdserver: mvcc: database space exceeded",
+            ),
+            (
+                bad_member_urls(),
+                Code::InvalidArgument,
+                "etcdserver: given member URLs are invalid",
+            ),
+            (
+                not_supported_for_learner(),
+                Code::FailedPrecondition,
+                "etcdserver: rpc not supported for learner",
+            ),
+            (no_leader(), Code::Unavailable, "etcdserver: no leader"),
+            (
+                server_stopped(),
+                Code::Unavailable,
+                "etcdserver: server stopped",
+            ),
+            (
+                invalid_client_api_version(),
+                Code::InvalidArgument,
+                "etcdserver: invalid client api version",
+            ),
+            (
+                as_unknown(bad_member_urls()),
+                Code::Unknown,
+                "etcdserver: given member URLs are invalid",
+            ),
+            (
+                as_unknown(server_stopped()),
+                Code::Unavailable,
+                "etcdserver: server stopped",
+            ),
+            (
+                auth_not_enabled(),
+                Code::FailedPrecondition,
+                "etcdserver: authentication is not enabled",
+            ),
+        ] {
+            assert_eq!((status.code(), status.message()), (code, text));
+        }
+    }
+
+    #[test]
+    fn only_a_read_has_the_status_after_which_clients_repeat_it() {
+        let write = from_write_error(&RequestError::LeaderChanged);
+        let read = from_request_error(&RequestError::LeaderChanged);
+        assert_eq!(
+            (write.code(), write.message()),
+            (
+                Code::Unavailable,
+                "etcdserver: request timed out, possibly due to previous leader failure"
+            )
+        );
+        assert_eq!(
+            (read.code(), read.message()),
+            (Code::Unavailable, "etcdserver: leader changed")
+        );
+        let other = from_write_error(&RequestError::TimedOut);
+        assert_eq!(other.message(), "etcdserver: request timed out");
+    }
+}

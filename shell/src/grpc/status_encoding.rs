@@ -1,0 +1,145 @@
+//! Encodes a status on the wire as grpc-go does. It escapes only what a header cannot carry, while tonic escapes spaces
+//! and more. It gives a success an empty text, while tonic leaves the text out. The protocol allows both, but some
+//! clients compare the text without decoding it, or wait for both headers.
+
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+
+use http::header::{HeaderMap, HeaderName, HeaderValue};
+use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
+use tonic::Status;
+use tonic::body::Body;
+
+const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+
+/// Encodes the status in these headers, if there is one.
+pub(super) fn encode_status(headers: &mut HeaderMap) {
+    if !headers.contains_key(STATUS) {
+        return;
+    }
+    let text = match headers.get(MESSAGE) {
+        None => HeaderValue::from_static(""),
+        Some(text) => match unescape(text.as_bytes()) {
+            Some(text) => text,
+            None => return,
+        },
+    };
+    headers.insert(MESSAGE, text);
+}
+
+/// The text without its unnecessary escapes; `None` if it has no escape at all.
+fn unescape(text: &[u8]) -> Option<HeaderValue> {
+    if !text.contains(&b'%') {
+        return None;
+    }
+    let mut unescaped = Vec::with_capacity(text.len());
+    let mut rest = text;
+    while let Some((&first, after)) = rest.split_first() {
+        match escaped_byte(rest) {
+            Some(byte) if is_plain(byte) => {
+                unescaped.push(byte);
+                rest = &rest[3..];
+            }
+            _ => {
+                unescaped.push(first);
+                rest = after;
+            }
+        }
+    }
+    HeaderValue::from_bytes(&unescaped).ok()
+}
+
+/// The byte of an escape at the beginning of the text.
+fn escaped_byte(text: &[u8]) -> Option<u8> {
+    let [b'%', high, low, ..] = text else {
+        return None;
+    };
+    let digits = [*high, *low];
+    u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()
+}
+
+/// Whether a byte needs no escape: it is printable, and does not begin an escape.
+fn is_plain(byte: u8) -> bool {
+    matches!(byte, b' '..=b'~') && byte != b'%'
+}
+
+/// The body of every response. It encodes the status in the trailers.
+pub(crate) struct ResponseBody(pub(crate) Body);
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        pin!(&mut self.get_mut().0)
+            .poll_frame(cx)
+            .map_ok(|mut frame| {
+                if let Some(trailers) = frame.trailers_mut() {
+                    encode_status(trailers);
+                }
+                frame
+            })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn encoded(status: &Status) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        status.add_header(&mut headers).expect("a text");
+        encode_status(&mut headers);
+        headers
+    }
+
+    #[test]
+    fn a_text_is_escaped_only_where_a_header_cannot_carry_it() {
+        for (text, on_the_wire) in [
+            (
+                "etcdserver: requested lease not found",
+                "etcdserver: requested lease not found",
+            ),
+            (
+                "\"leader\" field {must} <be> provided? #`",
+                "\"leader\" field {must} <be> provided? #`",
+            ),
+            ("100% of 20%20", "100%25 of 20%2520"),
+            ("caf\u{e9}\n", "caf%C3%A9%0A"),
+            ("", ""),
+        ] {
+            let status = Status::unknown(text);
+            let headers = encoded(&status);
+            assert_eq!(headers[MESSAGE], on_the_wire);
+            let read = Status::from_header_map(&headers).expect("a status");
+            assert_eq!((read.code(), read.message()), (status.code(), text));
+        }
+    }
+
+    #[test]
+    fn a_success_has_an_empty_text_and_headers_without_a_status_stay_as_they_are() {
+        let headers = encoded(&Status::ok(""));
+        assert_eq!(
+            (&headers[STATUS], &headers[MESSAGE]),
+            (
+                &"0".parse().expect("a value"),
+                &HeaderValue::from_static("")
+            )
+        );
+        let mut headers = HeaderMap::new();
+        encode_status(&mut headers);
+        assert!(headers.is_empty());
+    }
+}

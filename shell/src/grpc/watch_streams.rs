@@ -1,0 +1,242 @@
+//! The watch streams of this connection thread.
+//!
+//! A watch stream lives on one connection thread, together with everything that it needs. So creating a watcher or
+//! reading an event takes no lock that another thread holds for longer than it takes to hand over a pointer.
+
+use std::cell::RefCell;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use metastore_core::api::error::RequestError;
+use metastore_core::state::published::Published;
+use metastore_core::watch::{
+    HubConfig, Response, StreamKey, StreamsEnded, ViewSource, WatchStreams,
+};
+use metastore_proto::etcdserverpb::WatchCreateRequest;
+use tokio::sync::watch;
+
+use crate::member::handle::MemberHandle;
+use crate::member::view_feed::ViewFeed;
+
+thread_local! {
+    static WATCHES: RefCell<Option<ThreadWatches>> = const { RefCell::new(None) };
+}
+
+/// All watch streams of one thread.
+struct ThreadWatches {
+    streams: WatchStreams<ThreadViews>,
+    origin: Instant,
+    stopping: watch::Sender<bool>,
+}
+
+/// The views that reach this thread.
+struct ThreadViews {
+    member: MemberHandle,
+    feed: ViewFeed,
+}
+
+impl ViewSource for ThreadViews {
+    fn want(&self, wanted: bool) {
+        self.feed.subscribe(wanted);
+    }
+
+    fn newest(&self) -> impl Deref<Target = Arc<Published>> {
+        self.member.published()
+    }
+
+    fn take(&self) -> Vec<Arc<Published>> {
+        self.feed.take()
+    }
+}
+
+/// A watch stream of this thread; dropping it closes the stream.
+pub(crate) struct WatchStream {
+    key: StreamKey,
+}
+
+/// Prepares this thread for watch streams.
+pub(crate) fn start(member: MemberHandle, feed: ViewFeed, settings: HubConfig) {
+    WATCHES.set(Some(ThreadWatches {
+        streams: WatchStreams::new(ThreadViews { member, feed }, settings),
+        origin: Instant::now(),
+        stopping: watch::Sender::new(false),
+    }));
+}
+
+/// Gives the streams of this thread new views, and handles their timeouts.
+pub(crate) async fn run(feed: ViewFeed) {
+    loop {
+        match with_watches(|watches| watches.time_to_timeout()) {
+            Some(time) => {
+                // Both results mean that there is something to do.
+                let _ = tokio::time::timeout(time, feed.woken()).await;
+            }
+            None => feed.woken().await,
+        }
+        with_watches(ThreadWatches::poll);
+    }
+}
+
+/// Ends all streams of this thread, because the server stops.
+pub(crate) fn stop() {
+    with_watches(|watches| {
+        watches.streams.end();
+        watches.stopping.send_replace(true);
+    });
+}
+
+/// Returns when the server stops. Unlike a watch stream it needs no views.
+pub(crate) fn stopped() -> impl Future<Output = ()> + Send + 'static {
+    let mut stopping = with_watches(|watches| watches.stopping.subscribe());
+    async move {
+        // An error means that the thread has ended.
+        let _ = stopping.wait_for(|stopping| *stopping).await;
+    }
+}
+
+fn with_watches<T>(act: impl FnOnce(&mut ThreadWatches) -> T) -> T {
+    WATCHES.with_borrow_mut(|watches| {
+        act(watches
+            .as_mut()
+            .expect("a connection thread serves watches from its start on"))
+    })
+}
+
+impl WatchStream {
+    pub(crate) fn open() -> Self {
+        with_watches(|watches| Self {
+            key: watches.streams.open(),
+        })
+    }
+
+    pub(crate) fn create(&self, request: &WatchCreateRequest) {
+        with_watches(|watches| {
+            let now = watches.origin.elapsed();
+            watches.streams.create(now, self.key, request);
+            if request.progress_notify {
+                // The next timeout may be an earlier one now.
+                watches.streams.source().feed.wake();
+            }
+        });
+    }
+
+    pub(crate) fn cancel(&self, watch_id: i64) {
+        with_watches(|watches| watches.streams.cancel(self.key, watch_id));
+    }
+
+    pub(crate) fn request_progress(&self) {
+        with_watches(|watches| watches.streams.request_progress(self.key));
+    }
+
+    /// The next response, with the raft term for its header.
+    pub(crate) fn poll_next(
+        &self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(Response, u64), StreamsEnded>> {
+        with_watches(|watches| watches.streams.poll_next(self.key, cx))
+    }
+}
+
+impl Drop for WatchStream {
+    fn drop(&mut self) {
+        with_watches(|watches| watches.streams.close(self.key));
+    }
+}
+
+impl ThreadWatches {
+    fn time_to_timeout(&self) -> Option<Duration> {
+        let at = self.streams.poll_timeout()?;
+        Some(at.saturating_sub(self.origin.elapsed()))
+    }
+
+    /// Handles new views and timeouts. The streams of a corrupt member end.
+    fn poll(&mut self) {
+        let is_corrupt = self.streams.source().newest().refusal == Some(RequestError::Corrupt);
+        if is_corrupt {
+            self.streams.end();
+        }
+        self.streams.turn(self.origin.elapsed());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Wake, Waker};
+
+    use arc_swap::ArcSwap;
+    use metastore_core::mvcc::{Changes, Store};
+    use metastore_proto::etcdserverpb::PutRequest;
+
+    use super::*;
+    use crate::member::queue;
+
+    #[derive(Default)]
+    struct Count(AtomicUsize);
+
+    impl Wake for Count {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    fn published(store: &Store) -> Arc<Published> {
+        Arc::new(Published {
+            term: 7,
+            ..Published::at_start(store.view(), 0)
+        })
+    }
+
+    /// Reads all responses of a stream that are there, and counts them.
+    fn read(stream: &WatchStream, waker: &Waker) -> usize {
+        let mut cx = Context::from_waker(waker);
+        let mut count = 0;
+        while let Poll::Ready(Ok((_, term))) = stream.poll_next(&mut cx) {
+            assert_eq!(term, 7);
+            count += 1;
+        }
+        count
+    }
+
+    #[test]
+    fn a_stream_is_woken_for_a_view_that_another_stream_took() {
+        let mut store = Store::new();
+        let current = Arc::new(ArcSwap::new(published(&store)));
+        let (calls, _receiver) = queue::new();
+        let feed = ViewFeed::default();
+        let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
+        start(
+            MemberHandle::new(calls, Arc::clone(&current)),
+            feed.clone(),
+            settings,
+        );
+        let (one, other) = (WatchStream::open(), WatchStream::open());
+        let request = WatchCreateRequest {
+            key: b"a".to_vec(),
+            ..WatchCreateRequest::default()
+        };
+        let woken = [Arc::<Count>::default(), Arc::default()];
+        let [waker, other_waker] = woken.each_ref().map(|it| Waker::from(Arc::clone(it)));
+        for (stream, waker) in [(&one, &waker), (&other, &other_waker)] {
+            stream.create(&request);
+            assert_eq!(read(stream, waker), 1, "it was created");
+        }
+        let before = woken[1].0.load(Ordering::SeqCst);
+
+        let put = PutRequest {
+            key: b"a".to_vec(),
+            ..PutRequest::default()
+        };
+        store.put(&put, &mut Changes::new()).expect("a fair put");
+        let newest = published(&store);
+        current.store(Arc::clone(&newest));
+        feed.push(&newest);
+        // A stream that is read before the thread is woken takes the view.
+        assert_eq!(read(&one, &waker), 1);
+        feed.wake_for_views();
+        assert_eq!(woken[1].0.load(Ordering::SeqCst), before + 1);
+        assert_eq!(read(&other, &other_waker), 1);
+    }
+}

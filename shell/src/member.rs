@@ -1,0 +1,10 @@
+//! The thread that runs the core, and the queues to it and from it.
+
+pub(crate) mod compaction_hashes;
+pub(crate) mod driver;
+pub(crate) mod group_commit;
+pub(crate) mod handle;
+pub(crate) mod outbound_queue;
+pub(crate) mod pending_calls;
+pub(crate) mod queue;
+pub(crate) mod view_feed;

@@ -1,0 +1,153 @@
+//! Hashes of the last compactions, with which `HashKV` answers. Members are compared by them.
+//!
+//! The history that a hash covers is freed soon after the compaction. A hash reads all keys, so a thread of its own
+//! computes it; a client that asks earlier waits for it. The hashes live as long as the process.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+use metastore_core::mvcc::{COMPACTIONS_MAX, Compaction, View};
+use metastore_core::state::published::Published;
+use metastore_proto::etcdserverpb::HashKvResponse;
+
+use crate::background;
+
+/// The hashes of the last compactions; cloning gives another handle.
+#[derive(Clone, Default)]
+pub(crate) struct CompactionHashes(Arc<Mutex<VecDeque<Arc<CompactionHash>>>>);
+
+/// Records new compactions, on the member thread.
+pub(crate) struct CompactionHasher {
+    hashes: CompactionHashes,
+    to_hash: Sender<Weak<CompactionHash>>,
+}
+
+/// The hash of one compaction, once it is computed.
+struct CompactionHash {
+    compaction: Compaction,
+    /// The history as it was before the compaction, until it is hashed.
+    view: Mutex<Option<View>>,
+    hash: OnceLock<HashKvResponse>,
+}
+
+impl CompactionHashes {
+    /// Starts the thread that computes them.
+    pub(crate) fn spawn(&self) -> io::Result<CompactionHasher> {
+        let (to_hash, compactions) = channel::<Weak<CompactionHash>>();
+        background::spawn("hashes", move || compute_all(&compactions))?;
+        Ok(CompactionHasher {
+            hashes: self.clone(),
+            to_hash,
+        })
+    }
+
+    /// The hash of the compaction at this revision; `None` if it is not one of the last. It may take as long as reading
+    /// all keys.
+    pub(crate) fn get(&self, revision: i64) -> Option<HashKvResponse> {
+        let found = {
+            let all = self.lock();
+            let found = all.iter().find(|it| it.compaction.revision == revision);
+            Arc::clone(found?)
+        };
+        Some(*found.compute())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<CompactionHash>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Computes each hash that is still kept when its turn comes, until the member thread ends.
+fn compute_all(compactions: &Receiver<Weak<CompactionHash>>) {
+    while let Ok(compaction) = compactions.recv() {
+        if let Some(compaction) = compaction.upgrade() {
+            compaction.compute();
+        }
+    }
+}
+
+impl CompactionHasher {
+    /// Records the compactions that `now` is the first view to have. Call it before readers can see that view.
+    pub(crate) fn record(&self, before: &Published, now: &Published) {
+        if Arc::ptr_eq(&before.compactions, &now.compactions) {
+            return;
+        }
+        let seen = before.view.compact_revision();
+        let new = now.compactions.iter().filter(|it| it.revision > seen);
+        for compaction in new {
+            let hash = Arc::new(CompactionHash {
+                compaction: *compaction,
+                view: Mutex::new(Some(now.view.clone())),
+                hash: OnceLock::new(),
+            });
+            // If the thread has ended, the first client that asks computes the hash.
+            let _ = self.to_hash.send(Arc::downgrade(&hash));
+            let mut all = self.hashes.lock();
+            if all.len() == COMPACTIONS_MAX {
+                all.pop_front();
+            }
+            all.push_back(hash);
+        }
+    }
+}
+
+impl CompactionHash {
+    fn compute(&self) -> &HashKvResponse {
+        self.hash.get_or_init(|| {
+            let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+            let view = view.take().expect("a compaction is hashed once");
+            self.compaction.hash(&view)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_core::mvcc::{Changes, CompactionProgress, Store};
+    use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
+
+    use super::*;
+
+    fn published(store: &Store) -> Published {
+        Published {
+            compactions: Arc::clone(store.compactions()),
+            ..Published::at_start(store.view(), 0)
+        }
+    }
+
+    #[test]
+    fn the_hashes_of_the_last_ten_compactions_are_kept() {
+        let hashes = CompactionHashes::default();
+        let hasher = hashes.spawn().expect("a thread");
+        let mut store = Store::new();
+        let mut before = published(&store);
+        let mut expected = Vec::new();
+        for value in 0..12_i64 {
+            let put = PutRequest {
+                key: b"k".to_vec(),
+                value: value.to_be_bytes().to_vec(),
+                ..PutRequest::default()
+            };
+            store.put(&put, &mut Changes::new()).expect("a plain put");
+            let revision = store.revision();
+            expected.push(store.view().hash_kv(revision).expect("the newest"));
+            let request = CompactionRequest {
+                revision,
+                physical: true,
+            };
+            store.compact(&request).expect("a later boundary");
+            let now = published(&store);
+            hasher.record(&before, &now);
+            hasher.record(&now, &now);
+            before = now;
+            while store.remove_compacted(10) == CompactionProgress::More {}
+        }
+        for (number, expected) in expected.into_iter().enumerate() {
+            let found = hashes.get(expected.hash_revision);
+            assert_eq!(found, (number >= 2).then_some(expected), "{number}");
+        }
+        assert_eq!(hashes.get(0), None);
+    }
+}

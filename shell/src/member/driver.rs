@@ -1,0 +1,359 @@
+//! The loop on the member thread: wait for calls, give them to the core, perform its outputs, sleep until its next
+//! timeout.
+
+mod call_batch;
+
+use std::sync::Arc;
+use std::sync::mpsc::{Sender, SyncSender};
+use std::time::Instant;
+
+use arc_swap::ArcSwap;
+use metastore_core::api::command::Command;
+use metastore_core::api::error::RequestError;
+use metastore_core::api::response::{CommandResponse, MemberInfo};
+use metastore_core::member::Member;
+use metastore_core::member::Output;
+use metastore_core::member::{Input, Proposal};
+use metastore_core::raft::disk_op::DiskOp;
+use metastore_core::state::checkpoint::BadMetadata;
+use metastore_core::state::checkpoint::Checkpoint;
+use metastore_core::state::published::Published;
+
+use self::call_batch::CallBatch;
+use super::compaction_hashes::CompactionHasher;
+use super::group_commit::GroupCommit;
+use super::outbound_queue::{OutboundMessage, OutboundQueue};
+use super::pending_calls::{MemberResponse, ResponseQueue, Token};
+use super::queue::CallReceiver;
+use super::view_feed::ViewFeed;
+use crate::disk::log_thread::LogOp;
+
+/// The tokens of the driver's own requests; no connection thread has them.
+const PUBLISH_TOKEN: u64 = u64::MAX;
+const STEP_DOWN_TOKEN: u64 = u64::MAX - 1;
+
+/// Everything that the member thread owns or sends to.
+pub(crate) struct Driver {
+    pub(crate) member: Member,
+    pub(crate) calls: CallReceiver,
+    pub(crate) log: SyncSender<LogOp>,
+    pub(crate) checkpoints: SyncSender<Checkpoint>,
+    pub(crate) published: Arc<ArcSwap<Published>>,
+    /// Drops replaced views on another thread: freeing a large tree would delay the next write.
+    pub(crate) replaced: Sender<Arc<Published>>,
+    /// One for each connection thread, and so are the view feeds.
+    pub(crate) response_queues: Vec<ResponseQueue>,
+    pub(crate) view_feeds: Vec<ViewFeed>,
+    pub(crate) outbound_queue: OutboundQueue,
+    /// Messages to other members that are not queued yet.
+    pub(crate) outbound: Vec<OutboundMessage>,
+    /// The members that the thread of the peer connections knows.
+    pub(crate) members: Arc<[MemberInfo]>,
+    /// Told when leadership is transferred, or cannot be.
+    pub(crate) stepping_down: Option<Sender<()>>,
+    /// Why the loop ends before its next wait.
+    pub(crate) exit: Option<DriverExit>,
+    pub(crate) group_commit: GroupCommit,
+    pub(crate) compaction_hasher: CompactionHasher,
+    /// Zero of the member's time.
+    pub(crate) origin: Instant,
+    pub(crate) publish: PublishAttributes,
+}
+
+/// The request that publishes this member's name and client URLs to the cluster, when the member starts.
+pub(crate) struct PublishAttributes {
+    command: Command,
+    proposed: bool,
+    committed: bool,
+    /// Told when the request is committed, and this member votes if it is to vote.
+    ready: Option<SyncSender<Readiness>>,
+}
+
+/// The place where views are published, or the reason why the member cannot start. Sent when the member starts, and
+/// again when it is ready.
+pub(crate) type Readiness = Result<Arc<ArcSwap<Published>>, BadMetadata>;
+
+impl PublishAttributes {
+    pub(crate) fn new(command: Command, ready: SyncSender<Readiness>) -> Self {
+        Self {
+            command,
+            proposed: false,
+            committed: false,
+            ready: Some(ready),
+        }
+    }
+}
+
+/// Why the loop ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum DriverExit {
+    /// The server stops.
+    Stopped,
+    /// The log cannot be written any more, so nothing more can be acknowledged.
+    LogFailed(String),
+    /// The member was removed from the cluster.
+    Removed,
+    /// The member has applied this entry, and its leader has another one or none.
+    Diverged {
+        /// The leader.
+        leader: u64,
+        /// The index of the entry.
+        index: u64,
+    },
+}
+
+/// Responses that are not queued yet, by connection thread.
+type Responses = [Vec<(Token, MemberResponse)>];
+
+impl Driver {
+    /// Runs until the server stops, the disk fails, or the member may not go on.
+    pub(crate) fn run(mut self) -> DriverExit {
+        let mut responses: Vec<_> = self.response_queues.iter().map(|_| Vec::new()).collect();
+        self.perform_outputs(&mut responses);
+        loop {
+            self.publish_attributes(&mut responses);
+            // Checked before the wait: the log may say from the start that this member was removed, and then no call
+            // may ever come.
+            if let Some(exit) = self.exit.take() {
+                return exit;
+            }
+            let mut batch = self.receive();
+            if let Some(done) = batch.stepping_down.take() {
+                self.stepping_down = Some(done);
+            }
+            if let Some(up_to) = batch.synced_to {
+                self.group_commit.synced(up_to);
+            }
+            if let Some(reason) = batch.log_failure {
+                return DriverExit::LogFailed(reason);
+            }
+            if batch.stop {
+                return DriverExit::Stopped;
+            }
+            for inputs in batch.inputs.into_inputs() {
+                for input in inputs {
+                    self.member.handle(self.origin.elapsed(), input);
+                    self.collect_outputs(&mut responses);
+                }
+                self.flush(&mut responses);
+            }
+        }
+    }
+
+    /// Proposes this member's attributes as soon as there is a leader.
+    fn publish_attributes(&mut self, responses: &mut Responses) {
+        if self.publish.proposed
+            || self.publish.committed
+            || self.member.published().leader.is_none()
+        {
+            return;
+        }
+        self.publish.proposed = true;
+        let proposal = Proposal {
+            token: PUBLISH_TOKEN,
+            command: self.publish.command.clone(),
+        };
+        self.member
+            .handle(self.origin.elapsed(), Input::Propose(vec![proposal]));
+        self.perform_outputs(responses);
+    }
+
+    /// Success means that this member has a leader and all its data. After a failure the proposal is repeated.
+    fn attributes_published(&mut self, result: &Result<CommandResponse, RequestError>) {
+        self.publish.proposed = false;
+        if result.is_ok() {
+            self.publish.committed = true;
+            tracing::info!("published local member to cluster through raft");
+            self.report_ready();
+        }
+    }
+
+    /// Reports ready only once this member votes: operators often remove another member next.
+    fn report_ready(&mut self) {
+        if self.publish.committed
+            && self.publish.ready.is_some()
+            && self.member.votes_if_it_should()
+            && let Some(ready) = self.publish.ready.take()
+        {
+            // The start may have stopped waiting.
+            let _ = ready.send(Ok(Arc::clone(&self.published)));
+        }
+    }
+
+    /// Waits for calls, or for the member's next timeout.
+    fn receive(&mut self) -> CallBatch {
+        let timeout = self
+            .member
+            .poll_timeout()
+            .map(|at| at.saturating_sub(self.origin.elapsed()));
+        let leads = self.member.published().leader == Some(self.member.id());
+        let mode = self.group_commit.proposal_mode(leads, Instant::now());
+        let mut batch = CallBatch::default();
+        for call in self.calls.receive(timeout, mode) {
+            batch.add(call);
+        }
+        batch
+    }
+
+    /// Performs the member's outputs and wakes the threads that they concern.
+    fn perform_outputs(&mut self, responses: &mut Responses) {
+        self.collect_outputs(responses);
+        self.flush(responses);
+    }
+
+    /// Performs the member's outputs, but wakes no other thread yet.
+    fn collect_outputs(&mut self, responses: &mut Responses) {
+        let mut respond = |token: u64, response| {
+            let token = Token::from_raw(token);
+            responses[token.thread()].push((token, response));
+        };
+        while let Some(output) = self.member.poll_output() {
+            match output {
+                Output::Disk(op) => self.perform_disk(op),
+                Output::Publish(published) => self.publish_view(published),
+                Output::Answer { token, answer } => match token {
+                    PUBLISH_TOKEN => self.attributes_published(&answer),
+                    token => respond(token, MemberResponse::Proposed(answer)),
+                },
+                Output::Compacted { revision } => {
+                    tracing::info!(compact_revision = revision, "finished scheduled compaction");
+                }
+                Output::LeaseResponse { token, answer } => {
+                    respond(token, MemberResponse::Lease(answer));
+                }
+                Output::ReadIndexReached { tokens, result } => {
+                    for token in tokens {
+                        respond(token, MemberResponse::ReadIndex(result.clone()));
+                    }
+                }
+                Output::Send { to, message } => self.outbound.push(OutboundMessage { to, message }),
+                Output::MembershipAnswer { token, answer } => {
+                    respond(token, MemberResponse::Membership(answer));
+                }
+                Output::TransferAnswer { token, answer } => match token {
+                    STEP_DOWN_TOKEN => self.stepped_down(&answer),
+                    token => respond(token, MemberResponse::Transfer(answer)),
+                },
+                Output::Removed => self.exit = Some(DriverExit::Removed),
+                Output::Diverged { leader, index } => {
+                    self.exit = Some(DriverExit::Diverged { leader, index });
+                }
+                Output::Corrupt { index, by_majority } => log_corruption(index, by_majority),
+                Output::CorruptionCleared => tracing::warn!(
+                    "a majority has the same data as this member, which serves again"
+                ),
+            }
+        }
+    }
+
+    /// Makes a view the one that readers see.
+    fn publish_view(&mut self, published: Arc<Published>) {
+        self.log_leader_change(&published);
+        self.compaction_hasher
+            .record(&self.published.load(), &published);
+        let replaced = self.published.swap(Arc::clone(&published));
+        self.view_feeds
+            .iter()
+            .for_each(|feed| feed.push(&published));
+        // At the very end the dropping thread is gone, and the view is dropped here.
+        let _ = self.replaced.send(replaced);
+        self.update_members(&published.members);
+        self.report_ready();
+    }
+
+    /// Queues what was collected, and wakes each thread that it concerns once.
+    fn flush(&mut self, responses: &mut Responses) {
+        self.outbound_queue.push(&mut self.outbound);
+        self.view_feeds.iter().for_each(ViewFeed::wake_for_views);
+        for (queue, batch) in self.response_queues.iter().zip(responses) {
+            if !batch.is_empty() {
+                queue.push(batch);
+            }
+        }
+    }
+
+    fn stepped_down(&mut self, result: &Result<(), RequestError>) {
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot hand over leadership before stopping");
+        }
+        if let Some(done) = self.stepping_down.take() {
+            // The stop may have stopped waiting.
+            let _ = done.send(());
+        }
+    }
+
+    /// Logs a change of leaders in etcd's words, which tools look for.
+    fn log_leader_change(&self, published: &Published) {
+        let before = self.published.load();
+        if before.leader == published.leader {
+            return;
+        }
+        let (id, term) = (self.member.id(), published.term);
+        if published.leader == Some(id) {
+            tracing::info!("{id:x} became leader at term {term}");
+        }
+        match (published.leader, before.leader) {
+            (Some(leader), None) => {
+                tracing::info!("raft.node: {id:x} elected leader {leader:x} at term {term}");
+            }
+            (Some(leader), Some(old)) => tracing::info!(
+                "raft.node: {id:x} changed leader from {old:x} to {leader:x} at term {term}"
+            ),
+            (None, Some(old)) => {
+                tracing::warn!("raft.node: {id:x} lost leader {old:x} at term {term}");
+            }
+            (None, None) => {}
+        }
+    }
+
+    /// Tells the thread of the peer connections when the members have changed.
+    fn update_members(&mut self, members: &Arc<[MemberInfo]>) {
+        if !Arc::ptr_eq(members, &self.members) && !members.is_empty() {
+            self.members = Arc::clone(members);
+            self.outbound_queue.set_members(Arc::clone(members));
+        }
+    }
+
+    fn perform_disk(&mut self, op: DiskOp) {
+        // A send fails only after the receiving thread has failed. That thread has reported its failure in a call,
+        // which ends this loop.
+        let sent = match op {
+            DiskOp::Write {
+                ticket,
+                records,
+                sync,
+            } => {
+                if sync {
+                    self.group_commit.sync_started(ticket, Instant::now());
+                }
+                let write = LogOp::Write {
+                    ticket,
+                    records,
+                    sync,
+                };
+                self.log.send(write).is_ok()
+            }
+            DiskOp::DropCovered { index } => self.log.send(LogOp::DropCovered { index }).is_ok(),
+            DiskOp::Checkpoint(checkpoint) => self.checkpoints.send(checkpoint).is_ok(),
+        };
+        if !sent {
+            tracing::debug!("a disk thread has ended");
+        }
+    }
+}
+
+/// Logs that this member's data differ from those of the others, and what to do.
+fn log_corruption(index: u64, by_majority: bool) {
+    match by_majority {
+        true => tracing::error!(
+            index,
+            "this member's data differ from those of the others; it serves no data any more. \
+             Remove it from the cluster, delete its data directory, and add it anew"
+        ),
+        false => tracing::error!(
+            index,
+            "this member's data differ from its leader's, and no majority says which are right; it refuses writes and \
+             linearizable reads. Start the other members, and keep its data directory until they agree"
+        ),
+    }
+}

@@ -1,0 +1,114 @@
+//! Group commit: how long proposals wait for a sync of the log, so that more of them share the next one.
+
+use std::time::{Duration, Instant};
+
+use super::queue::ProposalMode;
+
+/// Which syncs of the log are in progress.
+///
+/// A leader defers proposals during a sync: they can be written only when it is done, and a larger batch costs less. It
+/// never defers them for longer than [`DEFER_MAX`]. That bound holds for one sync, since other members may have faster
+/// disks, and for several syncs in a row, since messages of other members can start one after the other without a
+/// pause.
+#[derive(Debug)]
+pub(crate) struct GroupCommit {
+    /// The ticket of the last write that needs a sync.
+    last_started: u64,
+    /// The ticket of the last write that is synced.
+    last_synced: u64,
+    /// Since when proposals are deferred.
+    deferring_since: Instant,
+    /// Whether deferred proposals may still be in the queue.
+    deferred: bool,
+}
+
+/// How long a leader defers proposals.
+const DEFER_MAX: Duration = Duration::from_millis(3);
+
+impl GroupCommit {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            last_started: 0,
+            last_synced: 0,
+            deferring_since: now,
+            deferred: false,
+        }
+    }
+
+    /// Notes that the log was given a write that needs a sync.
+    pub(crate) fn sync_started(&mut self, ticket: u64, now: Instant) {
+        if !self.sync_in_progress() && !self.deferred {
+            self.deferring_since = now;
+        }
+        self.last_started = ticket;
+    }
+
+    /// Notes that all writes up to this one are durable.
+    pub(crate) fn synced(&mut self, up_to: u64) {
+        self.last_synced = up_to;
+    }
+
+    /// How to treat proposals when calls are received next.
+    pub(crate) fn proposal_mode(&mut self, leads: bool, now: Instant) -> ProposalMode {
+        let waited = now.saturating_duration_since(self.deferring_since);
+        let mode = match self.sync_in_progress() {
+            false => ProposalMode::Wake,
+            true if leads && waited < DEFER_MAX => ProposalMode::Defer,
+            true => ProposalMode::Piggyback,
+        };
+        self.deferred = mode == ProposalMode::Defer;
+        mode
+    }
+
+    fn sync_in_progress(&self) -> bool {
+        self.last_started > self.last_synced
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SYNC: Duration = Duration::from_micros(300);
+
+    #[test]
+    fn during_a_sync_a_leader_defers_proposals_and_a_follower_takes_them_with_other_calls() {
+        let now = Instant::now();
+        let mut commit = GroupCommit::new(now);
+        assert_eq!(commit.proposal_mode(true, now), ProposalMode::Wake);
+        commit.sync_started(1, now);
+        assert_eq!(commit.proposal_mode(false, now), ProposalMode::Piggyback);
+        assert_eq!(commit.proposal_mode(true, now), ProposalMode::Defer);
+        commit.synced(1);
+        assert_eq!(commit.proposal_mode(true, now + SYNC), ProposalMode::Wake);
+        let second = now + DEFER_MAX;
+        commit.sync_started(2, second);
+        assert_eq!(commit.proposal_mode(true, second), ProposalMode::Defer);
+        let late = now + 2 * DEFER_MAX;
+        assert_eq!(commit.proposal_mode(true, late), ProposalMode::Piggyback);
+    }
+
+    #[test]
+    fn proposals_are_taken_in_time_even_if_each_sync_is_followed_by_another() {
+        let mut now = Instant::now();
+        let mut commit = GroupCommit::new(now);
+        let mut taken_at = now;
+        let mut deferred = 0;
+        commit.sync_started(0, now);
+        for ticket in 1..1000 {
+            // The end of the last sync is taken together with a message that is written at once.
+            commit.synced(ticket - 1);
+            commit.sync_started(ticket, now);
+            match commit.proposal_mode(true, now) {
+                ProposalMode::Defer => deferred += 1,
+                ProposalMode::Wake | ProposalMode::Piggyback => taken_at = now,
+            }
+            assert!(now - taken_at <= DEFER_MAX + SYNC);
+            now += SYNC;
+        }
+        assert!(
+            deferred > 800,
+            "they are deferred most of the time: {deferred}"
+        );
+    }
+}

@@ -1,0 +1,80 @@
+//! Messages to other members, on their way from the member thread to the thread of the peer connections.
+
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+
+use metastore_core::api::response::MemberInfo;
+use metastore_core::raft::PeerMessage;
+
+/// A message and the member it is for.
+pub(crate) struct OutboundMessage {
+    pub(crate) to: u64,
+    pub(crate) message: PeerMessage,
+}
+
+/// The queue to the thread of the peer connections; cloning gives another handle.
+///
+/// It has no bound of its own: the thread empties it at once, and returns what it cannot send.
+#[derive(Clone, Default)]
+pub(crate) struct OutboundQueue(Arc<Mutex<OutboundBatch>>);
+
+/// What was queued since the last time.
+#[derive(Default)]
+pub(crate) struct OutboundBatch {
+    pub(crate) messages: Vec<OutboundMessage>,
+    /// The members, if they have changed.
+    pub(crate) members: Option<Arc<[MemberInfo]>>,
+    closed: bool,
+    waker: Option<Waker>,
+}
+
+impl OutboundQueue {
+    /// Queues messages and wakes the thread once.
+    pub(crate) fn push(&self, messages: &mut Vec<OutboundMessage>) {
+        if messages.is_empty() {
+            return;
+        }
+        self.update(|batch| batch.messages.append(messages));
+    }
+
+    /// Tells the thread who the members are and at which URLs they listen.
+    pub(crate) fn set_members(&self, members: Arc<[MemberInfo]>) {
+        self.update(|batch| batch.members = Some(members));
+    }
+
+    /// Ends the thread.
+    pub(crate) fn close(&self) {
+        self.update(|batch| batch.closed = true);
+    }
+
+    /// Waits for a batch; `None` once the queue is closed.
+    pub(crate) async fn take(&self) -> Option<OutboundBatch> {
+        poll_fn(|cx| {
+            let mut batch = self.lock();
+            if batch.closed {
+                return Poll::Ready(None);
+            }
+            if batch.messages.is_empty() && batch.members.is_none() {
+                batch.waker = Some(cx.waker().clone());
+                return Poll::Pending;
+            }
+            Poll::Ready(Some(std::mem::take(&mut *batch)))
+        })
+        .await
+    }
+
+    fn update(&self, change: impl FnOnce(&mut OutboundBatch)) {
+        let mut batch = self.lock();
+        change(&mut batch);
+        let waker = batch.waker.take();
+        drop(batch);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, OutboundBatch> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,298 @@
+//! The queue of calls to the member thread, and when the thread is woken for them.
+//!
+//! While the log is being synced a proposal cannot be written: the next write has to wait for this one. So proposals do
+//! not wake the member thread then. It takes them all when the sync is done, which saves a context switch per proposal
+//! and makes batches as large as possible, at no cost in latency. A leader leaves proposals in the queue even when it
+//! is woken for something else, because each batch costs every member a sync and a few messages.
+
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use metastore_core::raft::PeerMessage;
+
+use super::handle::MemberCall;
+
+/// Calls that may wait; one more is rejected.
+pub(crate) const CALLS_MAX: usize = 8192;
+
+/// Bytes of peer messages that may wait. What other members may have in flight is less. This bound holds also while the
+/// member thread takes nothing.
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// The sending end; cloning copies a pointer.
+#[derive(Clone)]
+pub(crate) struct CallQueue(Arc<QueueState>);
+
+/// The receiving end, for one thread.
+pub(crate) struct CallReceiver(Arc<QueueState>);
+
+/// How the receiver treats queued proposals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProposalMode {
+    /// Proposals wake the receiver.
+    Wake,
+    /// Proposals do not wake the receiver, and are taken together with other calls.
+    Piggyback,
+    /// Proposals stay in the queue while other calls are taken, until a timeout.
+    Defer,
+}
+
+/// Why a call was not queued.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum QueueError {
+    /// [`CALLS_MAX`] calls wait.
+    Full,
+    /// The member thread has ended.
+    Closed,
+}
+
+#[derive(Default)]
+struct QueueState {
+    queued: Mutex<QueuedCalls>,
+    /// [`AWAKE`], or what the receiver sleeps for.
+    sleep_state: AtomicU8,
+    receiver: OnceLock<Thread>,
+    /// How often the receiver has taken calls.
+    receive_count: AtomicU64,
+    /// Bytes of the peer messages that came since the receiver last took calls.
+    message_bytes: AtomicUsize,
+}
+
+#[derive(Default)]
+struct QueuedCalls {
+    calls: Vec<MemberCall>,
+    closed: bool,
+}
+
+/// The receiver runs, and will look at the queue before it sleeps.
+const AWAKE: u8 = 0;
+/// The receiver sleeps until there is any call.
+const FOR_ANY_CALL: u8 = 1;
+/// The receiver sleeps until there is an urgent call.
+const FOR_URGENT_CALL: u8 = 2;
+
+/// A new queue.
+pub(crate) fn new() -> (CallQueue, CallReceiver) {
+    let state = Arc::<QueueState>::default();
+    (CallQueue(Arc::clone(&state)), CallReceiver(state))
+}
+
+impl CallQueue {
+    /// Queues a client's call, unless too many wait.
+    pub(crate) fn try_send(&self, call: MemberCall) -> Result<(), QueueError> {
+        self.push(call, CALLS_MAX)
+    }
+
+    /// Queues a call of another thread of the server. There are few of these, so they have no bound.
+    pub(crate) fn send(&self, call: MemberCall) -> Result<(), QueueError> {
+        self.push(call, usize::MAX)
+    }
+
+    /// Queues messages of another member, which have this size in bytes.
+    pub(crate) fn send_messages(
+        &self,
+        from: u64,
+        messages: Vec<PeerMessage>,
+        bytes: usize,
+    ) -> Result<(), QueueError> {
+        self.0.message_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.send(MemberCall::Messages { from, messages })
+    }
+
+    /// Whether no more messages should be read from connections until some are taken.
+    pub(crate) fn has_too_many_messages(&self) -> bool {
+        self.0.message_bytes.load(Ordering::Relaxed) >= MESSAGE_BYTES_MAX
+    }
+
+    /// How often the receiver has taken calls. It grows for as long as the member thread works, since the thread also
+    /// wakes at each timeout of the member.
+    pub(crate) fn receive_count(&self) -> u64 {
+        self.0.receive_count.load(Ordering::Relaxed)
+    }
+
+    fn push(&self, call: MemberCall, calls_max: usize) -> Result<(), QueueError> {
+        let urgent = call.is_urgent();
+        let mut queued = self.0.lock();
+        if queued.closed {
+            return Err(QueueError::Closed);
+        }
+        if queued.calls.len() >= calls_max {
+            return Err(QueueError::Full);
+        }
+        queued.calls.push(call);
+        drop(queued);
+        let sleep_state = self.0.sleep_state.load(Ordering::SeqCst);
+        if (sleep_state == FOR_ANY_CALL || (sleep_state == FOR_URGENT_CALL && urgent))
+            && self.0.sleep_state.swap(AWAKE, Ordering::SeqCst) != AWAKE
+            && let Some(receiver) = self.0.receiver.get()
+        {
+            receiver.unpark();
+        }
+        Ok(())
+    }
+}
+
+impl CallReceiver {
+    /// Waits for calls and takes them all; with [`ProposalMode::Defer`] all but the proposals. After `timeout` it takes
+    /// whatever is queued, which may be nothing.
+    pub(crate) fn receive(&self, timeout: Option<Duration>, mode: ProposalMode) -> Vec<MemberCall> {
+        let receiver = self.0.receiver.get_or_init(thread::current);
+        debug_assert_eq!(receiver.id(), thread::current().id(), "one thread receives");
+        let deadline = timeout.map(|timeout| Instant::now() + timeout);
+        let sleep_state = match mode {
+            ProposalMode::Wake => FOR_ANY_CALL,
+            ProposalMode::Piggyback | ProposalMode::Defer => FOR_URGENT_CALL,
+        };
+        loop {
+            // The state is stored before the queue is checked: either a sender sees the state, or its call is seen
+            // here.
+            self.0.sleep_state.store(sleep_state, Ordering::SeqCst);
+            let mut queued = self.0.lock();
+            if queued.wakes_receiver(mode) {
+                return self.0.take(&mut queued, mode);
+            }
+            drop(queued);
+            match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
+                None => thread::park(),
+                Some(left) if left.is_zero() => {
+                    return self.0.take(&mut self.0.lock(), ProposalMode::Wake);
+                }
+                Some(left) => thread::park_timeout(left),
+            }
+        }
+    }
+}
+
+impl QueuedCalls {
+    fn wakes_receiver(&self, mode: ProposalMode) -> bool {
+        match mode {
+            ProposalMode::Wake => !self.calls.is_empty(),
+            ProposalMode::Piggyback | ProposalMode::Defer => {
+                self.calls.iter().any(MemberCall::is_urgent)
+            }
+        }
+    }
+}
+
+impl Drop for CallReceiver {
+    fn drop(&mut self) {
+        let mut queued = self.0.lock();
+        queued.closed = true;
+        queued.calls.clear();
+    }
+}
+
+impl QueueState {
+    fn take(&self, queued: &mut QueuedCalls, mode: ProposalMode) -> Vec<MemberCall> {
+        self.sleep_state.store(AWAKE, Ordering::SeqCst);
+        self.receive_count.fetch_add(1, Ordering::Relaxed);
+        self.message_bytes.store(0, Ordering::Relaxed);
+        match mode {
+            ProposalMode::Wake | ProposalMode::Piggyback => std::mem::take(&mut queued.calls),
+            ProposalMode::Defer => queued
+                .calls
+                .extract_if(.., |call| call.is_urgent())
+                .collect(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueuedCalls> {
+        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_core::api::command::{MemberAttributes, Request};
+
+    use super::super::pending_calls::Token;
+    use super::*;
+
+    fn proposal() -> MemberCall {
+        MemberCall::Propose(
+            Token::from_raw(1),
+            Request::Publish(MemberAttributes::default()).into(),
+        )
+    }
+
+    fn log_written() -> MemberCall {
+        MemberCall::Written {
+            up_to: 1,
+            result: Ok(()),
+        }
+    }
+
+    #[test]
+    fn a_proposal_waits_for_the_sync_and_is_taken_with_its_confirmation() {
+        let (queue, receiver) = new();
+        queue.try_send(proposal()).expect("there is room");
+        queue.send(log_written()).expect("there is room");
+        assert_eq!(receiver.receive(None, ProposalMode::Piggyback).len(), 2);
+    }
+
+    #[test]
+    fn a_deferred_proposal_is_taken_by_the_next_call_that_takes_proposals() {
+        let (queue, receiver) = new();
+        queue.try_send(proposal()).expect("there is room");
+        queue.send(log_written()).expect("there is room");
+        queue.try_send(proposal()).expect("there is room");
+        let received = receiver.receive(None, ProposalMode::Defer);
+        assert!(matches!(received[..], [MemberCall::Written { .. }]));
+        assert_eq!(receiver.receive(None, ProposalMode::Wake).len(), 2);
+    }
+
+    #[test]
+    fn after_a_timeout_every_queued_call_is_taken() {
+        let (queue, receiver) = new();
+        let timeout = Some(Duration::from_millis(5));
+        queue.try_send(proposal()).expect("there is room");
+        assert_eq!(receiver.receive(timeout, ProposalMode::Defer).len(), 1);
+        assert!(receiver.receive(timeout, ProposalMode::Wake).is_empty());
+    }
+
+    #[test]
+    fn too_many_bytes_of_messages_wait_until_the_receiver_takes_them() {
+        let (queue, receiver) = new();
+        queue
+            .send_messages(2, vec![], MESSAGE_BYTES_MAX - 1)
+            .expect("there is room");
+        assert!(!queue.has_too_many_messages());
+        queue.send_messages(3, vec![], 1).expect("there is room");
+        assert!(queue.has_too_many_messages());
+        assert_eq!(receiver.receive(None, ProposalMode::Piggyback).len(), 2);
+        assert!(!queue.has_too_many_messages());
+    }
+
+    #[test]
+    fn a_sleeping_receiver_is_woken_only_by_the_calls_that_it_sleeps_for() {
+        let (queue, receiver) = new();
+        let receiving = thread::spawn(move || {
+            (
+                receiver.receive(None, ProposalMode::Piggyback).len(),
+                receiver.receive(None, ProposalMode::Wake).len(),
+            )
+        });
+        thread::sleep(Duration::from_millis(20));
+        queue.try_send(proposal()).expect("there is room");
+        thread::sleep(Duration::from_millis(20));
+        assert!(!receiving.is_finished());
+        queue.send(log_written()).expect("there is room");
+        thread::sleep(Duration::from_millis(20));
+        queue.try_send(proposal()).expect("there is room");
+        assert_eq!(receiving.join().expect("no panic"), (2, 1));
+    }
+
+    #[test]
+    fn a_full_queue_rejects_proposals_and_takes_calls_of_the_server() {
+        let (queue, receiver) = new();
+        for _ in 0..CALLS_MAX {
+            queue.try_send(proposal()).expect("there is room");
+        }
+        assert_eq!(queue.try_send(proposal()), Err(QueueError::Full));
+        assert_eq!(queue.send(log_written()), Ok(()));
+        drop(receiver);
+        assert_eq!(queue.send(log_written()), Err(QueueError::Closed));
+    }
+}

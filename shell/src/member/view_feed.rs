@@ -1,0 +1,96 @@
+//! Published views on their way to the watchers of one connection thread.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use metastore_core::state::published::Published;
+use metastore_core::watch::ViewQueue;
+use tokio::sync::Notify;
+
+/// Carries views from the member thread to one connection thread; cloning gives another handle.
+#[derive(Clone, Default)]
+pub(crate) struct ViewFeed(Arc<FeedState>);
+
+#[derive(Default)]
+struct FeedState {
+    /// Whether the thread has watchers.
+    subscribed: AtomicBool,
+    /// Whether `views` has any. It saves taking the lock.
+    has_views: AtomicBool,
+    views: Mutex<ViewQueue>,
+    wakeup: Notify,
+}
+
+impl ViewFeed {
+    /// Queues a view if the thread has subscribed. Call it only after readers can see the view.
+    pub(crate) fn push(&self, published: &Arc<Published>) {
+        if !self.0.subscribed.load(Ordering::SeqCst) {
+            return;
+        }
+        let mut views = self.lock();
+        views.put(published);
+        self.0.has_views.store(true, Ordering::SeqCst);
+    }
+
+    /// Wakes the thread if it has views to take.
+    pub(crate) fn wake_for_views(&self) {
+        if self.0.has_views.load(Ordering::SeqCst) {
+            self.wake();
+        }
+    }
+
+    /// Wakes the thread.
+    pub(crate) fn wake(&self) {
+        self.0.wakeup.notify_one();
+    }
+
+    /// Subscribes the thread to views, or ends that. Every view that is published after the subscription arrives.
+    pub(crate) fn subscribe(&self, subscribed: bool) {
+        self.0.subscribed.store(subscribed, Ordering::SeqCst);
+        if !subscribed {
+            *self.lock() = ViewQueue::default();
+            self.0.has_views.store(false, Ordering::SeqCst);
+        }
+    }
+
+    /// Takes all queued views, oldest first.
+    pub(crate) fn take(&self) -> Vec<Arc<Published>> {
+        if !self.0.has_views.load(Ordering::SeqCst) {
+            return Vec::new();
+        }
+        let mut views = self.lock();
+        self.0.has_views.store(false, Ordering::SeqCst);
+        views.take()
+    }
+
+    /// Returns when the thread was woken since the last call.
+    pub(crate) async fn woken(&self) {
+        self.0.wakeup.notified().await;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ViewQueue> {
+        self.0.views.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_core::mvcc::Store;
+
+    use super::*;
+
+    #[test]
+    fn only_a_subscribed_thread_gets_views() {
+        let published = Arc::new(Published::at_start(Store::new().view(), 0));
+        let feed = ViewFeed::default();
+        feed.push(&published);
+        assert!(feed.take().is_empty(), "it has not subscribed");
+        feed.subscribe(true);
+        feed.push(&published);
+        assert_eq!(feed.take().len(), 1);
+        assert!(feed.take().is_empty());
+        feed.push(&published);
+        feed.subscribe(false);
+        assert!(feed.take().is_empty(), "the subscription has ended");
+    }
+}

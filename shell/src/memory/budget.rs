@@ -1,0 +1,86 @@
+//! Divides the memory between the state and the log.
+//!
+//! The state may need its memory twice: a member that lags receives a snapshot beside its own state, and a reader or a
+//! checkpoint keeps what compactions free and writes replace. The log needs its memory beside that, and at a start
+//! twice: as bytes, and as entries.
+
+use metastore_core::config::{MemberConfig, MemberLimits};
+
+use super::{MemoryLimit, find_limit};
+
+/// How much memory the state and the log may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MemoryBudget {
+    /// Bytes for the state, more than 0; `None` if no limit is known.
+    pub(crate) state_bytes: Option<u64>,
+    /// Bytes of the log after the last checkpoint, and of the log in memory. They are more if the state is large.
+    pub(crate) log_bytes: u64,
+}
+
+impl MemoryBudget {
+    /// Finds the limit of this process, and logs the result.
+    pub(crate) fn find() -> Self {
+        let Some(limit) = find_limit() else {
+            tracing::warn!(
+                "found no limit on the memory of this process: nothing is refused for want of memory"
+            );
+            return Self::unlimited();
+        };
+        let budget = Self::within(&limit);
+        let for_keys = budget.state_bytes.unwrap_or_default();
+        match for_keys > LOW_BYTES {
+            true => {
+                tracing::info!(limit = limit.bytes, set_by = %limit.source, for_keys, "found how much memory this server may use")
+            }
+            false => tracing::warn!(
+                limit = limit.bytes,
+                set_by = %limit.source,
+                for_keys,
+                "this server may use so little memory that hardly anything can be stored; raise the limit"
+            ),
+        }
+        budget
+    }
+
+    /// The settings of a member that keeps to this budget.
+    pub(crate) fn apply_to(self, settings: MemberConfig) -> MemberConfig {
+        let held = usize::try_from(self.log_bytes).unwrap_or(usize::MAX);
+        MemberConfig {
+            checkpoint_log_bytes: settings.checkpoint_log_bytes.min(self.log_bytes),
+            limits: MemberLimits {
+                log_bytes_held_max: settings.limits.log_bytes_held_max.min(held),
+                ..settings.limits
+            },
+            ..settings
+        }
+    }
+
+    fn unlimited() -> Self {
+        Self {
+            state_bytes: None,
+            log_bytes: LOG_BYTES_MAX,
+        }
+    }
+
+    pub(super) fn within(limit: &MemoryLimit) -> Self {
+        let log_bytes = (limit.usable() / 16).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX);
+        let rest = limit.usable().saturating_sub(PROGRAM_BYTES + 2 * log_bytes);
+        // A third, because the state needs it twice, and the allocator adds to that. Measured with values of 16 bytes
+        // to 100 kB.
+        Self {
+            state_bytes: Some((rest / 3).max(1)),
+            log_bytes,
+        }
+    }
+}
+
+/// Bytes of a server without data but with some clients.
+const PROGRAM_BYTES: u64 = 64 << 20;
+
+/// The limits of the log's share, in bytes. With more, starts would only be slower; with less, checkpoints would never
+/// end.
+const LOG_BYTES_MAX: u64 = 64 << 20;
+const LOG_BYTES_MIN: u64 = 4 << 20;
+
+/// With less than this for keys, a warning is logged.
+const LOW_BYTES: u64 = 16 << 20;

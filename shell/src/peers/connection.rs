@@ -1,0 +1,461 @@
+//! Keeps the two connections to one member.
+//!
+//! A connection that broke is noticed at once. A connection whose packets vanish is noticed by missing
+//! acknowledgements: then other attempts begin beside it, and the first one that the receiver accepts replaces it. So a
+//! network that works again is used at once, and not only when the back-off of the system ends.
+//!
+//! A message that finds no connection for half an election timeout is returned to the member thread as undelivered.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::body::{Body, Incoming};
+use metastore_core::raft::PeerMessage;
+use metastore_proto::peer::Receipt;
+use prost::Message;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+
+use super::LocalMember;
+use super::connectivity::PeerConnectivity;
+use super::dial::{self, AcceptedStream, DialError};
+use super::frame::FrameDecoder;
+use super::handshake::Handshake;
+use super::local_task::LocalTask;
+use super::send_queue::{SendQueue, SharedSendQueue};
+use crate::config::Url;
+use crate::logging::rate_limit::LogRateLimit;
+use crate::member::handle::MemberCall;
+use crate::member::queue::CallQueue;
+use crate::transport::socket::Stream;
+
+/// The connections to one member. Dropping it closes them.
+pub(super) struct PeerConnections {
+    urgent: SharedSendQueue,
+    bulk: SharedSendQueue,
+    shared: Rc<SharedPeer>,
+    _tasks: [LocalTask; 2],
+}
+
+/// What both connections to a member share.
+struct SharedPeer {
+    local: LocalMember,
+    id: u64,
+    calls: CallQueue,
+    connectivity: PeerConnectivity,
+    urls: RefCell<Vec<Url>>,
+    /// Each connection has a permit, from the first attempt to its end.
+    permits: RefCell<Arc<Semaphore>>,
+    /// Counts how often the urgent connection was lost or replaced, or the URLs changed. After that the bulk connection
+    /// is suspect, too.
+    losses: Cell<u64>,
+    log_limit: RefCell<LogRateLimit>,
+}
+
+/// One of the two connections.
+struct PeerConnection {
+    peer: Rc<SharedPeer>,
+    queue: SharedSendQueue,
+    bulk: bool,
+}
+
+/// How a connection ended.
+enum ConnectionEnd {
+    /// Another one was accepted meanwhile.
+    Replaced(AcceptedStream),
+    /// It broke, or the receiver does not acknowledge.
+    Lost(String),
+}
+
+/// The pause between two attempts to connect. Earlier attempts go on meanwhile.
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(80);
+
+/// Added to the pause at most, so that members do not try in lockstep.
+const JITTER_MILLIS: u64 = 40;
+
+/// Attempts in progress at once.
+const ATTEMPTS_MAX: usize = 12;
+
+/// How long a receiver may take to accept before another attempt begins beside the first: something between the two may
+/// have answered for the receiver.
+const ACCEPT_GRACE: Duration = Duration::from_millis(150);
+
+/// How long an attempt waits for its acceptance. It is longer than an overloaded receiver takes: with a shorter one,
+/// the attempts alone would keep such a receiver busy.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause after a rejected handshake: an operator has to change something first.
+const REJECTED_PAUSE: Duration = Duration::from_secs(1);
+
+/// A connection that ends sooner counts as failed, and the next one is not opened at once.
+const FAILED_MAX: Duration = Duration::from_millis(200);
+
+/// The pause after a failed connection. It doubles with each further one.
+const FAILED_PAUSE: Duration = Duration::from_millis(20);
+const FAILED_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// How long attempts fail before that is logged: members do not start at the same moment.
+const UNLOGGED_FAILURE_MAX: Duration = Duration::from_secs(2);
+
+impl PeerConnections {
+    /// Begins to connect.
+    pub(super) fn open(
+        local: &LocalMember,
+        id: u64,
+        calls: &CallQueue,
+        connectivity: &PeerConnectivity,
+        permits: Arc<Semaphore>,
+    ) -> Self {
+        let shared = Rc::new(SharedPeer {
+            local: local.clone(),
+            id,
+            calls: calls.clone(),
+            connectivity: connectivity.clone(),
+            urls: RefCell::default(),
+            permits: RefCell::new(permits),
+            losses: Cell::new(0),
+            log_limit: RefCell::default(),
+        });
+        let [urgent, bulk] = [(); 2].map(|()| Rc::new(RefCell::new(SendQueue::new())));
+        let keep = |queue: &SharedSendQueue, bulk| {
+            let connection = PeerConnection {
+                peer: Rc::clone(&shared),
+                queue: Rc::clone(queue),
+                bulk,
+            };
+            LocalTask::spawn(connection.keep())
+        };
+        let tasks = [keep(&urgent, false), keep(&bulk, true)];
+        Self {
+            urgent,
+            bulk,
+            shared,
+            _tasks: tasks,
+        }
+    }
+
+    /// New connections take their permits from here.
+    pub(super) fn set_permits(&self, permits: Arc<Semaphore>) {
+        *self.shared.permits.borrow_mut() = permits;
+    }
+
+    /// New connections go to these URLs. A connection to another URL that works is kept.
+    pub(super) fn set_urls(&self, urls: &[String]) {
+        let parsed: Vec<Url> = urls.iter().filter_map(|url| url.parse().ok()).collect();
+        if *self.shared.urls.borrow() == parsed {
+            return;
+        }
+        if !self.shared.urls.borrow().is_empty() {
+            tracing::info!(remote_peer_id = format!("{:x}", self.shared.id), urls = ?urls, "peer URLs of a member changed");
+        }
+        *self.shared.urls.borrow_mut() = parsed;
+        self.shared.count_loss();
+    }
+
+    /// Queues a message for its connection, or returns it if too many wait.
+    pub(super) fn send(&self, message: PeerMessage) -> Option<PeerMessage> {
+        let queue = match message.is_bulk() {
+            true => &self.bulk,
+            false => &self.urgent,
+        };
+        queue.borrow_mut().push(message)
+    }
+}
+
+impl Drop for PeerConnections {
+    fn drop(&mut self) {
+        self.shared.connectivity.disconnected(self.shared.id);
+    }
+}
+
+impl SharedPeer {
+    fn count_loss(&self) {
+        self.losses.set(self.losses.get() + 1);
+    }
+}
+
+impl PeerConnection {
+    async fn keep(self) {
+        let mut next = None;
+        let mut pause = Duration::ZERO;
+        loop {
+            let losses = self.peer.losses.get();
+            let stream = match next.take() {
+                Some(stream) => stream,
+                None => self.connect(pause).await,
+            };
+            let began = Instant::now();
+            let number = self.queue.borrow_mut().connect();
+            stream.gate.open(number);
+            if !self.bulk {
+                self.peer.connectivity.connected(self.peer.id);
+            }
+            match self.supervise(stream, losses).await {
+                ConnectionEnd::Replaced(stream) => {
+                    tracing::info!(
+                        remote_peer_id = self.id(),
+                        bulk = self.bulk,
+                        "replaced a silent connection to a member"
+                    );
+                    next = Some(stream);
+                }
+                ConnectionEnd::Lost(reason) => {
+                    let failed = began.elapsed() < FAILED_MAX;
+                    self.queue.borrow_mut().disconnect();
+                    if !self.bulk {
+                        self.peer.connectivity.disconnected(self.peer.id);
+                    }
+                    pause = match failed {
+                        true => (pause * 2).clamp(FAILED_PAUSE, FAILED_PAUSE_MAX),
+                        false => Duration::ZERO,
+                    };
+                    if !failed || self.may_log(&reason) {
+                        tracing::warn!(
+                            remote_peer_id = self.id(),
+                            bulk = self.bulk,
+                            error = reason,
+                            "lost the connection to a member"
+                        );
+                    }
+                }
+            }
+            if !self.bulk {
+                self.peer.count_loss();
+            }
+        }
+    }
+
+    fn id(&self) -> String {
+        format!("{:x}", self.peer.id)
+    }
+
+    /// Tries after a pause until there is a connection. Messages that wait too long are returned meanwhile.
+    async fn connect(&self, pause: Duration) -> AcceptedStream {
+        let mut dialing = std::pin::pin!(async {
+            sleep(pause).await;
+            self.dial().await
+        });
+        let message_timeout = self.peer.local.election_timeout / 2;
+        loop {
+            if let Ok(stream) = timeout(message_timeout / 4, dialing.as_mut()).await {
+                if pause.is_zero() || self.may_log("connected") {
+                    tracing::info!(
+                        remote_peer_id = self.id(),
+                        bulk = self.bulk,
+                        "connected to a member"
+                    );
+                }
+                return stream;
+            }
+            let expired = Instant::now() - message_timeout;
+            let expired = self.queue.borrow_mut().take_expired(expired);
+            if !expired.is_empty() {
+                let expired = expired
+                    .into_iter()
+                    .map(|it| (it, "there is no connection".to_owned()));
+                // An error means that the member thread has ended.
+                let undelivered = MemberCall::Undelivered(expired.collect());
+                let _ = self.peer.calls.send(undelivered);
+            }
+        }
+    }
+
+    /// Tries until the receiver accepts a connection.
+    ///
+    /// An attempt into a network that drops packets costs one packet, so it is repeated at short intervals. Where
+    /// something listens the intervals are longer, and the earlier connections stay open: the first one that is
+    /// accepted is used.
+    async fn dial(&self) -> AcceptedStream {
+        let began = Instant::now();
+        let mut connecting = FuturesUnordered::new();
+        let mut handshakes = FuturesUnordered::new();
+        let mut next = Instant::now();
+        let mut number = 0_usize;
+        loop {
+            tokio::select! {
+                Some(connected) = connecting.next() => match connected {
+                    Ok((permit, stream, url)) => {
+                        next = next.max(Instant::now() + ACCEPT_GRACE + jitter());
+                        handshakes.push(self.shake_hands(permit, stream, url));
+                    }
+                    Err(reason) => self.log_long_failure(began, reason),
+                },
+                Some(accepted) = handshakes.next() => match accepted {
+                    Ok(stream) => return stream,
+                    Err(DialError::Rejected(status)) => {
+                        self.log_failure(status.message(), "a member refuses the connection");
+                        next = Instant::now() + REJECTED_PAUSE;
+                    }
+                    Err(DialError::Unreachable(reason)) => {
+                        self.log_long_failure(began, reason);
+                        if handshakes.is_empty() {
+                            next = next.min(Instant::now() + ATTEMPT_PAUSE);
+                        }
+                    }
+                },
+                () = sleep_until(next) => {
+                    next = Instant::now() + ATTEMPT_PAUSE + jitter();
+                    let urls = self.peer.urls.borrow();
+                    if connecting.len() < ATTEMPTS_MAX && !urls.is_empty() {
+                        connecting.push(self.open_stream(urls[number % urls.len()].clone()));
+                        number += 1;
+                    }
+                }
+            }
+        }
+    }
+
+    /// A connection before its handshake, and its permit.
+    async fn open_stream(&self, url: Url) -> Result<(OwnedSemaphorePermit, Stream, Url), String> {
+        let connect_timeout = self.peer.local.election_timeout;
+        let permits = Arc::clone(&self.peer.permits.borrow());
+        let permit = permits.acquire_owned().await;
+        let permit = permit.map_err(|error| error.to_string())?;
+        match timeout(connect_timeout, dial::connect(&url)).await {
+            Ok(Ok(stream)) => Ok((permit, stream, url)),
+            Ok(Err(error)) => Err(format!("{url}: {error}")),
+            Err(_) => Err(format!("{url}: nobody answered within {connect_timeout:?}")),
+        }
+    }
+
+    async fn shake_hands(
+        &self,
+        permit: OwnedSemaphorePermit,
+        stream: Stream,
+        url: Url,
+    ) -> Result<AcceptedStream, DialError> {
+        let local = &self.peer.local;
+        let handshake = Handshake {
+            cluster_id: local.cluster_id,
+            from: local.member_id,
+            to: self.peer.id,
+            peer_urls: local.peer_urls.clone(),
+        };
+        let queue = Rc::clone(&self.queue);
+        let connection = (stream, permit);
+        dial::shake_hands(connection, &url, &handshake, queue, HANDSHAKE_TIMEOUT).await
+    }
+
+    /// Members do not start at the same moment, so short failures are not logged.
+    fn log_long_failure(&self, began: Instant, reason: String) {
+        if began.elapsed() > UNLOGGED_FAILURE_MAX {
+            self.log_failure(&reason, "cannot reach a member");
+        }
+    }
+
+    fn log_failure(&self, reason: &str, message: &'static str) {
+        if self.may_log(reason) {
+            tracing::warn!(remote_peer_id = self.id(), error = reason, "{message}");
+        }
+    }
+
+    fn may_log(&self, what: &str) -> bool {
+        let mut limit = self.peer.log_limit.borrow_mut();
+        limit.allows(what, Instant::now())
+    }
+
+    /// Reads acknowledgements until the connection ends or another one replaces it.
+    async fn supervise(&self, mut stream: AcceptedStream, mut losses: u64) -> ConnectionEnd {
+        let mut frames = FrameDecoder::default();
+        let tick = self.peer.local.election_timeout / 16;
+        let mut ticks = interval(tick.max(Duration::from_millis(5)));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut replacement = None;
+        loop {
+            tokio::select! {
+                ack = next_ack(&mut stream.acks, &mut frames) => match ack {
+                    Ok(count) => {
+                        self.queue.borrow_mut().acknowledge(count);
+                        losses = self.peer.losses.get();
+                    }
+                    Err(reason) => return ConnectionEnd::Lost(reason),
+                },
+                _ = ticks.tick() => match self.check_health(losses) {
+                    Health::Good => replacement = None,
+                    Health::Suspect => {
+                        replacement.get_or_insert_with(|| Box::pin(self.dial()));
+                    }
+                    Health::Dead => {
+                        return ConnectionEnd::Lost("the member does not confirm what it is sent".into());
+                    }
+                },
+                accepted = async { replacement.as_mut().expect("checked").await }, if replacement.is_some() => {
+                    return ConnectionEnd::Replaced(accepted);
+                }
+            }
+        }
+    }
+
+    /// Judges the connection by how long the receiver has owed an acknowledgement.
+    fn check_health(&self, losses: u64) -> Health {
+        let election_timeout = self.peer.local.election_timeout;
+        let suspect = self.peer.losses.get() != losses;
+        let mut queue = self.queue.borrow_mut();
+        let Some(since) = queue.unacknowledged_since() else {
+            if suspect || queue.sent_at().elapsed() >= election_timeout / 4 {
+                queue.ping();
+            }
+            return Health::Good;
+        };
+        // On a slow network a frame full of entries takes a while, which is no reason to reconnect.
+        let (suspect_after, dead_after) = match self.bulk && !suspect {
+            true => (election_timeout, election_timeout * 2),
+            false => (election_timeout / 4, election_timeout),
+        };
+        match since.elapsed() {
+            silence if silence >= dead_after => Health::Dead,
+            silence if silence >= suspect_after => Health::Suspect,
+            _ => Health::Good,
+        }
+    }
+}
+
+/// The health of a connection.
+enum Health {
+    Good,
+    /// Another connection is tried beside it.
+    Suspect,
+    /// It counts as lost.
+    Dead,
+}
+
+/// The number of frames that the receiver has, from its next acknowledgement.
+async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> Result<u64, String> {
+    loop {
+        if let Some(ack) = frames
+            .next()
+            .map_err(|status| status.message().to_owned())?
+        {
+            let ack = Receipt::decode(ack).map_err(|error| error.to_string())?;
+            return Ok(ack.messages);
+        }
+        let frame = poll_fn(|cx| Pin::new(&mut *acks).poll_frame(cx)).await;
+        let frame = match frame {
+            Some(Ok(frame)) => frame,
+            Some(Err(error)) => return Err(error.to_string()),
+            None => return Err("the member closed the connection".into()),
+        };
+        match frame.into_data() {
+            Ok(data) => frames.push(&data),
+            Err(trailers) => {
+                let trailers = trailers.into_trailers().unwrap_or_default();
+                let status = tonic::Status::from_header_map(&trailers);
+                return Err(status.map_or_else(
+                    || "the member ended the connection".into(),
+                    |status| status.message().to_owned(),
+                ));
+            }
+        }
+    }
+}
+
+fn jitter() -> Duration {
+    use std::hash::{BuildHasher, RandomState};
+    Duration::from_millis(RandomState::new().hash_one(0) % JITTER_MILLIS)
+}

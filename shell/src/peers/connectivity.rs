@@ -1,0 +1,64 @@
+//! Since when this member is connected to each other member. Other threads read it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use metastore_core::member::membership_rules::{Contact, HEALTHY_AFTER};
+
+/// The start of the present connection to each member; cloning gives another handle.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerConnectivity(Arc<Mutex<BTreeMap<u64, Instant>>>);
+
+impl PeerConnectivity {
+    /// There is a connection. It may replace another one, which does not count as an interruption.
+    pub(super) fn connected(&self, id: u64) {
+        self.lock().entry(id).or_insert_with(Instant::now);
+    }
+
+    /// There is no connection any more.
+    pub(super) fn disconnected(&self, id: u64) {
+        self.lock().remove(&id);
+    }
+
+    /// How this member is connected to another one.
+    pub(crate) fn get(&self, id: u64) -> Contact {
+        self.at(id, Instant::now())
+    }
+
+    fn at(&self, id: u64, now: Instant) -> Contact {
+        match self.lock().get(&id) {
+            None => Contact::None,
+            Some(since) if now.saturating_duration_since(*since) < HEALTHY_AFTER => Contact::Fresh,
+            Some(_) => Contact::Lasting,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_lasting_after_a_while_unless_it_was_interrupted() {
+        let connectivity = PeerConnectivity::default();
+        assert_eq!(connectivity.get(2), Contact::None);
+        connectivity.connected(2);
+        assert_eq!(connectivity.get(2), Contact::Fresh);
+        let later = Instant::now() + HEALTHY_AFTER;
+        connectivity.connected(2);
+        assert_eq!(
+            connectivity.at(2, later),
+            Contact::Lasting,
+            "it was replaced"
+        );
+        connectivity.disconnected(2);
+        assert_eq!(connectivity.at(2, later), Contact::None);
+        connectivity.connected(2);
+        assert_eq!(connectivity.get(2), Contact::Fresh);
+    }
+}

@@ -1,0 +1,177 @@
+//! The handshake of a peer connection: the sender sends its own id and that of the receiver, and the receiver checks
+//! them.
+
+use std::fmt;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use metastore_core::raft::PEER_PROTOCOL;
+use tonic::Status;
+
+/// What a sender says in the headers of its request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Handshake {
+    pub(super) cluster_id: u64,
+    pub(super) from: u64,
+    pub(super) to: u64,
+    /// Where to connect to the sender.
+    pub(super) peer_urls: Vec<String>,
+}
+
+/// Why a receiver rejects a sender. Each text says what to change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HandshakeError {
+    /// A header is missing: the sender is no member.
+    NotAMember,
+    /// The sender speaks another version of the protocol.
+    Version { ours: u32, theirs: u32 },
+    /// The sender belongs to another cluster.
+    Cluster { ours: u64, theirs: u64 },
+    /// The sender means another member.
+    Receiver { ours: u64, theirs: u64 },
+    /// The sender has the id of the receiver.
+    SameId { ours: u64 },
+}
+
+const PROTOCOL: HeaderName = HeaderName::from_static("metastore-protocol");
+const CLUSTER: HeaderName = HeaderName::from_static("metastore-cluster");
+const FROM: HeaderName = HeaderName::from_static("metastore-from");
+const TO: HeaderName = HeaderName::from_static("metastore-to");
+const PEER_URLS: HeaderName = HeaderName::from_static("metastore-peer-urls");
+
+impl Handshake {
+    pub(super) fn write(&self, headers: &mut HeaderMap) {
+        headers.insert(PROTOCOL, HeaderValue::from(PEER_PROTOCOL));
+        headers.insert(CLUSTER, HeaderValue::from(self.cluster_id));
+        headers.insert(FROM, HeaderValue::from(self.from));
+        headers.insert(TO, HeaderValue::from(self.to));
+        // URLs are plain text. If one is not, nobody could connect to it anyway.
+        if let Ok(urls) = HeaderValue::from_str(&self.peer_urls.join(",")) {
+            headers.insert(PEER_URLS, urls);
+        }
+    }
+
+    /// Reads the headers of a sender that speaks this version of the protocol.
+    pub(super) fn read(headers: &HeaderMap) -> Result<Self, HandshakeError> {
+        let theirs = u32::try_from(number(headers, &PROTOCOL)?).unwrap_or(u32::MAX);
+        if theirs != PEER_PROTOCOL {
+            let ours = PEER_PROTOCOL;
+            return Err(HandshakeError::Version { ours, theirs });
+        }
+        let urls = headers.get(PEER_URLS).and_then(|urls| urls.to_str().ok());
+        let urls = urls
+            .unwrap_or_default()
+            .split(',')
+            .filter(|url| !url.is_empty());
+        Ok(Self {
+            cluster_id: number(headers, &CLUSTER)?,
+            from: number(headers, &FROM)?,
+            to: number(headers, &TO)?,
+            peer_urls: urls.map(str::to_owned).collect(),
+        })
+    }
+
+    /// Checks that the sender means the member with these ids.
+    pub(super) fn check(&self, cluster_id: u64, member_id: u64) -> Result<(), HandshakeError> {
+        if self.cluster_id != cluster_id {
+            return Err(HandshakeError::Cluster {
+                ours: cluster_id,
+                theirs: self.cluster_id,
+            });
+        }
+        if self.to != member_id {
+            return Err(HandshakeError::Receiver {
+                ours: member_id,
+                theirs: self.to,
+            });
+        }
+        if self.from == member_id {
+            return Err(HandshakeError::SameId { ours: member_id });
+        }
+        Ok(())
+    }
+}
+
+fn number(headers: &HeaderMap, name: &HeaderName) -> Result<u64, HandshakeError> {
+    let value = headers.get(name).and_then(|value| value.to_str().ok());
+    let number = value.and_then(|value| value.parse().ok());
+    number.ok_or(HandshakeError::NotAMember)
+}
+
+impl From<HandshakeError> for Status {
+    fn from(error: HandshakeError) -> Self {
+        Status::failed_precondition(error.to_string())
+    }
+}
+
+impl fmt::Display for HandshakeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotAMember => f.write_str(
+                "this is a URL for members of the cluster; clients connect to a client URL",
+            ),
+            Self::Version { ours, theirs } => write!(
+                f,
+                "peer protocol mismatch: the receiver speaks version {ours}, the sender version {theirs}; \
+                 run versions of the server that speak the same"
+            ),
+            Self::Cluster { ours, theirs } => write!(
+                f,
+                "cluster ID mismatch: the receiver belongs to cluster {ours:x}, the sender to cluster {theirs:x}; \
+                 correct --initial-cluster or --initial-cluster-token of whichever is wrong and remove its data directory, \
+                 or remove the other cluster's peer URL"
+            ),
+            Self::Receiver { ours, theirs } => write!(
+                f,
+                "member ID mismatch: the receiver is member {ours:x}, the messages are for member {theirs:x}; \
+                 correct the peer URLs of one of them with a member update"
+            ),
+            Self::SameId { ours } => write!(
+                f,
+                "two processes say that they are member {ours:x}: a data directory was copied, or two peer URLs lead to \
+                 the same place; stop one of them"
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn handshake() -> Handshake {
+        Handshake {
+            cluster_id: 1,
+            from: 2,
+            to: 3,
+            peer_urls: vec!["http://a:1".into(), "http://b:2".into()],
+        }
+    }
+
+    #[test]
+    fn written_headers_are_read_back() {
+        let mut headers = HeaderMap::new();
+        handshake().write(&mut headers);
+        assert_eq!(Handshake::read(&headers), Ok(handshake()));
+    }
+
+    #[test]
+    fn each_mismatch_has_an_error_of_its_own() {
+        let mut headers = HeaderMap::new();
+        assert_eq!(Handshake::read(&headers), Err(HandshakeError::NotAMember));
+        handshake().write(&mut headers);
+        headers.insert(PROTOCOL, HeaderValue::from(77));
+        let error = Handshake::read(&headers).expect_err("another version");
+        assert!(error.to_string().contains("version 77"), "{error}");
+        let check = |cluster, member| handshake().check(cluster, member);
+        assert_eq!(check(1, 3), Ok(()));
+        let (ours, theirs) = (9, 1);
+        assert_eq!(check(9, 3), Err(HandshakeError::Cluster { ours, theirs }));
+        let theirs = 3;
+        assert_eq!(check(1, 9), Err(HandshakeError::Receiver { ours, theirs }));
+        let same_id = Handshake {
+            from: 3,
+            ..handshake()
+        };
+        assert_eq!(same_id.check(1, 3), Err(HandshakeError::SameId { ours: 3 }));
+    }
+}

@@ -1,0 +1,372 @@
+//! The server for other processes: it receives messages of members, and lists the members for a process that is to
+//! join.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use hyper::body::{Body, Frame, Incoming};
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use metastore_proto::peer::{ListMembersResponse, Member, Receipt};
+use tokio::time::{Instant, Sleep, sleep};
+use tonic::Status;
+
+use super::dial::{DELIVER, HTTP2_FRAME_BYTES_MAX};
+use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
+use super::frame::{self, FrameDecoder, NextFrame};
+use super::handshake::Handshake;
+use super::inbound_limit::{InboundConnections, InboundPermit};
+use super::local_task::{LocalExecutor, LocalTask};
+use super::{LocalMember, PeerTransport};
+use crate::logging::rate_limit::LogRateLimit;
+use crate::transport::listeners::Listener;
+use crate::transport::socket::{self, Stream};
+
+/// The flow-control window of a connection, in bytes.
+const WINDOW_BYTES: u32 = 8 << 20;
+
+/// Concurrent requests of one connection. Members need one.
+const STREAMS_MAX: u32 = 4;
+
+/// A connection that is silent for so long is pinged, and closed after as long without an answer.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// The pause in reading while the member thread has too many messages.
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
+
+/// How long an acknowledgement waits for further frames.
+const ACK_DELAY: Duration = Duration::from_millis(10);
+
+/// Accepts up to `inbound_max` connections at a time, for as long as the thread lives.
+pub(super) async fn accept(
+    listener: Listener,
+    inbound_max: usize,
+    transport: Rc<RefCell<PeerTransport>>,
+) {
+    let listener = match listener.start() {
+        Ok(listener) => listener,
+        Err(error) => {
+            return tracing::error!(error = %error, "cannot accept connections of members");
+        }
+    };
+    let connections = InboundConnections::new(inbound_max);
+    let log_limit = Rc::<RefCell<LogRateLimit>>::default();
+    loop {
+        match listener.accept().await {
+            Ok(socket) => {
+                let Some((permit, must_close)) = connections.admit().await else {
+                    if log_limit.borrow_mut().allows("full", Instant::now()) {
+                        tracing::warn!(
+                            "refused a connection on a peer URL: members have taken all that there may be"
+                        );
+                    }
+                    continue;
+                };
+                let serving = serve(socket, permit, Rc::clone(&transport), Rc::clone(&log_limit));
+                tokio::task::spawn_local(async move {
+                    tokio::select! {
+                        () = serving => {}
+                        () = must_close => {
+                            tracing::debug!("closed a connection on a peer URL that no member used");
+                        }
+                    }
+                });
+            }
+            Err(error) => {
+                tracing::warn!(error = %error, "cannot accept a connection of a member");
+                // The usual reason is a lack of file descriptors, so other connections get time to close.
+                sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
+async fn serve(
+    socket: Stream,
+    permit: InboundPermit,
+    transport: Rc<RefCell<PeerTransport>>,
+    log_limit: Rc<RefCell<LogRateLimit>>,
+) {
+    if let Err(error) = socket::set_options(&socket) {
+        return tracing::debug!(error = %error, "a connection ended before it began");
+    }
+    let service = service_fn(move |request| {
+        let response = respond(request, &transport, &log_limit);
+        if let PeerResponse::Acks(acks) = response.body()
+            && transport.borrow().may_be_member(acks.from)
+        {
+            permit.identify();
+        }
+        async { Ok::<_, Infallible>(response) }
+    });
+    let served = http2::Builder::new(LocalExecutor)
+        .timer(TokioTimer::new())
+        .keep_alive_interval(KEEPALIVE)
+        .keep_alive_timeout(KEEPALIVE)
+        .max_frame_size(HTTP2_FRAME_BYTES_MAX)
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .serve_connection(TokioIo::new(socket), service)
+        .await;
+    if let Err(error) = served {
+        tracing::debug!(error = %error, "a connection of a member broke");
+    }
+}
+
+fn respond(
+    request: Request<Incoming>,
+    transport: &Rc<RefCell<PeerTransport>>,
+    log_limit: &RefCell<LogRateLimit>,
+) -> Response<PeerResponse> {
+    let result = match request.uri().path() {
+        DELIVER => deliver(request, transport),
+        LIST_MEMBERS => list_members(&transport.borrow()),
+        path => Err(Status::unimplemented(format!("unknown method {path}"))),
+    };
+    let body = result.unwrap_or_else(|status| {
+        let mut log_limit = log_limit.borrow_mut();
+        if log_limit.allows(status.message(), Instant::now()) {
+            tracing::warn!(
+                error = status.message(),
+                "refused a connection on a peer URL"
+            );
+        }
+        PeerResponse::Error(Some(status))
+    });
+    let mut response = Response::new(body);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    if let PeerResponse::Error(status) = response.body_mut()
+        && let Some(status) = status.take()
+    {
+        // A text that does not fit into a header is left out.
+        let _ = status.add_header(response.headers_mut());
+    }
+    response
+}
+
+/// Begins to receive the messages of a sender, after its handshake.
+fn deliver(
+    request: Request<Incoming>,
+    shared: &Rc<RefCell<PeerTransport>>,
+) -> Result<PeerResponse, Status> {
+    let handshake = Handshake::read(request.headers())?;
+    let mut transport = shared.borrow_mut();
+    let LocalMember {
+        cluster_id,
+        member_id,
+        ..
+    } = transport.local;
+    handshake.check(cluster_id, member_id)?;
+    transport.note_sender(handshake.from, &handshake.peer_urls);
+    let received = SharedProgress::default();
+    let receiving = receive(
+        request.into_body(),
+        handshake.from,
+        Rc::clone(shared),
+        Rc::clone(&received),
+    );
+    Ok(PeerResponse::Acks(AckStream {
+        from: handshake.from,
+        received,
+        acknowledged: 0,
+        delay: None,
+        _receiving: LocalTask::spawn(receiving),
+    }))
+}
+
+/// Lists the members. A member that has just started does not know them before it has read its log. Until then this is
+/// an error, since an empty list would mean something else.
+fn list_members(transport: &PeerTransport) -> Result<PeerResponse, Status> {
+    if transport.members.is_empty() {
+        return Err(Status::unavailable(MEMBERS_UNKNOWN));
+    }
+    let members = transport.members.iter().map(|member| Member {
+        id: member.id,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+        client_urls: member.client_urls.clone(),
+        is_learner: member.is_learner,
+    });
+    Ok(PeerResponse::Single(Some(frame::encode(
+        &ListMembersResponse {
+            cluster_id: transport.local.cluster_id,
+            members: members.collect(),
+        },
+    ))))
+}
+
+/// Receives messages until the sender ends the stream.
+async fn receive(
+    body: Incoming,
+    from: u64,
+    transport: Rc<RefCell<PeerTransport>>,
+    received: SharedProgress,
+) {
+    let error = receive_messages(body, from, &transport, &received)
+        .await
+        .err();
+    if let Some(status) = &error {
+        tracing::warn!(
+            remote_peer_id = format!("{from:x}"),
+            error = status.message(),
+            "cannot read what a member sends"
+        );
+    }
+    let mut progress = received.borrow_mut();
+    progress.ended = Some(error.unwrap_or_else(|| Status::ok("")));
+    progress.wake();
+}
+
+async fn receive_messages(
+    mut body: Incoming,
+    from: u64,
+    transport: &RefCell<PeerTransport>,
+    received: &SharedProgress,
+) -> Result<(), Status> {
+    let calls = transport.borrow().calls.clone();
+    let mut decoder = FrameDecoder::default();
+    // `serve` logs an error of the connection.
+    while let Some(Ok(piece)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        let Ok(data) = piece.into_data() else { break };
+        decoder.push(&data);
+        let mut messages = Vec::new();
+        let (mut frames, mut bytes) = (0, 0);
+        // A sender that is no member has only short messages.
+        let is_member = transport.borrow().may_be_member(from);
+        while let Some(next) = decoder.next_from(is_member)? {
+            frames += 1;
+            let NextFrame::Contents(contents) = next else {
+                continue;
+            };
+            bytes += contents.len();
+            let (decoded, undecodable) = frame::decode_messages(contents)?;
+            if undecodable > 0 {
+                tracing::error!(
+                    remote_peer_id = format!("{from:x}"),
+                    messages = undecodable,
+                    "cannot decode messages of a member, which count as lost"
+                );
+            }
+            messages.extend(decoded);
+        }
+        if !messages.is_empty() && calls.send_messages(from, messages, bytes).is_err() {
+            break;
+        }
+        while calls.has_too_many_messages() {
+            sleep(FULL_QUEUE_PAUSE).await;
+        }
+        if frames > 0 {
+            let mut progress = received.borrow_mut();
+            progress.frames += frames;
+            progress.wake();
+        }
+    }
+    Ok(())
+}
+
+/// How much of a stream was received, for the acknowledgements.
+#[derive(Default)]
+struct Progress {
+    frames: u64,
+    ended: Option<Status>,
+    waker: Option<Waker>,
+}
+
+type SharedProgress = Rc<RefCell<Progress>>;
+
+impl Progress {
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// The body of a response.
+enum PeerResponse {
+    /// An error, whose status goes into the headers.
+    Error(Option<Status>),
+    /// One message.
+    Single(Option<Bytes>),
+    /// Acknowledgements for as long as messages come.
+    Acks(AckStream),
+}
+
+/// Acknowledges received frames to their sender.
+struct AckStream {
+    /// The id that the sender gave.
+    from: u64,
+    received: SharedProgress,
+    /// The number of frames that are acknowledged.
+    acknowledged: u64,
+    delay: Option<Pin<Box<Sleep>>>,
+    _receiving: LocalTask,
+}
+
+impl AckStream {
+    fn poll_ack(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+        let mut progress = self.received.borrow_mut();
+        if let Some(status) = progress.ended.take() {
+            let mut trailers = HeaderMap::new();
+            // A text that does not fit into a header is left out.
+            let _ = status.add_header(&mut trailers);
+            return Poll::Ready(Some(Frame::trailers(trailers)));
+        }
+        progress.waker = Some(cx.waker().clone());
+        if progress.frames == self.acknowledged {
+            return Poll::Pending;
+        }
+        let delay = self.delay.get_or_insert_with(|| Box::pin(sleep(ACK_DELAY)));
+        if pin!(delay).poll(cx).is_pending() {
+            return Poll::Pending;
+        }
+        self.delay = None;
+        self.acknowledged = progress.frames;
+        let messages = progress.frames;
+        Poll::Ready(Some(Frame::data(frame::encode(&Receipt { messages }))))
+    }
+}
+
+impl Body for PeerResponse {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
+        let this = self.get_mut();
+        let frame = match this {
+            Self::Error(_) => Poll::Ready(None),
+            Self::Acks(acks) => acks.poll_ack(cx),
+            Self::Single(message) => match message.take() {
+                Some(message) => Poll::Ready(Some(Frame::data(message))),
+                None => {
+                    *this = Self::Error(None);
+                    let mut trailers = HeaderMap::new();
+                    // An empty text fits into a header.
+                    let _ = Status::ok("").add_header(&mut trailers);
+                    Poll::Ready(Some(Frame::trailers(trailers)))
+                }
+            },
+        };
+        frame.map(|frame| frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self, Self::Error(_))
+    }
+}

@@ -1,0 +1,264 @@
+//! Derives the options of each part of the server from the configuration.
+
+use std::hash::{BuildHasher, RandomState};
+use std::thread;
+use std::time::Duration;
+
+use metastore_core::api::command::{Command, MemberAttributes, Request};
+use metastore_core::api::validate::TxnLimits;
+use metastore_core::config::{MemberConfig, MemberLimits};
+
+use super::connections::ConnectionOptions;
+use crate::cluster::bootstrap::Bootstrap;
+use crate::config::{AutoCompaction, Config, Url};
+use crate::disk::data_dir::MemberIdentity;
+use crate::disk::wal_file::WalOptions;
+use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits, lease_ttl_seconds_min};
+use crate::peers::LocalMember;
+
+/// Bytes of new log after which a checkpoint is written, so that a restart has little to replay.
+const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
+
+/// The default of `--snapshot-count`. With it, only the bytes of the log decide about checkpoints: to write a large
+/// state every few thousand entries would be wasteful. Another number is obeyed.
+const DEFAULT_SNAPSHOT_COUNT: u64 = 10_000;
+
+/// How often members compare their state hashes.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often the remaining time of a lease is recorded. After a restart a lease lives at most this much longer.
+const LEASE_RECORD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The request timeout, without the two election timeouts that are added.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longer than any member runs. It can be added to a point in time, which `Duration::MAX` cannot.
+const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+
+/// The largest size of a watch response without its events, in bytes: a header with four numbers of 64 bits, the watch
+/// id, and the fragment flag.
+const WATCH_ENVELOPE_BYTES_MAX: u64 = 64;
+
+pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberConfig {
+    let known = bootstrap.known_members.iter();
+    let random = RandomState::new();
+    MemberConfig {
+        id: bootstrap.identity.member_id,
+        initial_members: bootstrap.initial_members.clone(),
+        known_members: known.map(|it| (it.id, it.peer_urls.clone())).collect(),
+        heartbeat: config.heartbeat_interval,
+        election_timeout: config.election_timeout,
+        pre_vote: config.pre_vote,
+        request_timeout: request_timeout(config),
+        snapshot_entries: config.snapshot_count,
+        catch_up_entries: config.snapshot_catchup_entries,
+        checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,
+        checkpoint_entries: (config.snapshot_count != DEFAULT_SNAPSHOT_COUNT)
+            .then_some(config.snapshot_count),
+        lease_record_interval: Some(LEASE_RECORD_INTERVAL),
+        auto_compaction: match config.compaction.auto {
+            AutoCompaction::Periodic(kept) => AutoCompaction::Periodic(kept.min(FOREVER)),
+            other => other,
+        },
+        learners_max: config.max_learners as usize,
+        strict_reconfiguration: config.strict_reconfig_check,
+        comparison_interval: Some(COMPARISON_INTERVAL),
+        limits: MemberLimits::default(),
+        seed: random.hash_one("seed"),
+        incarnation: u32::try_from(random.hash_one("incarnation") >> 32).unwrap_or_default(),
+    }
+}
+
+/// The request that publishes this member's name, client URLs and memory to the cluster.
+pub(super) fn member_attributes(
+    config: &Config,
+    identity: &MemberIdentity,
+    memory_bytes: Option<u64>,
+) -> Command {
+    let client_urls = config.advertise_client_urls.iter();
+    Request::Publish(MemberAttributes {
+        member_id: identity.member_id,
+        name: config.name.clone(),
+        client_urls: client_urls.map(Url::to_string).collect(),
+        memory_quota_bytes: memory_bytes.unwrap_or_default(),
+    })
+    .into()
+}
+
+pub(super) fn local_member(config: &Config, identity: &MemberIdentity) -> LocalMember {
+    let urls = config.initial_advertise_peer_urls.iter();
+    LocalMember {
+        cluster_id: identity.cluster_id,
+        member_id: identity.member_id,
+        peer_urls: urls.map(Url::to_string).collect(),
+        election_timeout: config.election_timeout,
+    }
+}
+
+pub(super) fn wal_options(config: &Config) -> WalOptions {
+    WalOptions {
+        sync: !config.unsafe_no_fsync,
+        ..WalOptions::default()
+    }
+}
+
+pub(super) fn request_limits(config: &Config) -> RequestLimits {
+    RequestLimits {
+        request_bytes_max: config.max_request_bytes.into(),
+        shape: TxnLimits {
+            txn_operations_max: config.max_txn_ops as usize,
+        },
+        quota_bytes: config.quota_backend_bytes,
+        lease_ttl_seconds_min: lease_ttl_seconds_min(
+            config.heartbeat_interval,
+            config.election_timeout,
+        ),
+        auto_promote_learners: config.auto_promote_learners,
+        strict_reconfiguration: config.strict_reconfig_check,
+        request_timeout: request_timeout(config),
+        election_timeout: config.election_timeout,
+    }
+}
+
+fn request_timeout(config: &Config) -> Duration {
+    REQUEST_TIMEOUT + 2 * config.election_timeout
+}
+
+pub(super) fn connection_options(config: &Config) -> ConnectionOptions {
+    ConnectionOptions {
+        streams_max: config.max_concurrent_streams,
+        keepalive_interval: config.grpc_keepalive.interval,
+        keepalive_timeout: config.grpc_keepalive.timeout.unwrap_or(FOREVER),
+        stall_timeout: request_timeout(config) + Duration::from_secs(1),
+    }
+}
+
+pub(super) fn watch_settings(config: &Config) -> metastore_core::watch::HubConfig {
+    let message_max = u64::from(config.max_request_bytes).saturating_add(MESSAGE_OVERHEAD_BYTES);
+    let events_max = message_max - WATCH_ENVELOPE_BYTES_MAX;
+    metastore_core::watch::HubConfig::new(
+        config.watch_progress_notify_interval,
+        usize::try_from(events_max).unwrap_or(usize::MAX),
+    )
+}
+
+/// The number of connection threads: half of the processors, since connections take about as much processor time as
+/// everything behind them.
+pub(super) fn connection_threads() -> usize {
+    thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 16))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::io;
+    use std::sync::Arc;
+    use std::time::Instant;
+
+    use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
+    use prost::Message;
+
+    use super::*;
+    use crate::config::{self, Action};
+
+    /// The configuration of these flags.
+    fn config_of(flags: &str) -> Config {
+        let flags = flags.split(' ').map(Into::into);
+        let startup = config::parse(flags, std::iter::empty(), |_| {
+            Err(io::ErrorKind::NotFound.into())
+        });
+        let Action::Run(config) = startup.expect("flags").action else {
+            panic!("the flags start a server");
+        };
+        *config
+    }
+
+    fn settings(config: &Config, member_id: u64) -> MemberConfig {
+        let bootstrap = Bootstrap {
+            identity: MemberIdentity::new(1, member_id, config.name.clone()),
+            initial_members: BTreeMap::new(),
+            known_members: Arc::new([]),
+        };
+        member_settings(config, &bootstrap)
+    }
+
+    #[test]
+    fn every_flag_reaches_its_option() {
+        let usual = settings(&config_of("--name=m1"), 1);
+        assert!(usual.strict_reconfiguration && usual.pre_vote);
+        assert_eq!(usual.request_timeout, Duration::from_secs(7));
+
+        let config = config_of(
+            "--heartbeat-interval=30 --election-timeout=250 --max-learners=3 --strict-reconfig-check=false \
+             --pre-vote=false --snapshot-count=77 --snapshot-catchup-entries=66 --auto-promote-learners \
+             --max-txn-ops=7 --max-request-bytes=1000000 --quota-backend-bytes=12345 --max-concurrent-streams=9 \
+             --grpc-keepalive-interval=8s --grpc-keepalive-timeout=6s --watch-progress-notify-interval=4s",
+        );
+        let time = Duration::from_millis;
+        let settings = settings(&config, 5);
+        assert!(!settings.strict_reconfiguration && !settings.pre_vote);
+        assert_eq!((settings.id, settings.learners_max), (5, 3));
+        assert_eq!(
+            (settings.heartbeat, settings.election_timeout),
+            (time(30), time(250))
+        );
+        assert_eq!(settings.request_timeout, time(5_000 + 2 * 250));
+        assert_eq!(
+            (settings.snapshot_entries, settings.catch_up_entries),
+            (77, 66)
+        );
+        assert_eq!(settings.checkpoint_entries, Some(77));
+
+        let limits = request_limits(&config);
+        assert_eq!(limits.shape.txn_operations_max, 7);
+        assert_eq!(limits.request_bytes_max, 1_000_000);
+        assert_eq!(limits.quota_bytes, Some(12_345));
+        assert_eq!(limits.election_timeout, time(250));
+        assert!(limits.auto_promote_learners);
+
+        let connections = connection_options(&config);
+        assert_eq!(connections.streams_max, 9);
+        assert_eq!(connections.stall_timeout, time(5_000 + 2 * 250 + 1_000));
+        assert_eq!(connections.keepalive_interval, Some(time(8_000)));
+        assert_eq!(connections.keepalive_timeout, time(6_000));
+
+        let watch = watch_settings(&config);
+        assert_eq!(watch.progress_interval, time(4_000));
+        assert_eq!(watch.fragment_bytes, 1_000_000 + 512 * 1024 - 64);
+    }
+
+    #[test]
+    fn the_largest_times_can_be_added_to_the_present() {
+        let config = config_of(
+            "--grpc-keepalive-interval=2562047h --grpc-keepalive-timeout=0 --auto-compaction-retention=5124095576030431",
+        );
+        let connections = connection_options(&config);
+        let AutoCompaction::Periodic(kept) = settings(&config, 1).auto_compaction else {
+            panic!("the retention is a time");
+        };
+        for time in [
+            connections.keepalive_interval.expect("there is one"),
+            connections.keepalive_timeout,
+            kept,
+        ] {
+            assert!(Instant::now().checked_add(time).is_some(), "{time:?}");
+        }
+    }
+
+    #[test]
+    fn a_whole_watch_response_is_smaller_than_the_largest_message() {
+        let header = ResponseHeader {
+            cluster_id: u64::MAX,
+            member_id: u64::MAX,
+            revision: i64::MAX,
+            raft_term: u64::MAX,
+        };
+        let empty = WatchResponse {
+            header: Some(header),
+            watch_id: i64::MAX,
+            fragment: true,
+            ..WatchResponse::default()
+        };
+        assert!(empty.encoded_len() as u64 <= WATCH_ENVELOPE_BYTES_MAX);
+    }
+}

@@ -1,0 +1,220 @@
+//! The threads of the server, except those of connections.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use metastore_core::api::command::Command;
+use metastore_core::config::MemberConfig;
+use metastore_core::member::{Member, Recovered};
+use metastore_core::state::checkpoint::Checkpoint;
+use metastore_core::state::published::Published;
+
+use super::Stopped;
+use super::connections::ThreadQueues;
+use crate::background;
+use crate::disk::checkpoint_file::Checkpoints;
+use crate::disk::checkpoint_thread;
+use crate::disk::files::RealFiles;
+use crate::disk::log_thread::{LogLimits, LogOp, LogThread};
+use crate::disk::wal_file::Wal;
+use crate::member::compaction_hashes::CompactionHasher;
+use crate::member::driver::{Driver, DriverExit, PublishAttributes, Readiness};
+use crate::member::group_commit::GroupCommit;
+use crate::member::handle::MemberCall;
+use crate::member::outbound_queue::OutboundQueue;
+use crate::member::queue::{CallQueue, CallReceiver};
+use crate::signals;
+
+/// How long replaced views are collected before they are dropped.
+const DROP_PAUSE: Duration = Duration::from_millis(5);
+
+/// How long a process that ends at once waits until its last message is written.
+const LAST_WORDS_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Logged when this member was removed.
+pub(super) const REMOVED: &str = "the member has been permanently removed from the cluster; remove its data directory and add it anew \
+                                  to bring it back";
+
+/// Logged when the log cannot be written.
+const LOG_FAILED: &str =
+    "the log cannot be written; stopping before anything is acknowledged that is not durable";
+
+/// Logged when this member has applied an entry that its leader does not have.
+fn diverged(leader: u64, index: u64) -> String {
+    format!(
+        "entry {index}, which this member has applied, is missing in the log of its leader {leader:x}: a quorum of the \
+         members has lost acknowledged writes. Keep this data directory, it may be the only one that has them. To go on \
+         without them, remove this member and add it anew with an empty data directory; to go on with them, stop all \
+         others, start this one with --force-new-cluster, and add the others anew"
+    )
+}
+
+/// Everything that the member thread needs. The member itself is made on its thread, because it cannot leave it.
+pub(super) struct MemberThread {
+    pub(super) settings: MemberConfig,
+    pub(super) recovered: Recovered,
+    pub(super) origin: Instant,
+    pub(super) calls: CallReceiver,
+    pub(super) log: SyncSender<LogOp>,
+    pub(super) checkpoints: SyncSender<Checkpoint>,
+    pub(super) replaced: Sender<Arc<Published>>,
+    pub(super) compaction_hasher: CompactionHasher,
+    pub(super) queues: Vec<ThreadQueues>,
+    pub(super) outbound: OutboundQueue,
+    /// The request that publishes this member's attributes.
+    pub(super) attributes: Command,
+    pub(super) ready: SyncSender<Readiness>,
+}
+
+impl MemberThread {
+    pub(super) fn spawn(self, stopped: Sender<Stopped>) -> io::Result<JoinHandle<()>> {
+        thread::Builder::new().name("member".into()).spawn(move || {
+            let guard = PanicGuard(stopped);
+            let stopped = &guard.0;
+            match self.run() {
+                None | Some(DriverExit::Stopped) => {}
+                Some(DriverExit::LogFailed(reason)) => {
+                    tracing::error!(error = %reason, "{LOG_FAILED}");
+                    let _ = stopped.send(Stopped::DiskFailed(reason));
+                }
+                Some(DriverExit::Removed) => {
+                    tracing::warn!("{REMOVED}");
+                    let _ = stopped.send(Stopped::Removed);
+                }
+                Some(DriverExit::Diverged { leader, index }) => {
+                    let reason = diverged(leader, index);
+                    tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
+                    let _ = stopped.send(Stopped::Diverged(reason));
+                }
+            }
+        })
+    }
+
+    /// Runs the member to its end; `None` if it cannot start. Then `ready` gets the error.
+    fn run(self) -> Option<DriverExit> {
+        let member = match Member::new(self.settings, self.recovered, self.origin.elapsed()) {
+            Ok(member) => member,
+            Err(error) => {
+                let _ = self.ready.send(Err(error));
+                return None;
+            }
+        };
+        let published = Arc::new(ArcSwap::from_pointee(member.published().clone()));
+        // The start may have stopped waiting.
+        let _ = self.ready.send(Ok(Arc::clone(&published)));
+        let queues = self.queues.into_iter();
+        let (response_queues, view_feeds) = queues.map(|it| (it.responses, it.views)).unzip();
+        let driver = Driver {
+            member,
+            calls: self.calls,
+            log: self.log,
+            checkpoints: self.checkpoints,
+            published,
+            replaced: self.replaced,
+            response_queues,
+            view_feeds,
+            outbound_queue: self.outbound,
+            outbound: Vec::new(),
+            members: Arc::new([]),
+            stepping_down: None,
+            exit: None,
+            group_commit: GroupCommit::new(self.origin),
+            compaction_hasher: self.compaction_hasher,
+            origin: self.origin,
+            publish: PublishAttributes::new(self.attributes, self.ready),
+        };
+        Some(driver.run())
+    }
+}
+
+/// Reports a panic of its thread. Without it the server would wait forever for the reason to stop.
+struct PanicGuard(Sender<Stopped>);
+
+impl Drop for PanicGuard {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            let _ = self.0.send(Stopped::Panicked);
+        }
+    }
+}
+
+pub(super) fn spawn_log(wal: Wal<RealFiles>, calls: CallQueue) -> io::Result<LogThread> {
+    LogThread::spawn(wal, LogLimits::default(), move |done| {
+        let result = done.result.map_err(|error| error.to_string());
+        // An error means that the member thread has ended first.
+        let _ = calls.send(MemberCall::Written {
+            up_to: done.up_to_ticket,
+            result,
+        });
+    })
+}
+
+pub(super) fn spawn_checkpoints(
+    files: Checkpoints<RealFiles>,
+    calls: CallQueue,
+) -> io::Result<SyncSender<Checkpoint>> {
+    let (sender, checkpoints) = sync_channel(1);
+    checkpoint_thread::spawn(files, checkpoints, move |index, result| {
+        // An error means that the member thread has ended first.
+        let _ = calls.send(MemberCall::Checkpointed { index, result });
+    })?;
+    Ok(sender)
+}
+
+/// Drops replaced views. Those that come within a pause are dropped together, because waking the thread for each would
+/// cost more than dropping it.
+pub(super) fn spawn_dropper() -> io::Result<Sender<Arc<Published>>> {
+    let (sender, receiver) = channel();
+    background::spawn("drop", move || {
+        while let Ok(first) = receiver.recv() {
+            drop(first);
+            thread::sleep(DROP_PAUSE);
+            receiver.try_iter().for_each(drop);
+        }
+    })?;
+    Ok(sender)
+}
+
+/// Turns signals into messages. While the returned flag is set, a signal ends the process at once instead. It is set
+/// until the member serves, and again when it stops. The first process of a container has to do that itself.
+pub(super) fn spawn_signals(stopped: Sender<Stopped>) -> io::Result<Arc<AtomicBool>> {
+    use signal_hook::consts::{SIGINT, SIGTERM};
+    let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM])?;
+    let signals_end_at_once = Arc::new(AtomicBool::new(true));
+    let at_once = Arc::clone(&signals_end_at_once);
+    thread::Builder::new()
+        .name("signals".into())
+        .spawn(move || {
+            for signal in signals.forever() {
+                if at_once.swap(true, Ordering::Relaxed)
+                    || stopped.send(Stopped::Signal(signal)).is_err()
+                {
+                    end_at_once(signal);
+                }
+            }
+        })?;
+    Ok(signals_end_at_once)
+}
+
+/// Ends the process by this signal, as if the signal had no handler.
+fn end_at_once(signal: i32) -> ! {
+    let (written, is_written) = channel();
+    // Standard error may be a file on a disk that hangs, so the message is written on another thread.
+    let _ = thread::Builder::new()
+        .name("last-words".into())
+        .spawn(move || {
+            let _ = writeln!(
+                io::stderr(),
+                "metastore: received signal {signal} while starting or shutting down; ending at once"
+            );
+            let _ = written.send(());
+        });
+    let _ = is_written.recv_timeout(LAST_WORDS_TIMEOUT);
+    let _ = signals::end_by(signal);
+    std::process::exit(128 + signal)
+}

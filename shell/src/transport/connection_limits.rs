@@ -1,0 +1,145 @@
+//! How many connections there may be, so that the log always has the files that it needs.
+
+/// Connections from other members, over all peer URLs: two of each, and attempts beside them. The limit is higher where
+/// the system allows many files.
+const INBOUND_MIN: usize = 64;
+
+/// Connections to other members, attempts included: some 18 for each that does not answer. The limit is higher where
+/// the system allows many files.
+const OUTBOUND_MIN: usize = 80;
+
+/// The fraction of all files that each of these two may have where that is more: one in so many.
+const FILES_PER_PEER_CONNECTION: usize = 32;
+
+/// Connections to processes that are no members, or none yet.
+const OUTBOUND_TO_NON_MEMBERS: usize = 16;
+
+/// Connections that may only check the health. They are served even when clients have taken all others.
+const HEALTH: usize = 32;
+
+/// Files of the log, of checkpoints, of DNS lookups and of the process itself. Every other use has a limit, so these
+/// are always free.
+const OWN_FILES: usize = 108;
+
+/// The files that are reserved at least.
+const RESERVED_MIN: usize =
+    INBOUND_MIN + OUTBOUND_MIN + OUTBOUND_TO_NON_MEMBERS + HEALTH + OWN_FILES;
+
+/// The number of files if the system has no limit, or cannot be asked.
+const UNLIMITED: u64 = 1 << 20;
+
+/// How many connections there may be at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ConnectionLimits {
+    pub(crate) clients: usize,
+    /// Connections that may only check the health.
+    pub(crate) health: usize,
+    pub(crate) peers: PeerConnectionLimits,
+}
+
+/// How many connections with other members there may be at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PeerConnectionLimits {
+    pub(crate) inbound: usize,
+    /// To members, attempts included.
+    pub(crate) outbound: usize,
+    /// To processes that are no members.
+    pub(crate) outbound_to_non_members: usize,
+}
+
+impl ConnectionLimits {
+    /// The limits where so many files may be open; `None` if nothing is left for clients.
+    fn for_files(files: usize) -> Option<Self> {
+        let peers = PeerConnectionLimits {
+            inbound: INBOUND_MIN.max(files / FILES_PER_PEER_CONNECTION),
+            outbound: OUTBOUND_MIN.max(files / FILES_PER_PEER_CONNECTION),
+            outbound_to_non_members: OUTBOUND_TO_NON_MEMBERS,
+        };
+        let peer_connections = peers.inbound + peers.outbound + peers.outbound_to_non_members;
+        let reserved = peer_connections + HEALTH + OWN_FILES;
+        Some(Self {
+            clients: files.checked_sub(reserved).filter(|clients| *clients > 0)?,
+            health: HEALTH,
+            peers,
+        })
+    }
+}
+
+/// The system's limit on open files leaves none for clients.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "only {limit} files may be open at a time, and {RESERVED_MIN} of them are needed for the log and other members; raise \
+     the limit with `ulimit -n`, or with LimitNOFILE= where systemd starts the server"
+)]
+pub struct TooFewFiles {
+    limit: u64,
+}
+
+/// Raises the limit on open files as far as this process may, and derives the limits on connections from it.
+///
+/// # Errors
+/// If no client could connect.
+pub(crate) fn raise_file_limit() -> Result<ConnectionLimits, TooFewFiles> {
+    let limit = raise();
+    let files = usize::try_from(limit).unwrap_or(usize::MAX);
+    ConnectionLimits::for_files(files).ok_or(TooFewFiles { limit })
+}
+
+#[cfg(target_os = "linux")]
+fn raise() -> u64 {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let raised = Rlimit {
+        current: maximum,
+        maximum,
+    };
+    let limit = match current == maximum {
+        true => maximum,
+        false => match setrlimit(Resource::Nofile, raised) {
+            Ok(()) => maximum,
+            Err(error) => {
+                tracing::warn!(%error, limit = current, "cannot raise the limit on open files");
+                current
+            }
+        },
+    };
+    limit.unwrap_or(UNLIMITED)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn raise() -> u64 {
+    UNLIMITED
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use rustix::process::{Resource, getrlimit};
+
+    use super::*;
+
+    #[test]
+    fn the_file_limit_is_raised_and_clients_do_not_get_all_files() {
+        let limits = raise_file_limit().expect("the tests may open some files");
+        let files = getrlimit(Resource::Nofile);
+        assert_eq!(files.current, files.maximum);
+        let all = usize::try_from(files.maximum.unwrap_or(UNLIMITED)).expect("a number of files");
+        assert_eq!(ConnectionLimits::for_files(all), Some(limits));
+        assert!(limits.clients <= all - RESERVED_MIN);
+    }
+
+    #[test]
+    fn all_connections_together_leave_the_log_its_files() {
+        assert_eq!(ConnectionLimits::for_files(RESERVED_MIN), None);
+        for files in [RESERVED_MIN + 1, 1024, 4096, 65_536, 1 << 20, usize::MAX] {
+            let ConnectionLimits {
+                clients,
+                health,
+                peers,
+            } = ConnectionLimits::for_files(files).expect("room for a client");
+            let peers = peers.inbound + peers.outbound + peers.outbound_to_non_members;
+            assert_eq!(clients + health + peers + OWN_FILES, files);
+            assert!(clients > 0 && peers >= INBOUND_MIN + OUTBOUND_MIN);
+        }
+    }
+}

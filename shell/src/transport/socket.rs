@@ -1,0 +1,68 @@
+//! Connections over TCP or over a unix socket, and their options.
+
+use std::io;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_util::either::Either;
+
+/// The system probes a connection that was silent for so long, and then again at this interval.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// A connection on the runtime of this thread.
+pub(crate) type Stream = Either<TcpStream, UnixStream>;
+
+/// A connection on its way to the runtime that serves it.
+pub(crate) type DetachedStream = Either<std::net::TcpStream, std::os::unix::net::UnixStream>;
+
+/// Removes a connection from the runtime that accepted it.
+pub(crate) fn detach(stream: Stream) -> io::Result<DetachedStream> {
+    Ok(match stream {
+        Either::Left(stream) => Either::Left(stream.into_std()?),
+        Either::Right(stream) => Either::Right(stream.into_std()?),
+    })
+}
+
+/// Adds a connection to the runtime of this thread, and sets its options.
+pub(crate) fn attach(stream: DetachedStream) -> io::Result<Stream> {
+    let stream = match stream {
+        Either::Left(stream) => Either::Left(TcpStream::from_std(stream)?),
+        Either::Right(stream) => Either::Right(UnixStream::from_std(stream)?),
+    };
+    set_options(&stream)?;
+    Ok(stream)
+}
+
+/// Sends small packets at once, and has the system detect that the host at the other end is gone. Without that, a dead
+/// connection that is silent would keep its socket forever. A unix socket needs neither.
+pub(crate) fn set_options(stream: &Stream) -> io::Result<()> {
+    let Either::Left(stream) = stream else {
+        return Ok(());
+    };
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE)
+        .with_interval(KEEPALIVE);
+    stream.set_nodelay(true)?;
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_system_probes_a_silent_connection() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("bound");
+        let socket = TcpStream::connect(address).await.expect("a listener");
+        let socket = Either::Left(socket);
+        set_options(&socket).expect("a socket has these options");
+        let Either::Left(socket) = &socket else {
+            panic!("it is a TCP socket");
+        };
+        let socket = SockRef::from(socket);
+        assert!(socket.keepalive().expect("an option"));
+        assert_eq!(socket.tcp_keepalive_time().expect("an option"), KEEPALIVE);
+    }
+}

@@ -1,0 +1,289 @@
+//! A socket that writes once per poll of its connection, however many responses the poll produced.
+//!
+//! The HTTP/2 layer flushes after every response of a few hundred bytes. Each flush costs a system call, a TCP segment
+//! and a wake-up of the client. Here its writes and flushes go to a buffer, and the buffer goes to the socket when the
+//! connection can do no more for now.
+
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use hyper::rt::{Read, ReadBuf, ReadBufCursor, Write};
+use hyper_util::rt::TokioIo;
+
+use super::preface::PrefaceDetector;
+use super::socket::Stream;
+
+/// Bytes that are buffered at most; with more, writing waits for the socket.
+const BUFFER_BYTES_MAX: usize = 256 << 10;
+
+/// A socket with a write buffer; cloning gives another handle on the same socket.
+#[derive(Clone)]
+pub(crate) struct BufferedSocket(Arc<Mutex<SocketState>>);
+
+struct SocketState {
+    io: TokioIo<Stream>,
+    /// Sees what is read, until the preface is complete.
+    preface: PrefaceDetector,
+    buffer: Vec<u8>,
+    /// How much of the buffer is written to the socket.
+    written: usize,
+}
+
+/// Bytes that are read at once until the preface is complete.
+const PREFACE_READ_BYTES: usize = 1024;
+
+impl BufferedSocket {
+    pub(crate) fn new(stream: Stream) -> Self {
+        Self(Arc::new(Mutex::new(SocketState {
+            io: TokioIo::new(stream),
+            preface: PrefaceDetector::new(),
+            buffer: Vec::new(),
+            written: 0,
+        })))
+    }
+
+    /// Runs a connection that uses this socket, and writes the buffer after each poll.
+    pub(crate) async fn drive<T>(self, connection: impl Future<Output = T>) -> T {
+        let mut connection = pin!(connection);
+        poll_fn(|cx| {
+            let result = connection.as_mut().poll(cx);
+            // An error returns at the next read or write of the connection, which ends it.
+            let _ = self.lock().write_out(cx);
+            result
+        })
+        .await
+    }
+
+    /// Whether the client has sent a whole preface.
+    pub(crate) fn has_received_preface(&self) -> bool {
+        self.lock().preface.is_complete()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, SocketState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SocketState {
+    fn unwritten(&self) -> usize {
+        self.buffer.len() - self.written
+    }
+
+    /// Writes as much of the buffer as the socket takes.
+    fn write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let result = self.write_buffer(cx);
+        self.drop_written();
+        result
+    }
+
+    fn write_buffer(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.unwritten() > 0 {
+            let written =
+                ready!(Pin::new(&mut self.io).poll_write(cx, &self.buffer[self.written..]))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.written += written;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Drops the written part once it is the larger one. So the buffer does not grow for a client that never takes all,
+    /// and no more bytes are moved than were written.
+    fn drop_written(&mut self) {
+        if self.unwritten() > self.written {
+            return;
+        }
+        self.buffer.drain(..self.written);
+        self.written = 0;
+        // A burst of large responses must not keep its memory for as long as the connection lives.
+        if self.buffer.is_empty() && self.buffer.capacity() >= BUFFER_BYTES_MAX {
+            self.buffer = Vec::new();
+        }
+    }
+
+    /// Waits for the socket if the buffer is full.
+    fn poll_space(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.unwritten() < BUFFER_BYTES_MAX {
+            return Poll::Ready(Ok(()));
+        }
+        self.write_out(cx)
+    }
+}
+
+impl Read for BufferedSocket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        mut buf: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut socket = self.lock();
+        if socket.preface.is_complete() {
+            return Pin::new(&mut socket.io).poll_read(cx, buf);
+        }
+        let mut bytes = [0; PREFACE_READ_BYTES];
+        let room = buf.remaining().min(PREFACE_READ_BYTES);
+        let mut read = ReadBuf::new(&mut bytes[..room]);
+        ready!(Pin::new(&mut socket.io).poll_read(cx, read.unfilled()))?;
+        socket.preface.push(read.filled());
+        buf.put_slice(read.filled());
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Write for BufferedSocket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let mut socket = self.lock();
+        ready!(socket.poll_space(cx))?;
+        socket.buffer.extend_from_slice(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut socket = self.lock();
+        ready!(socket.poll_space(cx))?;
+        let mut taken = 0;
+        for part in parts {
+            socket.buffer.extend_from_slice(part);
+            taken += part.len();
+        }
+        Poll::Ready(Ok(taken))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    /// Does nothing: [`BufferedSocket::drive`] writes the buffer at the end of the poll.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut socket = self.lock();
+        ready!(socket.write_out(cx))?;
+        Pin::new(&mut socket.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+    use tokio_util::either::Either;
+
+    use super::*;
+
+    async fn write(socket: &mut BufferedSocket, bytes: &[u8]) {
+        let mut written = 0;
+        while written < bytes.len() {
+            let part = &bytes[written..bytes.len().min(written + 1000)];
+            written += poll_fn(|cx| Pin::new(&mut *socket).poll_write(cx, part))
+                .await
+                .expect("a live socket");
+        }
+    }
+
+    async fn pair() -> (BufferedSocket, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let client = TcpStream::connect(listener.local_addr().expect("bound"))
+            .await
+            .expect("a connection");
+        let (server, _) = listener.accept().await.expect("a connection");
+        (BufferedSocket::new(Either::Left(server)), client)
+    }
+
+    #[tokio::test]
+    async fn the_buffer_is_written_at_the_end_of_a_poll_and_not_before() {
+        let (mut socket, mut client) = pair().await;
+        write(&mut socket, b"buffered").await;
+        let mut bytes = [0; 8];
+        let early = tokio::time::timeout(
+            std::time::Duration::from_millis(20),
+            client.read_exact(&mut bytes),
+        )
+        .await;
+        assert!(early.is_err());
+        socket.clone().drive(async {}).await;
+        client.read_exact(&mut bytes).await.expect("the bytes");
+        assert_eq!(&bytes, b"buffered");
+    }
+
+    #[tokio::test]
+    async fn more_than_the_buffer_holds_arrives_whole_and_in_order() {
+        let (mut socket, mut client) = pair().await;
+        let sent: Vec<u8> = (0..3_000_000_u32).map(|i| i.to_le_bytes()[1]).collect();
+        let expected = sent.clone();
+        let reader = tokio::spawn(async move {
+            let mut received = Vec::new();
+            client.read_to_end(&mut received).await.expect("the bytes");
+            received
+        });
+        socket
+            .clone()
+            .drive(async { write(&mut socket, &sent).await })
+            .await;
+        poll_fn(|cx| Pin::new(&mut socket).poll_shutdown(cx))
+            .await
+            .expect("a clean end");
+        assert!(reader.await.expect("no panic") == expected);
+    }
+
+    /// A socket that takes only a little at a time, as that of a distant client does.
+    async fn slow_pair() -> (BufferedSocket, TcpStream) {
+        let listener = TcpSocket::new_v4().expect("a socket");
+        listener.set_send_buffer_size(16 << 10).expect("an option");
+        listener
+            .bind("127.0.0.1:0".parse().expect("an address"))
+            .expect("a port");
+        let listener = listener.listen(1).expect("a listener");
+        let client = TcpSocket::new_v4().expect("a socket");
+        client.set_recv_buffer_size(16 << 10).expect("an option");
+        let client = client
+            .connect(listener.local_addr().expect("bound"))
+            .await
+            .expect("a connection");
+        let (server, _) = listener.accept().await.expect("a connection");
+        (BufferedSocket::new(Either::Left(server)), client)
+    }
+
+    #[tokio::test]
+    async fn the_buffer_does_not_grow_for_a_client_that_always_takes_a_part_and_never_all() {
+        const POLL_BYTES: usize = 4 << 10;
+        let (mut socket, client) = slow_pair().await;
+        write(&mut socket, &vec![0; 200 << 10]).await;
+        let (mut received, mut most) = (0, 0);
+        let mut bytes = vec![0; POLL_BYTES];
+        while received < 8 * BUFFER_BYTES_MAX {
+            poll_fn(|cx| {
+                // One poll: the socket takes a part, and the connection writes as much.
+                let _ = socket.lock().write_out(cx);
+                let _ = Pin::new(&mut socket).poll_write(cx, &[1; POLL_BYTES]);
+                Poll::Ready(())
+            })
+            .await;
+            assert!(socket.lock().unwritten() > 0, "the client is behind");
+            most = most.max(socket.lock().buffer.len());
+            match client.try_read(&mut bytes) {
+                Ok(taken) => received += taken,
+                Err(_) => tokio::time::sleep(std::time::Duration::from_millis(1)).await,
+            }
+            tokio::task::yield_now().await;
+        }
+        assert!(
+            most < 3 * BUFFER_BYTES_MAX,
+            "{most} bytes are buffered after the client took {received}"
+        );
+    }
+}

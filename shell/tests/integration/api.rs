@@ -1,0 +1,12 @@
+//! The API of one server.
+
+mod auth;
+mod compression;
+mod errors;
+mod grpc_wire;
+mod http;
+mod lease;
+mod locks_and_elections;
+mod range_stream;
+mod transaction_cost;
+mod watch;

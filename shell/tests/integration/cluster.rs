@@ -1,0 +1,8 @@
+//! Clusters: bootstrap, membership changes, and the loss of members.
+
+mod bootstrap;
+mod full_disk;
+mod membership;
+mod no_leader;
+mod peer_port;
+mod three_members;

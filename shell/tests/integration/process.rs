@@ -1,0 +1,9 @@
+//! One server process: its start and stop, its limits, and its connections.
+
+mod determinism;
+mod idle_connections;
+mod memory_limit;
+mod open_files;
+mod start_and_stop;
+mod start_errors;
+mod unix_sockets;

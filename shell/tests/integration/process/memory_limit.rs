@@ -1,0 +1,270 @@
+//! A server with little memory rejects writes while it can still restart, read, delete and compact.
+
+use futures_util::{StreamExt, stream};
+use metastore_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, compare, request_op::Request,
+};
+use metastore_test_support::{
+    cluster::{Cluster, status, status_text},
+    connection::{Connection, single_threaded_runtime},
+    eventually::eventually,
+    server_process::ServerProcess,
+};
+
+const FULL: &str = "ResourceExhausted: etcdserver: mvcc: database space exceeded";
+
+/// In bytes.
+const LIMIT: usize = 300 << 20;
+const VALUE_BYTES: usize = 100 << 10;
+
+fn put(number: usize) -> PutRequest {
+    PutRequest {
+        key: format!("k{number:06}").into_bytes(),
+        value: vec![b'v'; VALUE_BYTES],
+        ..PutRequest::default()
+    }
+}
+
+/// Puts until the store is full; returns the number of puts.
+async fn fill(connection: &mut Connection) -> usize {
+    for number in 0..(LIMIT / VALUE_BYTES) {
+        match connection.kv.put(put(number)).await.map_err(status_text) {
+            Ok(_) => {}
+            Err(error) if error == FULL => return number,
+            Err(other) => panic!("{other}"),
+        }
+    }
+    panic!("the limit was never reached");
+}
+
+fn all_keys() -> RangeRequest {
+    RangeRequest {
+        key: b"k".to_vec(),
+        range_end: b"l".to_vec(),
+        ..RangeRequest::default()
+    }
+}
+
+/// Reads all keys in one response; returns their number.
+async fn read_all(connection: &mut Connection) -> usize {
+    let response = connection.kv.range(all_keys()).await.expect("a response");
+    let kvs = response.into_inner().kvs;
+    assert!(kvs.iter().all(|kv| kv.value.len() == VALUE_BYTES));
+    kvs.len()
+}
+
+/// A transaction that puts a hundred keys.
+fn small_keys(batch: usize) -> TxnRequest {
+    let put = |index| {
+        Request::RequestPut(PutRequest {
+            key: format!("k{batch:06}{index:02}").into_bytes(),
+            value: vec![b'v'; 16],
+            ..PutRequest::default()
+        })
+    };
+    TxnRequest {
+        success: (0..100).map(put).map(op).collect(),
+        ..TxnRequest::default()
+    }
+}
+
+fn op(request: Request) -> RequestOp {
+    RequestOp {
+        request: Some(request),
+    }
+}
+
+/// Deletes all keys; returns the revision.
+async fn delete_all(connection: &mut Connection) -> i64 {
+    let delete = DeleteRangeRequest {
+        key: b"k".to_vec(),
+        range_end: b"l".to_vec(),
+        ..DeleteRangeRequest::default()
+    };
+    let deleted = connection.kv.delete_range(delete).await;
+    let header = deleted.expect("no room is needed").into_inner().header;
+    header.expect("a header").revision
+}
+
+async fn compact(connection: &mut Connection, revision: i64) {
+    let request = CompactionRequest {
+        revision,
+        physical: false,
+    };
+    let compacted = connection.kv.compact(request).await;
+    compacted.expect("no room is needed");
+}
+
+/// Waits until the compacted revisions are gone. The newest revision stays for watchers.
+async fn wait_until_compacted(server: &ServerProcess) {
+    eventually("what was compacted is gone", async || {
+        match status(server).await?.db_size_in_use {
+            0..10_000_000 => Ok(()),
+            bytes => Err(format!("{bytes} bytes are left")),
+        }
+    })
+    .await;
+}
+
+/// The transaction that the Kubernetes API server sends before a compaction.
+fn compaction_record(revision: i64) -> TxnRequest {
+    let key = b"compact_rev_key".to_vec();
+    TxnRequest {
+        compare: vec![Compare {
+            result: compare::CompareResult::Equal.into(),
+            target: compare::CompareTarget::Version.into(),
+            key: key.clone(),
+            target_union: Some(compare::TargetUnion::Version(0)),
+            ..Compare::default()
+        }],
+        success: vec![op(Request::RequestPut(PutRequest {
+            key: key.clone(),
+            value: revision.to_string().into_bytes(),
+            ..PutRequest::default()
+        }))],
+        failure: vec![op(Request::RequestRange(RangeRequest {
+            key,
+            ..RangeRequest::default()
+        }))],
+    }
+}
+
+#[test]
+fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
+    let mut server = ServerProcess::metastore(&["--quota-backend-bytes=-1"]);
+    server.limit_memory(LIMIT);
+    server.start();
+    assert!(server.stderr().contains("ulimit -d"), "{}", server.stderr());
+    single_threaded_runtime().block_on(async {
+        let mut connection = server.connect().await;
+        let stored = fill(&mut connection).await;
+        assert!(stored * VALUE_BYTES > LIMIT / 5, "{stored}");
+        let alarms = connection.maintenance.alarm(AlarmRequest::default()).await;
+        let alarms = alarms.expect("a response").into_inner().alarms;
+        assert_eq!(alarms.len(), 1);
+        assert_eq!(alarms[0].alarm(), AlarmType::Nospace);
+        for _ in 0..2 {
+            assert_eq!(read_all(&mut connection).await, stored);
+            server.kill();
+            server.start();
+            connection = server.connect().await;
+            let rejected = connection.kv.put(put(0)).await.map_err(status_text);
+            assert_eq!(rejected.map(|_| ()), Err(FULL.to_owned()));
+        }
+        let revision = delete_all(&mut connection).await;
+        let recorded = connection.kv.txn(compaction_record(revision)).await;
+        assert!(
+            recorded
+                .expect("room is kept for it")
+                .into_inner()
+                .succeeded
+        );
+        compact(&mut connection, revision).await;
+        wait_until_compacted(&server).await;
+        let again = fill(&mut connection).await;
+        assert!(again.abs_diff(stored) <= 2, "{again} instead of {stored}");
+        assert!(server.is_running());
+    });
+    server.stop();
+}
+
+#[test]
+fn a_full_store_can_be_compacted_as_kubernetes_does_it() {
+    let mut server = ServerProcess::metastore(&["--quota-backend-bytes=1000000"]);
+    server.start();
+    single_threaded_runtime().block_on(async {
+        let mut connection = server.connect().await;
+        let mut newest = 1;
+        for length in [VALUE_BYTES, 1000, 0] {
+            let put = PutRequest {
+                key: b"k".to_vec(),
+                value: vec![b'v'; length],
+                ..PutRequest::default()
+            };
+            let error = loop {
+                match connection.kv.put(put.clone()).await {
+                    Ok(_) => newest += 1,
+                    Err(error) => break status_text(error),
+                }
+            };
+            assert_eq!(error, FULL);
+        }
+        let recorded = connection.kv.txn(compaction_record(newest)).await;
+        assert!(recorded.expect("room is kept").into_inner().succeeded);
+        let rejected = connection.kv.put(put(0)).await.map_err(status_text);
+        let nothing_for_others = rejected.map(|_| ());
+        assert_eq!(nothing_for_others, Err(FULL.to_owned()));
+        compact(&mut connection, newest).await;
+        eventually("there is room again", async || {
+            let taken = connection.clone().kv.put(put(0)).await;
+            taken.map(|_| ()).map_err(status_text)
+        })
+        .await;
+    });
+    server.stop();
+}
+
+/// The index of small keys takes more memory than the keys, and a delete adds to it.
+#[test]
+fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
+    let mut server = ServerProcess::metastore(&["--quota-backend-bytes=-1"]);
+    server.limit_memory(LIMIT / 3 * 2);
+    server.start();
+    single_threaded_runtime().block_on(async {
+        let mut connection = server.connect().await;
+        let kv = connection.kv.clone();
+        let writes = stream::iter(0..LIMIT).map(|batch| {
+            let mut kv = kv.clone();
+            async move { kv.txn(small_keys(batch)).await.map_err(status_text) }
+        });
+        let error = writes.buffered(16).filter_map(async |it| it.err());
+        let error = std::pin::pin!(error).next().await;
+        assert_eq!(error.as_deref(), Some(FULL));
+        let revision = delete_all(&mut connection).await;
+        server.kill();
+        server.start();
+        connection = server.connect().await;
+        let recorded = connection.kv.txn(compaction_record(revision)).await;
+        recorded.expect("room is kept, also beside what deletions leave");
+        compact(&mut connection, revision).await;
+        wait_until_compacted(&server).await;
+        let taken = connection.kv.txn(small_keys(0)).await;
+        taken.expect("there is room again");
+    });
+    server.stop();
+}
+
+/// The member with the least memory sets the limit, even while it is down: it must be able to start with its data,
+/// and to receive a snapshot beside it.
+#[test]
+fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
+    let flags = ["--quota-backend-bytes=-1", "--snapshot-catchup-entries=10"];
+    let mut cluster = Cluster::of(3, &flags);
+    cluster.members[1].limit_memory(LIMIT);
+    cluster.start();
+    single_threaded_runtime().block_on(async {
+        let smallest = status(&cluster.members[1]).await.expect("a status");
+        let smallest = smallest.header.expect("a header").member_id;
+        let mut connection = cluster.members[0].connect().await;
+        fill(&mut connection).await;
+        let rejected = connection.kv.put(put(0)).await.map_err(status_text);
+        assert_eq!(rejected.map(|_| ()), Err(FULL.to_owned()));
+        let reported = cluster.members[0].stderr();
+        assert!(
+            reported.contains(&format!("\"{smallest:x}\"")),
+            "{reported}"
+        );
+
+        cluster.members[1].kill();
+        // A delete succeeds in a full store, and waits for a leader.
+        let revision = delete_all(&mut connection).await;
+        compact(&mut connection, revision).await;
+        wait_until_compacted(&cluster.members[0]).await;
+        let stored = fill(&mut connection).await;
+        cluster.members[1].start();
+        let mut back = cluster.members[1].connect().await;
+        assert_eq!(read_all(&mut back).await, stored);
+        assert!(cluster.members[1].is_running());
+    });
+}

@@ -1,0 +1,20 @@
+//! Waiting for a condition.
+
+use std::time::{Duration, Instant};
+
+/// Retries until `attempt` succeeds. Panics with its last error on a timeout.
+pub async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let began = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(reason) => assert!(
+                began.elapsed() < LIMIT,
+                "{what}: not within {LIMIT:?}: {reason}"
+            ),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+const LIMIT: Duration = Duration::from_secs(20);

@@ -1,0 +1,19 @@
+//! Servers as real processes, and clients that talk to them over real sockets: what the integration tests share.
+
+#![expect(
+    missing_docs,
+    reason = "stubs, requests and responses have the names that the API gives them"
+)]
+
+pub mod cluster;
+pub mod connection;
+pub mod etcd_programs;
+pub mod etcdctl;
+pub mod eventually;
+pub mod membership;
+pub mod operation;
+#[path = "../../../../benches/src/ports.rs"]
+mod ports;
+pub mod random;
+pub mod server_process;
+pub mod watch_stream;

@@ -1,0 +1,441 @@
+//! Leases: none expires early or late, all its keys are deleted in one revision, no key is attached to it afterwards,
+//! and every response about it is true.
+//!
+//! A client knows this much: an acknowledged renewal was applied after it was sent. So the lease lives at least for its
+//! TTL from then on, less the error of a fast clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use metastore_core::api::error::LeaseError;
+use metastore_core::api::error::RequestError;
+use metastore_core::api::lease::LeaseStatus;
+use metastore_core::api::response::CommandResponse;
+
+use super::Failure;
+use super::revision_history::RevisionHistory;
+use crate::history::{Ending, Moment, Record};
+use crate::linearizability::Floors;
+use crate::model::{KeyChange, Keys, Op};
+
+mod grants;
+
+use grants::{Grant, LeaseHistory, histories, reported_gone};
+
+/// By default no clock is off by more than this, in millionths. This is far more than quartz clocks are off, and little
+/// enough to tell an early expiry from a fast clock.
+pub const CLOCK_RATE_PPM_MAX: u64 = 2000;
+
+/// A revision that deleted all keys of a lease although no client had revoked it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaseEnd {
+    /// The lease.
+    pub id: i64,
+    /// The revision that deleted its keys.
+    pub revision: i64,
+    /// When that revision was first published.
+    pub shown_at: Duration,
+}
+
+/// The lease whose end these changes are: they delete all its keys, in order, and nothing else.
+pub fn lease_ended_by(changes: &[KeyChange], before: &Keys) -> Option<i64> {
+    let (first, _) = changes.first()?;
+    let id = before.get(first)?.lease;
+    let expected = Op::Revoke { id }.effect(before, 0).changes;
+    (id != 0 && expected == changes).then_some(id)
+}
+
+/// Checks all leases. `ends` are the revisions that no client requested. No clock is off by more than `rate_ppm`
+/// millionths.
+///
+/// # Errors
+/// If a check fails.
+pub fn check(
+    history: &[Record],
+    revision_history: &RevisionHistory,
+    ends: &[LeaseEnd],
+    rate_ppm: u64,
+) -> Result<(), Failure> {
+    let histories = histories(history, revision_history, ends, rate_ppm);
+    for end in ends {
+        let told = format!("{end:?}");
+        let Some(lease) = histories.get(&end.id).filter(|it| !it.grants.is_empty()) else {
+            return Err(wrong(end.id, format!("it ended without a request: {told}")));
+        };
+        // The end cannot belong to an earlier grant if there is none.
+        for (place, grant) in lease.grants.iter().enumerate() {
+            let first = place == 0 && grant.granted_at.is_none();
+            if first || grant.began_before(end.revision) {
+                check_not_early(end.id, lease, grant, end.shown_at, &told)?;
+            }
+        }
+    }
+    let floors = Floors::of(history, revision_history.base());
+    for record in history {
+        let Some((ended, ending)) = &record.ended else {
+            continue;
+        };
+        if let Some(id) = reported_gone(&record.op, ending) {
+            check_gone(&histories, id, record, *ended)?;
+        }
+        check_alive(&histories, record, ending)?;
+        match (&record.op, ending) {
+            (Op::TimeToLive { id, keys }, Ending::TimeToLive(Some(status))) => {
+                let floor = floors.at(record.begun);
+                check_remaining(&histories, record, (*ended, status), rate_ppm)?;
+                check_keys(
+                    revision_history,
+                    (*id, *keys),
+                    record,
+                    (*ended, status),
+                    floor,
+                )?;
+            }
+            (Op::Leases, Ending::Leases { ids, shown }) => {
+                check_list(&histories, record, *ended, ids, *shown)?;
+            }
+            _ => {}
+        }
+    }
+    check_no_keys_after_end(history, revision_history, &histories, ends)
+}
+
+/// Checks the recovery phase: no lease lives longer than its TTL, an election timeout and a grace period. This is
+/// counted from its last renewal, or from the start of the term in which it expired, because a new leader starts the
+/// countdown again. `terms` has the start of each term. Since `healed` there are no faults and writes are served.
+///
+/// # Errors
+/// If a lease expired later.
+pub fn check_late_ends(
+    history: &[Record],
+    ends: &[LeaseEnd],
+    terms: &[Duration],
+    healed: Duration,
+    rate_ppm: u64,
+) -> Result<(), Failure> {
+    for end in ends.iter().filter(|end| end.shown_at >= healed) {
+        let at = end.shown_at;
+        let mut last = healed;
+        last = terms.iter().fold(last, |last, began| match *began <= at {
+            true => last.max(*began),
+            false => last,
+        });
+        let mut full = 0;
+        for record in history.iter().filter(|it| it.begun.time <= at) {
+            let ended = record.ended.as_ref();
+            match record.op {
+                Op::Grant { id, ttl_seconds } if id == end.id => {
+                    full = full.max(granted_seconds(ttl_seconds));
+                }
+                Op::Renew { id } if id == end.id => {}
+                _ => continue,
+            }
+            if ended.is_some_and(|(_, ending)| ending.had_no_effect()) {
+                continue;
+            }
+            // A request without a response may have been applied until its timeout.
+            let heard = ended.filter(|(_, ending)| !matches!(ending, Ending::Lost));
+            let taken = heard.map_or(record.begun.time + WAIT_MAX, |(ended, _)| ended.time);
+            last = last.max(taken.min(at));
+        }
+        let full = seconds(full);
+        let until = last + full + full.mul_f64(rate_ppm as f64 / 1e6) + GRACE;
+        if at > until {
+            let until = until.as_secs_f64();
+            let details = format!("it was over by {until:.3}s: {end:?}");
+            return Err(wrong(end.id, details));
+        }
+    }
+    Ok(())
+}
+
+/// At the end, when no client renews leases: no key has a lease.
+///
+/// # Errors
+/// If one has.
+pub fn all_ended(keys: &Keys) -> Result<(), Failure> {
+    match keys.iter().find(|(_, kv)| kv.lease != 0) {
+        None => Ok(()),
+        Some((key, kv)) => Err(wrong(
+            kv.lease,
+            format!(
+                "no client renews it, and {} is still attached",
+                key.escape_ascii()
+            ),
+        )),
+    }
+}
+
+/// How long a lease with this TTL certainly lives after the request. The leader's clock may be fast by at most
+/// `rate_ppm` millionths.
+pub fn min_lifetime(ttl_seconds: i64, rate_ppm: u64) -> Duration {
+    let ttl = seconds(ttl_seconds);
+    ttl - ttl.mul_f64(rate_ppm as f64 / 1e6)
+}
+
+/// The TTL that is granted for a requested one, in seconds.
+fn granted_seconds(asked: i64) -> i64 {
+    asked.max(1)
+}
+
+fn seconds(seconds: i64) -> Duration {
+    Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+}
+
+/// An end that was noticed at a time happened no later. So that time must not be before the lease's certain lifetime is
+/// over.
+fn check_not_early(
+    id: i64,
+    lease: &LeaseHistory<'_>,
+    grant: &Grant<'_>,
+    noticed: Duration,
+    what: &str,
+) -> Result<(), Failure> {
+    let until = grant.alive_until();
+    if noticed >= until || lease.may_be_revoked_by(grant, noticed) {
+        return Ok(());
+    }
+    let (noticed, until) = (noticed.as_secs_f64(), until.as_secs_f64());
+    Err(wrong(
+        id,
+        format!("gone at {noticed:.3}s, though it must live until {until:.3}s: {what}"),
+    ))
+}
+
+/// A response that says that a lease does not exist must be true for every grant that was acknowledged before the
+/// request.
+fn check_gone(
+    histories: &BTreeMap<i64, LeaseHistory<'_>>,
+    id: i64,
+    record: &Record,
+    ended: Moment,
+) -> Result<(), Failure> {
+    let Some(lease) = histories.get(&id) else {
+        return Ok(());
+    };
+    let before = lease.grants.iter();
+    for grant in before.filter(|grant| grant.granted_before(record.begun)) {
+        check_not_early(id, lease, grant, ended.time, &record.to_string())?;
+    }
+    Ok(())
+}
+
+/// A response that says that a lease exists needs a grant with that TTL, whose end was not known before the request:
+/// linearizable responses come from a state that has everything committed before.
+fn check_alive(
+    histories: &BTreeMap<i64, LeaseHistory<'_>>,
+    record: &Record,
+    ending: &Ending,
+) -> Result<(), Failure> {
+    let (id, told) = match (&record.op, ending) {
+        (Op::Grant { id, ttl_seconds }, Ending::Wrote(CommandResponse::LeaseGranted(answer))) => {
+            let granted = granted_seconds(*ttl_seconds);
+            return match (answer.id, answer.ttl) == (*id, granted) {
+                true => Ok(()),
+                false => Err(wrong(
+                    *id,
+                    format!("granted for {granted}s, and the answer is {answer:?}: {record}"),
+                )),
+            };
+        }
+        (Op::Renew { id }, Ending::Renewed { ttl_seconds }) if *ttl_seconds != 0 => {
+            (*id, Some(*ttl_seconds))
+        }
+        (Op::TimeToLive { id, .. }, Ending::TimeToLive(Some(status))) => {
+            (*id, Some(status.ttl_seconds))
+        }
+        (Op::Grant { id, .. }, Ending::Refused(RequestError::Lease(LeaseError::Exists))) => {
+            (*id, None)
+        }
+        (Op::Revoke { .. }, Ending::Refused(RequestError::Lease(LeaseError::NotFound))) => {
+            return Ok(());
+        }
+        (_, Ending::Refused(RequestError::Lease(error))) => {
+            return Err(wrong(0, format!("nothing explains {error}: {record}")));
+        }
+        _ => return Ok(()),
+    };
+    let grants = histories.get(&id).into_iter();
+    let mut ttls = grants
+        .flat_map(|lease| lease.grants_during(record))
+        .map(|grant| grant.ttl_seconds)
+        .peekable();
+    if ttls.peek().is_none() {
+        let details =
+            format!("it exists, though it was never granted or its end was known: {record}");
+        return Err(wrong(id, details));
+    }
+    match told.is_none_or(|told| ttls.any(|ttl| ttl == told)) {
+        true => Ok(()),
+        false => Err(wrong(
+            id,
+            format!("it was granted for another TTL: {record}"),
+        )),
+    }
+}
+
+/// The remaining time of a lease is not less than its client knows, and not more than its TTL and what a new leader
+/// adds.
+fn check_remaining(
+    histories: &BTreeMap<i64, LeaseHistory<'_>>,
+    record: &Record,
+    (ended, status): (Moment, &LeaseStatus),
+    rate_ppm: u64,
+) -> Result<(), Failure> {
+    let Op::TimeToLive { id, .. } = record.op else {
+        return Ok(());
+    };
+    let left = status.remaining_seconds;
+    if left < 0 || seconds(left) > seconds(status.ttl_seconds) + ELECTION_TIMEOUT {
+        return Err(wrong(id, format!("it cannot have {left}s left: {record}")));
+    }
+    let grants: Vec<&Grant<'_>> = histories
+        .get(&id)
+        .into_iter()
+        .flat_map(|lease| lease.grants_during(record))
+        .collect();
+    let [grant] = grants[..] else { return Ok(()) };
+    let known = grant
+        .alive_until_by(record.begun)
+        .saturating_sub(ended.time);
+    // The clock may be slow, and the value is rounded down.
+    let known = known - known.mul_f64(rate_ppm as f64 / 1e6);
+    match seconds(left + 1) > known {
+        true => Ok(()),
+        false => Err(wrong(
+            id,
+            format!("{:.3}s must be left: {record}", known.as_secs_f64()),
+        )),
+    }
+}
+
+/// The keys of a lease are those of some revision between request and response.
+fn check_keys(
+    revision_history: &RevisionHistory,
+    (id, asked_for): (i64, bool),
+    record: &Record,
+    (ended, status): (Moment, &LeaseStatus),
+    floor: i64,
+) -> Result<(), Failure> {
+    if !asked_for {
+        return match status.keys.is_empty() {
+            true => Ok(()),
+            false => Err(wrong(id, format!("its keys were not requested: {record}"))),
+        };
+    }
+    let shown = |revision: &i64| {
+        let at = revision_history.revision(*revision).map(|it| it.shown_at);
+        *revision == floor || at.is_some_and(|at| at <= ended.time)
+    };
+    for revision in (floor..=revision_history.last()).take_while(shown) {
+        let keys = revision_history.keys(revision).unwrap_or_default();
+        let hanging = keys.iter().filter(|(_, kv)| kv.lease == id);
+        if status.keys.iter().eq(hanging.map(|(key, _)| &**key)) {
+            return Ok(());
+        }
+    }
+    let details =
+        format!("these were its keys at no revision from {floor} on: {status:?}, {record}");
+    Err(wrong(id, details))
+}
+
+/// A list has every lease that certainly lives and was granted before the member's revision, and none that had ended by
+/// then.
+fn check_list(
+    histories: &BTreeMap<i64, LeaseHistory<'_>>,
+    record: &Record,
+    ended: Moment,
+    ids: &[i64],
+    shown: i64,
+) -> Result<(), Failure> {
+    let listed: BTreeSet<i64> = ids.iter().copied().collect();
+    if listed.len() != ids.len() {
+        return Err(wrong(0, format!("a list names one twice: {ids:?}")));
+    }
+    for id in ids {
+        let asked_for = |lease: &&LeaseHistory<'_>| {
+            let mut grants = lease.grants.iter();
+            grants.any(|grant| grant.asked.begun < ended)
+        };
+        let lease = histories.get(id).filter(asked_for);
+        if lease.is_none_or(|lease| !lease.may_exist_at(shown)) {
+            let details = format!("it is not at revision {shown}, and is listed: {record}");
+            return Err(wrong(*id, details));
+        }
+    }
+    for (id, lease) in histories.iter().filter(|(id, _)| !listed.contains(id)) {
+        let grants = |grant: &&Grant<'_>| {
+            grant.began_before(shown)
+                && grant.alive_until_by(record.begun) > ended.time
+                && !lease.may_be_revoked_by(grant, ended.time)
+        };
+        if let Some(grant) = lease.grants.iter().find(grants) {
+            let until = grant.alive_until_by(record.begun).as_secs_f64();
+            let details = format!("it lives until {until:.3}s, and is not listed: {record}");
+            return Err(wrong(*id, details));
+        }
+    }
+    Ok(())
+}
+
+fn check_no_keys_after_end(
+    history: &[Record],
+    revision_history: &RevisionHistory,
+    histories: &BTreeMap<i64, LeaseHistory<'_>>,
+    ends: &[LeaseEnd],
+) -> Result<(), Failure> {
+    let mut ended: BTreeMap<i64, BTreeSet<i64>> = BTreeMap::new();
+    for end in ends {
+        ended.entry(end.id).or_default().insert(end.revision);
+    }
+    for record in history {
+        if let (Op::Revoke { id }, Some((_, ending @ Ending::Wrote(_)))) =
+            (&record.op, &record.ended)
+        {
+            let revision = ending.revision().unwrap_or(0);
+            ended.entry(*id).or_default().insert(revision);
+        }
+    }
+    for revision in revision_history.known() {
+        let changes = revision_history
+            .revision(revision)
+            .map_or(&[][..], |it| &it.changes);
+        for (key, record) in changes {
+            let lease = record.as_ref().map_or(0, |kv| kv.lease);
+            let before = ended.get(&lease).map(|ends| ends.range(..revision));
+            let Some(end) = before.and_then(|mut ends| ends.next_back()) else {
+                continue;
+            };
+            // The id may have been granted again. Without a response nobody knows when.
+            let again = histories.get(&lease).is_some_and(|lease| {
+                let mut grants = lease.grants.iter();
+                grants.any(|grant| match grant.granted_at {
+                    Some(granted) => (*end..revision).contains(&granted),
+                    None => lease.grants.len() > 1,
+                })
+            });
+            if !again {
+                let key = key.escape_ascii();
+                let details = format!(
+                    "it ended at revision {end}, and {key} is attached to it at {revision}"
+                );
+                return Err(wrong(lease, details));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn wrong(id: i64, details: String) -> Failure {
+    Failure::new("leases", format!("lease {id}: {details}"))
+}
+
+/// What a new leader adds to the remaining time.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The election timeout, and the time to commit and publish an end, on slow disks and clocks.
+const GRACE: Duration = Duration::from_secs(3);
+/// Longer than the request timeout of a member.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests;

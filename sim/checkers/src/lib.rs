@@ -1,0 +1,106 @@
+//! The checkers: each checks one property from outside.
+//!
+//! Some check every view that a member publishes, at once. The others read the history of the clients at the end. They
+//! do not know whether a cluster is simulated or real.
+
+#![forbid(unsafe_code)]
+
+use std::time::Duration;
+
+use metastore_core::state::published::Published;
+
+pub mod bank;
+pub mod bounds;
+pub mod deadlines;
+pub mod fairness;
+pub mod history;
+pub mod leaders;
+pub mod leases;
+pub mod linearizability;
+pub mod locks;
+pub mod membership_changes;
+pub mod memberships;
+pub mod model;
+pub mod monotonic;
+pub mod monotonic_reads;
+pub mod quorums;
+pub mod quota;
+pub mod registers;
+pub mod revision_history;
+pub mod state_hashes;
+pub mod watches;
+
+use leaders::Leaders;
+use memberships::Memberships;
+use monotonic::LastPublished;
+use quorums::Quorums;
+use revision_history::RevisionHistory;
+use state_hashes::StateHashes;
+
+/// A failed check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// The name of the checker.
+    pub checker: &'static str,
+    /// What was seen. May have several lines.
+    pub details: String,
+}
+
+impl Failure {
+    /// A failure of this checker.
+    pub fn new(checker: &'static str, details: impl Into<String>) -> Self {
+        Self {
+            checker,
+            details: details.into(),
+        }
+    }
+}
+
+/// The checkers that see every published view.
+#[derive(Default)]
+pub struct ViewCheckers {
+    /// All revisions that any view has shown.
+    pub revision_history: RevisionHistory,
+    /// All memberships that any member has applied.
+    pub memberships: Memberships,
+    /// The last entry that any member has published as applied.
+    pub quorums: Quorums,
+    /// Hashes of the states, by entry.
+    pub states: StateHashes,
+    leaders: Leaders,
+}
+
+impl ViewCheckers {
+    /// Forgets earlier rounds. All members have the newest state, and no request is in flight.
+    pub fn forget(&mut self) {
+        self.revision_history.forget();
+        self.memberships.forget();
+        self.states.forget();
+        self.leaders.forget();
+    }
+
+    /// Compares what member `id` publishes at a time with what it and the others published before. `acknowledged` is
+    /// the newest revision in any response to a client.
+    pub fn observe(
+        &mut self,
+        id: u64,
+        shown: &mut LastPublished,
+        published: &Published,
+        acknowledged: i64,
+        now: Duration,
+    ) -> Result<(), Failure> {
+        let before = *shown;
+        shown.advance(published)?;
+        self.leaders.observe(id, published)?;
+        let revision = published.view.revision();
+        if published.reads_need_no_quorum && revision < acknowledged {
+            let details = format!(
+                "the only voter leads at revision {revision}, but {acknowledged} was acknowledged"
+            );
+            return Err(Failure::new("durable", details));
+        }
+        self.revision_history
+            .learn(before.revision + 1, published, now)?;
+        self.states.compare(&before, published)
+    }
+}

@@ -1,0 +1,294 @@
+//! Clients that compete for locks, as etcd's locks and elections do. They create a key with a lease, wait in the queue
+//! on one member after the other, write while they own the lock, and release it or let the lease expire.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use madsim::time::{sleep, timeout};
+use metastore_core::api::response::CommandResponse;
+use metastore_core::state::concurrency::{LockKey, QueuePosition};
+use metastore_core::watch::Content;
+
+use super::watch_client::WatchClient;
+use crate::clients::client::Client;
+use crate::cluster::Process;
+use crate::faults::injected::InjectedFault;
+use crate::runner::trace::now;
+use metastore_checkers::Failure;
+use metastore_checkers::history::Ending;
+use metastore_checkers::leases::min_lifetime;
+use metastore_checkers::locks::{MARKS, Ownership, PREFIX, PositionReport, mark};
+use metastore_checkers::model::Op;
+
+/// Runs until the fault phase ends.
+pub(crate) async fn run(mut client: Client) {
+    for number in 1.. {
+        if !client.is_active() {
+            return;
+        }
+        client.pause().await;
+        let name = name(client.rng.index(NAMES.len()));
+        let ttl_seconds = i64::try_from(client.rng.between(2, 6)).unwrap_or(2);
+        let Some(mut session) = Session::open(&mut client, number, ttl_seconds).await else {
+            continue;
+        };
+        let timeout = Duration::from_millis(client.rng.between(500, 20_000));
+        let give_up_at = now() + timeout;
+        let claim = session
+            .acquire(&mut client, &name, |client| {
+                client.is_active() && now() < give_up_at
+            })
+            .await;
+        match claim {
+            Some(claim) => hold_lock(&mut client, &mut session, &name, claim).await,
+            None => maybe_revoke(&mut client, &session).await,
+        }
+    }
+}
+
+/// In the recovery phase: every lock can be acquired.
+pub(crate) async fn acquire_all(mut client: Client) -> Result<(), Failure> {
+    for (place, number) in (0..NAMES.len()).zip(1..) {
+        let name = name(place);
+        let give_up_at = now() + ACQUIRE_TIMEOUT;
+        let mut own = None;
+        while own.is_none() && now() < give_up_at {
+            let members = client.cluster.serving_members();
+            if members.is_empty() {
+                break;
+            }
+            client.member = members[client.rng.index(members.len())];
+            if let Some(mut session) = Session::open(&mut client, number, 5).await {
+                own = session
+                    .acquire(&mut client, &name, |_| now() < give_up_at)
+                    .await;
+            }
+        }
+        let Some(claim) = own else {
+            let name = name.escape_ascii();
+            let details = format!("{name} cannot be acquired");
+            return Err(Failure::new("liveness", details));
+        };
+        let withdraw = Op::Resign {
+            claim: claim.key,
+            revision: claim.revision,
+        };
+        client.perform(withdraw).await;
+    }
+    Ok(())
+}
+
+/// A lease, and until when its client knows it to live.
+struct Session {
+    lease: i64,
+    ttl_seconds: i64,
+    alive_until: Duration,
+}
+
+impl Session {
+    async fn open(client: &mut Client, number: u64, ttl_seconds: i64) -> Option<Self> {
+        let lease = i64::try_from(client.number * 10_000 + number).unwrap_or(1);
+        let (begun, rate_ppm) = (now(), client.cluster.world.clock_rate_ppm_max);
+        let id = lease;
+        let granted = client.perform(Op::Grant { id, ttl_seconds }).await;
+        matches!(granted, Ending::Wrote(_)).then(|| Self {
+            lease,
+            ttl_seconds,
+            alive_until: begun + min_lifetime(ttl_seconds, rate_ppm),
+        })
+    }
+
+    /// Renews the lease. Returns whether it may still live.
+    async fn renew(&mut self, client: &mut Client) -> bool {
+        if client.rng.permille(200) {
+            client.pick_member();
+        }
+        let (begun, rate_ppm) = (now(), client.cluster.world.clock_rate_ppm_max);
+        match client.perform(Op::Renew { id: self.lease }).await {
+            Ending::Renewed { ttl_seconds: 0 } => return false,
+            Ending::Renewed { .. } => {
+                self.alive_until = begun + min_lifetime(self.ttl_seconds, rate_ppm)
+            }
+            _ => sleep(Duration::from_millis(50)).await,
+        }
+        now() < self.alive_until
+    }
+
+    /// Waits until the client owns the lock. Returns nothing if the key or lease is gone, or `goes_on` says to stop.
+    async fn acquire(
+        &mut self,
+        client: &mut Client,
+        name: &[u8],
+        is_active: impl Fn(&Client) -> bool,
+    ) -> Option<LockKey> {
+        while is_active(client) && now() < self.alive_until {
+            let Some((process, claim)) = self.campaign(client, name).await else {
+                sleep(Duration::from_millis(20)).await;
+                continue;
+            };
+            while is_active(client) && process.alive.get() {
+                client.cluster.wait_while_paused(&process).await;
+                if now() >= self.alive_until {
+                    return None;
+                }
+                match position(client, &process, &claim) {
+                    QueuePosition::Owner => return Some(claim),
+                    QueuePosition::Lost => return None,
+                    QueuePosition::WaitingFor(before) => {
+                        let third = u64::try_from(self.ttl_seconds * 1000 / 3).unwrap_or(1000);
+                        let timeout = Duration::from_millis(client.rng.between(100, third));
+                        let deleted =
+                            wait_for_deletion(client, &process, &claim, &before, timeout).await;
+                        let injected = client.cluster.world.injected_fault
+                            == Some(InjectedFault::OwnsLockTooEarly);
+                        if injected && deleted {
+                            return Some(claim);
+                        }
+                    }
+                }
+                if !self.renew(client).await {
+                    return None;
+                }
+            }
+        }
+        None
+    }
+
+    /// Creates the client's key through one member. Returns it with the process that answered.
+    async fn campaign(&self, client: &mut Client, name: &[u8]) -> Option<(Rc<Process>, LockKey)> {
+        let process = client.cluster.process(client.member);
+        let campaign = Op::Campaign {
+            name: name.to_vec(),
+            lease: self.lease,
+            value: client.unique_word(),
+        };
+        let Ending::Wrote(CommandResponse::Txn(response)) = client.perform(campaign).await else {
+            return None;
+        };
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let (claim, _) = LockKey::from_response(name, self.lease, revision, response);
+        Some((process?, claim))
+    }
+}
+
+/// The position of a key in the queue, as a member sees it.
+fn position(client: &Client, process: &Process, claim: &LockKey) -> QueuePosition {
+    let view = process.published.borrow().view.clone();
+    let position = claim.place(&view);
+    let position = position.expect("the newest revision can be read");
+    client.cluster.trace.detail(format_args!(
+        "client {} finds its lock key {}@{} on m{} at revision {}: {position:?}",
+        client.number,
+        claim.key.escape_ascii(),
+        claim.revision,
+        process.id,
+        view.revision()
+    ));
+    client
+        .cluster
+        .position_reports
+        .borrow_mut()
+        .push(PositionReport {
+            client: client.number,
+            claim: claim.clone(),
+            at: view.revision(),
+            position: position.clone(),
+        });
+    position
+}
+
+/// Waits on a member until the key before or the client's own is deleted, at most until the timeout. Returns whether
+/// one was.
+async fn wait_for_deletion(
+    client: &Client,
+    process: &Rc<Process>,
+    claim: &LockKey,
+    before: &[u8],
+    limit: Duration,
+) -> bool {
+    let from = process.published.borrow().view.revision() + 1;
+    let mut watch = WatchClient::open(&client.cluster, process);
+    for request in claim.watches(before, from) {
+        watch.create(&request);
+    }
+    let deleted = async {
+        while let Ok(response) = watch.next().await {
+            if let Content::Events(_) | Content::Compacted { .. } = response.content {
+                return;
+            }
+        }
+    };
+    // In either case the position has to be read again.
+    let deleted = timeout(limit, deleted).await.is_ok();
+    watch.close();
+    deleted
+}
+
+/// Owns the lock for a while and writes under it, and then releases it in one way or another.
+async fn hold_lock(client: &mut Client, session: &mut Session, name: &[u8], claim: LockKey) {
+    let ownership = {
+        let ordinal = client.cluster.trace.note(format_args!(
+            "client {} owns {} with revision {}",
+            client.number,
+            name.escape_ascii(),
+            claim.revision
+        ));
+        let mut ownerships = client.cluster.ownerships.borrow_mut();
+        ownerships.push(Ownership {
+            client: client.number,
+            claim: claim.clone(),
+            since: client.cluster.moment(ordinal),
+            until: None,
+        });
+        ownerships.len() - 1
+    };
+    for _ in 0..client.rng.between(0, 6) {
+        client.pause().await;
+        if !client.is_active() || now() >= session.alive_until {
+            return;
+        }
+        let word = client.unique_word();
+        let marked = Op::PutAsOwner {
+            claim: claim.key.clone(),
+            revision: claim.revision,
+            key: [MARKS, &name[PREFIX.len()..]].concat(),
+            value: mark(&claim, &word),
+        };
+        if let Ending::Wrote(CommandResponse::Txn(response)) = client.perform(marked).await
+            && !response.succeeded
+        {
+            break;
+        }
+        if !session.renew(client).await {
+            break;
+        }
+    }
+    client.cluster.ownerships.borrow_mut()[ownership].until = Some(now());
+    if !client.is_active() {
+        return;
+    }
+    if client.rng.permille(600) {
+        let withdraw = Op::Resign {
+            claim: claim.key,
+            revision: claim.revision,
+        };
+        client.perform(withdraw).await;
+    } else {
+        maybe_revoke(client, session).await;
+    }
+}
+
+/// Sometimes revokes the lease. Otherwise it expires.
+async fn maybe_revoke(client: &mut Client, session: &Session) {
+    if client.is_active() && client.rng.permille(300) {
+        client.perform(Op::Revoke { id: session.lease }).await;
+    }
+}
+
+fn name(place: usize) -> Vec<u8> {
+    [PREFIX, NAMES[place]].concat()
+}
+
+const NAMES: [&[u8]; 2] = [b"lock", b"seat"];
+/// Longer than the leases of a whole queue take to expire.
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(40);

@@ -1,0 +1,235 @@
+//! A client's end of one watch stream. Like a connection of the server it polls only after it was woken, so a lost
+//! wake-up stays lost. It also records what the watch checker has to know: when responses came, and when nothing came.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use madsim::time::timeout;
+use metastore_core::watch::promises::Silence;
+use metastore_core::watch::{Response, StreamKey, StreamsEnded};
+use metastore_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
+use prost::Message as _;
+
+use crate::cluster::watch_streams::{DELAY_MAX, PROGRESS_MAX};
+use crate::cluster::{Cluster, Process, bump};
+use crate::faults::injected::InjectedFault;
+use crate::runner::trace::now;
+use metastore_checkers::Failure;
+use metastore_checkers::watches::{Notes, QuietPeriod};
+
+/// A client's end of one watch stream.
+pub(crate) struct WatchClient {
+    cluster: Rc<Cluster>,
+    process: Rc<Process>,
+    stream: StreamKey,
+    wake_flag: Arc<WakeFlag>,
+    /// The number of watchers that were requested so far.
+    requested: usize,
+    /// All responses, in order.
+    pub(crate) responses: Vec<WatchResponse>,
+    pub(crate) notes: Notes,
+}
+
+/// Whether there may be something to read, and whom to wake then.
+#[derive(Default)]
+struct WakeFlag {
+    woken: AtomicBool,
+    listener: Mutex<Option<Waker>>,
+}
+
+impl WakeFlag {
+    fn waker(&self) -> MutexGuard<'_, Option<Waker>> {
+        self.listener.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Wake for WakeFlag {
+    fn wake(self: Arc<Self>) {
+        self.woken.store(true, Ordering::Relaxed);
+        let listener = self.waker().take();
+        if let Some(listener) = listener {
+            listener.wake();
+        }
+    }
+}
+
+/// The result of one read.
+pub(crate) enum ReadResult {
+    /// A response, which was recorded.
+    Received,
+    /// Nothing came for [`READ_TIMEOUT`].
+    Silent,
+    /// The process has ended.
+    Ended,
+}
+
+impl WatchClient {
+    /// Opens a stream to a running process.
+    pub(crate) fn open(cluster: &Rc<Cluster>, process: &Rc<Process>) -> Self {
+        let wake_flag = Arc::<WakeFlag>::default();
+        // The first poll needs no wake-up.
+        wake_flag.woken.store(true, Ordering::Relaxed);
+        Self {
+            cluster: Rc::clone(cluster),
+            process: Rc::clone(process),
+            stream: process.watch_streams.open(),
+            wake_flag,
+            requested: 0,
+            responses: Vec::new(),
+            notes: Notes::default(),
+        }
+    }
+
+    /// Requests a watcher. Returns the revision that the member had published then.
+    pub(crate) fn create(&mut self, create: &WatchCreateRequest) -> i64 {
+        let shown = self.shown();
+        let at = self.process.clock.at(now());
+        self.process.watch_streams.create(at, self.stream, create);
+        self.requested += 1;
+        if create.progress_notify {
+            // The next progress may be due earlier now.
+            self.process.views.push(());
+        }
+        shown
+    }
+
+    /// Cancels a watcher.
+    pub(crate) fn cancel(&self, watch_id: i64) {
+        self.process.watch_streams.cancel(self.stream, watch_id);
+    }
+
+    /// Requests the progress of the stream.
+    pub(crate) fn request_progress(&self) {
+        self.process.watch_streams.request_progress(self.stream);
+    }
+
+    /// Closes the stream. Its process may have ended.
+    pub(crate) fn close(&self) {
+        self.process.watch_streams.close(self.stream);
+    }
+
+    /// Whether the process still runs.
+    pub(crate) fn is_alive(&self) -> bool {
+        self.process.alive.get()
+    }
+
+    /// The next response, without recording anything.
+    pub(crate) async fn next(&mut self) -> Result<Response, StreamsEnded> {
+        poll_fn(|cx| self.poll(cx)).await
+    }
+
+    /// Waits for a response for a moment, and records what came of it.
+    pub(crate) async fn read(&mut self) -> ReadResult {
+        if let Err(failure) = self.process.watch_streams.is_bounded(self.stream) {
+            self.cluster.fail(failure);
+        }
+        self.cluster.wait_while_paused(&self.process).await;
+        let (began, shown) = (now(), self.shown());
+        if !self.cluster.faults_enabled.get() {
+            self.notes.quiet_period.get_or_insert(QuietPeriod {
+                since: began,
+                until: began,
+                timeout: PROGRESS_MAX,
+            });
+        }
+        let heard = timeout(READ_TIMEOUT, self.next()).await;
+        let alive = self.process.alive.get();
+        // A paused process sends nothing, and needs a moment when it goes on.
+        let before = began.saturating_sub(DELAY_MAX);
+        let went = !self.cluster.was_paused_since(&self.process, before);
+        if alive && went && now() > began + DELAY_MAX {
+            self.silent(shown);
+        }
+        if let Some(quiet_period) = &mut self.notes.quiet_period {
+            quiet_period.until = now();
+        }
+        match heard {
+            Ok(Ok(response)) => {
+                self.record(decoded(&response));
+                ReadResult::Received
+            }
+            Ok(Err(StreamsEnded)) => ReadResult::Ended,
+            Err(_) if alive => ReadResult::Silent,
+            Err(_) => {
+                let details = format!("m{} has ended, and a stream of it did not", self.process.id);
+                self.cluster.fail(Failure::new("watch", details));
+                ReadResult::Ended
+            }
+        }
+    }
+
+    /// In quiescence: requests the progress of the stream, and reads until nothing more comes.
+    pub(crate) async fn request_final_progress(&mut self) {
+        self.notes.final_progress_request = Some(self.responses.len());
+        self.request_progress();
+        while let ReadResult::Received = self.read().await {}
+    }
+
+    /// Polls the stream if it was woken.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response, StreamsEnded>> {
+        *self.wake_flag.waker() = Some(cx.waker().clone());
+        if !self.wake_flag.woken.swap(false, Ordering::Relaxed) {
+            return Poll::Pending;
+        }
+        let waker = Waker::from(Arc::clone(&self.wake_flag));
+        let mut cx = Context::from_waker(&waker);
+        let heard = self.process.watch_streams.poll_next(self.stream, &mut cx);
+        if heard.is_ready() {
+            // After a response the stream has to be polled again.
+            self.wake_flag.woken.store(true, Ordering::Relaxed);
+        } else if !self.wake_flag.woken.load(Ordering::Relaxed) {
+            // The stream is drained, so everything published has been sent.
+            self.silent(self.shown());
+        }
+        heard.map_ok(|(response, _)| response)
+    }
+
+    /// Records that nothing more came, although everything up to this revision had time to arrive.
+    fn silent(&mut self, revision: i64) {
+        let after = self.responses.len();
+        self.notes.requested_in_time = self.requested;
+        match self.notes.silences.last_mut() {
+            Some(last) if last.after == after => last.revision = last.revision.max(revision),
+            _ => self.notes.silences.push(Silence { after, revision }),
+        }
+    }
+
+    fn record(&mut self, response: WatchResponse) {
+        let counts = &self.cluster.counts;
+        if !response.events.is_empty() {
+            bump(&counts.events);
+            let lost =
+                self.cluster.world.injected_fault == Some(InjectedFault::LosesWatchResponses);
+            if lost && counts.events.get().is_multiple_of(50) {
+                return;
+            }
+        }
+        self.responses.push(response);
+        self.notes.times.push(now());
+        let boundary = self.process.published.borrow().view.compact_revision();
+        self.notes.boundaries.push(boundary);
+    }
+
+    fn shown(&self) -> i64 {
+        self.process.published.borrow().view.revision()
+    }
+}
+
+/// The response as a client decodes it.
+fn decoded(response: &Response) -> WatchResponse {
+    let stamp = ResponseHeader::default();
+    let mut bytes = Vec::with_capacity(response.encoded_len(&stamp));
+    response.encode(&stamp, &mut bytes);
+    WatchResponse::decode(bytes.as_slice()).expect("what the hub encodes can be decoded")
+}
+
+/// How long one read waits.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+const _: () = assert!(
+    READ_TIMEOUT.as_millis() > DELAY_MAX.as_millis(),
+    "a read waits for all that was published before it"
+);

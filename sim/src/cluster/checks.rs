@@ -1,0 +1,142 @@
+//! Where the checkers observe members and clients while a cluster runs.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use metastore_core::member::Member;
+use metastore_core::raft::types::Vote;
+use metastore_core::state::published::Published;
+
+use crate::cluster::{Cluster, Process};
+use crate::runner::trace::now;
+use metastore_checkers::Failure;
+use metastore_checkers::deadlines::{self, Unanswered};
+use metastore_checkers::model::Op;
+
+impl Cluster {
+    /// A vote is durable on a member's disk. A committed vote names the leader, not the candidate that the member voted
+    /// for.
+    pub(crate) fn vote_synced(&self, id: u64, vote: &Vote) {
+        let candidate = vote.leader_id.voted_for;
+        if !vote.committed || candidate == id {
+            let mut checkers = self.checkers.borrow_mut();
+            checkers
+                .memberships
+                .vote(id, vote.leader_id.term, candidate);
+        }
+    }
+
+    /// A member is about to write a vote, and the membership checker looks for whom. A member that only learns of a
+    /// leader writes a vote too, and grants none.
+    pub(crate) fn vote_written(&self, process: &Process, vote: &Vote) {
+        let (candidate, applied) = (vote.leader_id.voted_for, process.applied_membership.get());
+        let granted = match vote.committed || process.vote_candidate.get() != Some(candidate) {
+            true => Ok(()),
+            false => {
+                let checkers = self.checkers.borrow();
+                checkers
+                    .memberships
+                    .check_vote(process.id, candidate, applied)
+            }
+        };
+        if let Err(failure) = granted {
+            self.fail(failure);
+        }
+    }
+
+    /// Compares what a member publishes with the history.
+    pub(crate) fn observe(&self, process: &Process, published: &Published) {
+        if published.term > self.newest_term_shown.get() {
+            self.newest_term_shown.set(published.term);
+            self.terms.borrow_mut().push(now());
+        }
+        let observed = self.checkers.borrow_mut().observe(
+            process.id,
+            &mut process.last_published.borrow_mut(),
+            published,
+            self.acknowledged.get(),
+            now(),
+        );
+        self.fail_if(process, observed);
+    }
+
+    /// Compares the full state of a member with that of the others.
+    pub(crate) fn check_state_hash(&self, process: &Process, member: &Member) {
+        let mut last_checked = process.last_checked.get();
+        let applied = member.published().applied;
+        let states = &mut self.checkers.borrow_mut().states;
+        let checked = states.check(&mut last_checked, applied, || member.state_hash());
+        process.last_checked.set(last_checked);
+        self.fail_if(process, checked);
+    }
+
+    /// Records the full state of a member when its process ends.
+    pub(crate) fn record_final_state_hash(&self, process: &Process, member: &Member) {
+        let (applied, hash) = (member.published().applied, member.state_hash());
+        let checked = self
+            .checkers
+            .borrow_mut()
+            .states
+            .incarnation_ended(applied, hash);
+        self.fail_if(process, checked);
+    }
+
+    fn fail_if(&self, process: &Process, checked: Result<(), Failure>) {
+        if let Err(mut failure) = checked {
+            failure.details = format!("m{}: {}", process.id, failure.details);
+            self.fail(failure);
+        }
+    }
+
+    /// A request to a process has had no response for longer than any request may take.
+    pub(crate) fn check_deadline(&self, process: &Process, asked: Duration, op: &Op) {
+        if matches!(op, Op::Campaign { .. }) {
+            // Its outcome is reported once it is known, which is when all members agree at the latest.
+            return;
+        }
+        let request = Unanswered {
+            paused: self.was_paused_since(process, asked),
+            alive: process.alive.get(),
+        };
+        let what = format!("m{}: {op}", process.id);
+        if let Err(failure) = deadlines::check(request, &what, now() - asked) {
+            self.fail(failure);
+        }
+    }
+
+    /// An entry that any member has applied is durable on a quorum of a membership that may be in force.
+    pub(crate) fn check_quorum(&self, applied: u64) {
+        let checkers = &mut *self.checkers.borrow_mut();
+        if !checkers.quorums.is_new(applied) {
+            return;
+        }
+        let serving = self.serving().into_iter();
+        let processes: Vec<Rc<Process>> = serving.filter_map(|id| self.process(id)).collect();
+        let newest: Vec<_> = processes
+            .iter()
+            .map(|process| process.newest_membership.borrow())
+            .collect();
+        let known = newest.iter().filter_map(|it| it.as_ref());
+        let memberships = checkers.memberships.newest().into_iter().chain(known);
+        let quorums = &mut checkers.quorums;
+        if let Err(failure) = quorums.show(applied, memberships, |id| self.synced_index(id)) {
+            self.fail(failure);
+        }
+    }
+
+    /// The members in service that belong to the newest membership. Others may have been removed without knowing it,
+    /// and serve nobody.
+    pub(crate) fn serving_members(&self) -> Vec<u64> {
+        let mut serving = self.serving();
+        let checkers = self.checkers.borrow();
+        let newest = checkers.memberships.newest();
+        serving.retain(|id| newest.is_some_and(|newest| newest.members.contains_key(id)));
+        serving
+    }
+
+    /// The last entry that is certainly durable on a member's disk, also if its node is gone.
+    pub(crate) fn synced_index(&self, id: u64) -> u64 {
+        let disk = self.nodes.borrow().disk(id);
+        disk.map_or(0, |disk| disk.borrow().last_index())
+    }
+}

@@ -1,0 +1,391 @@
+//! The loop around a member: wait, pass on inputs, perform outputs, sleep until the next timeout.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use metastore_core::api::error::RequestError;
+use metastore_core::api::lease::LeaseResponse;
+use metastore_core::api::response::CommandResponse;
+use metastore_core::member::Input;
+use metastore_core::member::Member;
+use metastore_core::member::Output;
+use metastore_core::raft::disk_op::DiskOp;
+use metastore_core::raft::{MessageKind, PeerMessage};
+use metastore_core::state::published::Published;
+use metastore_core::storage::wal::Record;
+
+use crate::cluster::channel::Channel;
+use crate::cluster::requests::{inputs, read};
+use crate::cluster::storage::{LogOp, vote};
+use crate::cluster::{Cluster, Process};
+use crate::faults::effects::corrupt_response;
+use crate::faults::injected::InjectedFault;
+use crate::faults::targeted;
+use crate::runner::coverage;
+use crate::runner::sometimes::Situation;
+use crate::runner::trace::now;
+use metastore_checkers::Failure;
+use metastore_checkers::bounds::{Load, TimerWakeups};
+use metastore_checkers::history::Ending;
+use metastore_checkers::memberships::{Configuration, Observation};
+use metastore_checkers::model::Op;
+
+/// What reaches a member from outside.
+pub(crate) enum Call {
+    /// A client's request, and where its response goes.
+    Client(Op, Channel<Ending>),
+    Peer {
+        from: u64,
+        message: PeerMessage,
+    },
+    Undelivered(PeerMessage),
+    Written {
+        up_to: u64,
+    },
+    Checkpointed {
+        index: u64,
+        result: Result<u64, String>,
+    },
+    /// The process is about to stop, and transfers leadership first.
+    StepDown(Channel<Ending>),
+    /// Requests the state hash, after a check of all invariants.
+    Summarize(Channel<StateSummary>),
+    /// Only wakes the loop.
+    Nothing,
+}
+
+/// The state of a member in short.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StateSummary {
+    pub(crate) applied: u64,
+    pub(crate) revision: i64,
+    pub(crate) state_hash: u64,
+    /// What counts against the quota.
+    pub(crate) bytes_in_use: u64,
+    pub(crate) leader: Option<u64>,
+}
+
+impl StateSummary {
+    pub(super) fn of(member: &Member) -> Self {
+        let published = member.published();
+        Self {
+            applied: published.applied,
+            revision: published.view.revision(),
+            state_hash: member.state_hash(),
+            bytes_in_use: published.bytes_in_use,
+            leader: published.leader,
+        }
+    }
+}
+
+/// Runs one process of a member.
+pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member: Member) {
+    let mut next_token = 0;
+    let mut wakeups = TimerWakeups::default();
+    observe_membership(&cluster, &process, &member);
+    let mut removed = perform(&cluster, &process, &mut member);
+    loop {
+        if removed {
+            return cluster.leave(&process);
+        }
+        let alarm = member.poll_timeout().map(|at| process.clock.when(at));
+        let first = process.inbox.recv_until(alarm).await;
+        let mut calls: Vec<Call> = first.into_iter().collect();
+        while cluster.is_paused(process.id) && process.alive.get() {
+            calls.push(process.inbox.recv().await);
+        }
+        if !process.alive.get() || process.stopping.get() {
+            return cluster.record_final_state_hash(&process, &member);
+        }
+        calls.extend(process.inbox.take_all());
+        if let Err(mut failure) = wakeups.record(now(), calls.is_empty()) {
+            failure.details = format!("m{}: {}", process.id, failure.details);
+            return cluster.fail(failure);
+        }
+        for input in inputs(&cluster, &process, &member, calls, &mut next_token) {
+            let applied = process.seen_membership.get().applied();
+            process.applied_membership.set(applied);
+            process.vote_candidate.set(asks_for_vote(&input));
+            member.handle(process.clock.at(now()), input);
+            process.is_deleting.set(member.is_deleting());
+            observe_membership(&cluster, &process, &member);
+            removed |= perform(&cluster, &process, &mut member);
+            cluster.check_state_hash(&process, &member);
+        }
+        let load = Load {
+            log_bytes: member.log_bytes(),
+            pending: process.pending.borrow().len(),
+        };
+        if let Err(failure) = cluster.bounds.hold(load) {
+            cluster.fail(failure);
+        }
+    }
+}
+
+/// The candidate, if this input requests a vote.
+fn asks_for_vote(input: &Input) -> Option<u64> {
+    match input {
+        Input::Peer { from, message } if message.kind() == MessageKind::Vote => Some(*from),
+        _ => None,
+    }
+}
+
+/// Performs all outputs of the member. Returns whether it was removed.
+fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) -> bool {
+    let mut removed = false;
+    while let Some(output) = member.poll_output() {
+        match output {
+            Output::Disk(op) => perform_disk(cluster, process, op),
+            Output::Send { to, message } => {
+                cluster
+                    .trace
+                    .detail(format_args!("m{} to m{to}: {message:?}", process.id));
+                coverage::sends(cluster, (process.id, to), &message);
+                cluster.send(process.id, to, message);
+            }
+            Output::Publish(published) => publish(cluster, process, member, published),
+            Output::Answer { token, answer } => {
+                respond(cluster, process, token, answer.map(Ending::Wrote));
+            }
+            Output::Compacted { .. } => {}
+            Output::LeaseResponse { token, answer } => {
+                lease_answered(cluster, process, token, answer);
+            }
+            Output::MembershipAnswer { token, answer } => {
+                respond(cluster, process, token, answer.map(Ending::Changed));
+            }
+            Output::TransferAnswer { token, answer } => {
+                respond(
+                    cluster,
+                    process,
+                    token,
+                    answer.map(|()| Ending::Transferred),
+                );
+            }
+            Output::Removed => removed = true,
+            Output::Diverged { leader, index } => {
+                let id = process.id;
+                let details =
+                    format!("m{id} applied entry {index}, which its leader m{leader} lacks");
+                cluster.fail(Failure::new("one-history", details));
+            }
+            Output::Corrupt { index, .. } => {
+                panic!("m{} has another state at {index}", process.id)
+            }
+            Output::CorruptionCleared => unreachable!("no member was corrupt"),
+            Output::ReadIndexReached { tokens, result } => {
+                for token in tokens {
+                    read_index_reached(cluster, process, token, &result);
+                }
+            }
+        }
+    }
+    removed
+}
+
+/// Passes a write on to the task of the log or of the checkpoints.
+fn perform_disk(cluster: &Rc<Cluster>, process: &Process, op: DiskOp) {
+    match op {
+        DiskOp::Write {
+            ticket,
+            records,
+            sync,
+        } => {
+            written_to_log(cluster, process, &records);
+            process.log.push(LogOp::Write {
+                ticket,
+                records,
+                sync,
+            });
+        }
+        DiskOp::DropCovered { index } => process.log.push(LogOp::DropCovered { index }),
+        DiskOp::Checkpoint(checkpoint) => {
+            let before = process.unwritten_checkpoints.get();
+            process.unwritten_checkpoints.set(before + 1);
+            let two = Situation::CheckpointWhileInstalled;
+            cluster.sometimes.saw_if(before > 0, two);
+            if before == 0 {
+                let longer = targeted::checkpoint_begins(cluster, process.id);
+                process.checkpoint_delay.set(longer);
+            }
+            process.checkpoints.push(Some(checkpoint));
+        }
+    }
+}
+
+/// These records were given to the log task.
+fn written_to_log(cluster: &Rc<Cluster>, process: &Process, records: &[Record]) {
+    let votes = records.iter().filter_map(vote);
+    votes.for_each(|vote| cluster.vote_written(process, &vote));
+    if records.iter().any(|it| matches!(it, Record::Purge { .. })) {
+        coverage::installs(cluster, process.id);
+    }
+    let takes_back = |it: &Record| matches!(it, Record::TruncateFrom { .. });
+    let some = &cluster.sometimes;
+    some.saw_if(records.iter().any(takes_back), Situation::EntriesTruncated);
+    let handed = records.iter().fold(process.last_log_index.get(), handed);
+    process.last_log_index.set(handed);
+}
+
+/// The last entry of a log after one more record.
+fn handed(last: u64, record: &Record) -> u64 {
+    match record {
+        Record::Entry { index, .. } => *index,
+        Record::TruncateFrom { index } => last.min(index.saturating_sub(1)),
+        _ => last,
+    }
+}
+
+fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc<Published>) {
+    cluster.trace.detail(format_args!(
+        "m{} publishes entry {} revision {} term {} leader {:?}",
+        process.id,
+        published.applied,
+        published.view.revision(),
+        published.term,
+        published.leader
+    ));
+    coverage::publishes(cluster, process, &published, member.leads());
+    if let Some(leader) = published.leader
+        && cluster.nodes.borrow().state(leader).is_none()
+    {
+        let details = format!("m{} follows {leader}, which is no member", process.id);
+        cluster.fail(Failure::new("membership", details));
+    }
+    cluster.observe(process, &published);
+    cluster.check_quorum(published.applied);
+    if published.applied.is_multiple_of(VALIDATE_EVERY) {
+        member.validate();
+    }
+    if process.published.show(published) {
+        process.views.push(());
+    }
+}
+
+/// Shows the checkers what a member knows of the membership, if that has changed.
+fn observe_membership(cluster: &Cluster, process: &Process, member: &Member) {
+    let published = member.published();
+    let leads = member.leads();
+    if process.leads.get() != leads {
+        coverage::leads(cluster, process, published.term, leads);
+    }
+    let mut seen = process.seen_membership.get();
+    if seen.is_unchanged(member.memberships_at(), published.term, leads) {
+        return;
+    }
+    let (applied, newest) = member.memberships();
+    let observation = Observation {
+        id: process.id,
+        term: published.term,
+        leads,
+        applied_index: published.applied,
+        applied: &applied,
+        newest: &newest,
+        ordinal: cluster.trace.events(),
+    };
+    let holds = |id| cluster.synced_index(id);
+    let checked = {
+        let memberships = &mut cluster.checkers.borrow_mut().memberships;
+        memberships.observe(&mut seen, &observation, holds)
+    };
+    process.seen_membership.set(seen);
+    let newest = Configuration::of(&newest);
+    let before = process.newest_membership.replace(newest);
+    let after = process.newest_membership.borrow();
+    coverage::membership_known(cluster, before.as_ref(), after.as_ref());
+    coverage::promotes_while_leaving(cluster, process, leads);
+    if let Err(failure) = checked {
+        cluster.fail(failure);
+    }
+}
+
+fn lease_answered(
+    cluster: &Cluster,
+    process: &Process,
+    token: u64,
+    answer: Result<LeaseResponse, RequestError>,
+) {
+    let answer = answer.map(|answer| match answer {
+        LeaseResponse::Renewed { ttl_seconds } => Ending::Renewed { ttl_seconds },
+        LeaseResponse::TimeToLive(status) => Ending::TimeToLive(status),
+        LeaseResponse::List(ids) => {
+            let pending = process.pending.borrow();
+            let shown = pending
+                .get(&token)
+                .map_or(0, |pending| pending.last_published);
+            let ids = ids.to_vec();
+            Ending::Leases { ids, shown }
+        }
+    });
+    respond(cluster, process, token, answer);
+}
+
+/// The response that the client gets. Some injected faults change it.
+fn altered(cluster: &Cluster, mut ending: Ending) -> Ending {
+    let asked_for = |id: i64| {
+        let history = cluster.history.borrow();
+        let mut grants = history.iter().rev().filter_map(|record| match record.op {
+            Op::Grant {
+                id: of,
+                ttl_seconds,
+            } if of == id => Some(ttl_seconds.max(1)),
+            _ => None,
+        });
+        grants.next().unwrap_or(0)
+    };
+    match (cluster.world.injected_fault, &mut ending) {
+        (
+            Some(InjectedFault::ShortensLeases),
+            Ending::Wrote(CommandResponse::LeaseGranted(answer)),
+        ) => {
+            answer.ttl = asked_for(answer.id);
+        }
+        (Some(InjectedFault::RenewalSaysLonger), Ending::Renewed { ttl_seconds })
+            if *ttl_seconds > 0 =>
+        {
+            *ttl_seconds += 1;
+        }
+        _ => {}
+    }
+    ending
+}
+
+fn read_index_reached(
+    cluster: &Cluster,
+    process: &Process,
+    token: u64,
+    result: &Result<(), RequestError>,
+) {
+    let answer = result.clone().map(|()| {
+        let pending = process.pending.borrow();
+        let pending = pending.get(&token);
+        let pending = pending.expect("a read index is confirmed once, for a pending read");
+        read(process, &pending.op)
+    });
+    respond(cluster, process, token, answer);
+}
+
+fn respond(cluster: &Cluster, process: &Process, token: u64, answer: Result<Ending, RequestError>) {
+    let pending = process.pending.borrow_mut().remove(&token);
+    let pending = pending.expect("one response per token, and only for a pending request");
+    if cluster.world.injected_fault == Some(InjectedFault::DropsResponses)
+        && token.is_multiple_of(50)
+    {
+        return;
+    }
+    let ending = altered(cluster, answer.unwrap_or_else(Ending::Refused));
+    let ending = {
+        let published = process.published.borrow();
+        corrupt_response(
+            cluster.world.injected_fault,
+            &published.view,
+            &pending.op,
+            ending,
+        )
+    };
+    coverage::ended(cluster, process, &pending, &ending);
+    pending.answer.push(ending);
+}
+
+/// Entries between two checks of all invariants, which read the whole state.
+const VALIDATE_EVERY: u64 = 16;

@@ -1,0 +1,288 @@
+//! Starts, crashes, stops and removals of members.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use madsim::task::spawn_local;
+use madsim::time::sleep;
+use metastore_core::member::Recovered;
+
+use super::disk::{Damage, HALF_TRUNCATED};
+use super::driver::Call;
+use super::nodes::NodeState;
+use super::{Cluster, Process, bump, storage};
+use crate::faults::injected::InjectedFault;
+use crate::runner::coverage;
+use crate::runner::sometimes::Situation;
+use metastore_checkers::Failure;
+use metastore_checkers::history::Ending;
+
+impl Cluster {
+    /// Starts a member from its disk, unless it runs or is no longer in service.
+    pub(crate) fn start(self: &Rc<Self>, id: u64) {
+        let serves = self.nodes.borrow().state(id) == Some(NodeState::InService);
+        if serves && self.process(id).is_none() {
+            self.start_process(id);
+        }
+    }
+
+    /// Restarts a removed member that has stopped.
+    pub(crate) fn restart_removed(self: &Rc<Self>, id: u64) {
+        let left = self.nodes.borrow().state(id) == Some(NodeState::Removed);
+        if left && self.process(id).is_none() {
+            self.trace
+                .note(format_args!("m{id} is restarted after its removal"));
+            self.start_process(id);
+        }
+    }
+
+    /// Adds the node of a new member, with an empty disk, and starts the member.
+    pub(crate) fn add_node(self: &Rc<Self>, id: u64) {
+        if self.nodes.borrow().state(id).is_none() {
+            self.nodes.borrow_mut().add(id);
+            self.start(id);
+        }
+    }
+
+    fn start_process(self: &Rc<Self>, id: u64) {
+        if self.crashes_during_start(id) {
+            return;
+        }
+        let incarnation = {
+            let mut incarnations = self.incarnations.borrow_mut();
+            let next = incarnations.entry(id).or_insert(0);
+            *next += 1;
+            *next
+        };
+        if self.world.injected_fault == Some(InjectedFault::AcceptsTruncatedFiles) {
+            self.disk(id).borrow_mut().pad_files();
+        }
+        let opened = self.disk(id).borrow_mut().open();
+        let recovered = match opened {
+            Ok(recovered) => recovered,
+            Err(fault) => return self.start_refused(id, &fault),
+        };
+        if self.missed_damage(id) {
+            return;
+        }
+        if let Some(vote) = &recovered.log.vote {
+            self.vote_synced(id, vote);
+        }
+        self.count_start(id, &recovered);
+        self.trace.note(format_args!(
+            "m{id} starts, incarnation {incarnation}: checkpoint at {:?}, {} entries",
+            recovered.log.purged.as_ref().map(|at| at.index()),
+            recovered.log.entries.len()
+        ));
+        self.run(id, incarnation, recovered);
+    }
+
+    fn count_start(&self, id: u64, recovered: &Recovered) {
+        let (some, log) = (&self.sometimes, &recovered.log);
+        let disk = self.disk(id);
+        let found = disk.borrow().found();
+        some.saw_if(found.torn_tail, Situation::TornTailTruncated);
+        some.saw_if(found.closed, Situation::StoppedGracefully);
+        some.saw_if(found.checkpoint_ahead, Situation::CheckpointAhead);
+        let crashed = self.coverage.crashed_during_start.borrow_mut().remove(&id);
+        some.saw_if(crashed, Situation::StartCrashed);
+        let behind = log.purged.is_some() && !log.entries.is_empty();
+        some.saw_if(behind, Situation::ReplayedBehindCheckpoint);
+    }
+
+    /// Sometimes the power fails while a member recovers its disk.
+    fn crashes_during_start(self: &Rc<Self>, id: u64) -> bool {
+        let odds = self.world.start_crash_permille;
+        if !self.faults_enabled.get() || !self.start_rng.borrow_mut().permille(odds) {
+            return false;
+        }
+        let crashed = self.disk(id).borrow_mut().crash_during_start();
+        match crashed {
+            Err(fault) => self.start_refused(id, &fault),
+            Ok(_) if self.missed_damage(id) => {}
+            Ok(how) => {
+                bump(&self.counts.crashes);
+                self.coverage.crashed_during_start.borrow_mut().insert(id);
+                let halfway = how == HALF_TRUNCATED && self.disk(id).borrow().found().torn_tail;
+                self.sometimes
+                    .saw_if(halfway, Situation::TornTailHalfTruncated);
+                let down = Duration::from_millis(
+                    self.start_rng
+                        .borrow_mut()
+                        .between(1, self.world.down_ms_max),
+                );
+                self.trace
+                    .note(format_args!("m{id} crashes during its start: {how}"));
+                self.start_after(id, down);
+            }
+        }
+        true
+    }
+
+    /// Checks that damaged data is never read without an error.
+    fn missed_damage(&self, id: u64) -> bool {
+        let missed = self.disk(id).borrow().found().missed_damage;
+        if missed {
+            let details = format!("m{id} read a damaged disk without an error");
+            self.fail(Failure::new("disk-damage", details));
+        }
+        missed
+    }
+
+    /// A member refuses to start from its disk. That is correct only if the disk is damaged, and the error has to say
+    /// where. Then the node is of no more use.
+    fn start_refused(self: &Rc<Self>, id: u64, fault: &str) {
+        let remaining_damage = self.disk(id).borrow().remaining_damage();
+        if let Some(rot) = remaining_damage {
+            self.trace
+                .note(format_args!("m{id} refuses its disk: {fault}"));
+            if !fault.contains(&rot.to_string()) {
+                let details = format!("m{id} has damage in {rot}, and the error is: {fault}");
+                self.fail(Failure::new("disk-damage", details));
+            }
+            self.sometimes.saw(match rot {
+                Damage::Segment(_) => Situation::DamagedLogRefused,
+                Damage::Checkpoint(_) => Situation::DamagedCheckpointRefused,
+                Damage::Files(_) => Situation::LostFilesRefused,
+            });
+            return self.destroy(id);
+        }
+        let details = format!("m{id} refuses what a crash left on its disk: {fault}");
+        self.fail(Failure::new("recovery", details));
+    }
+
+    /// Crashes a member in the middle of its disk writes, and restarts it later.
+    pub(crate) fn crash(self: &Rc<Self>, id: u64, at: &str, down: Duration) {
+        let Some(process) = self.process(id) else {
+            return;
+        };
+        coverage::crashes(self, &process);
+        let what = self.disk(id).borrow_mut().crash();
+        if self.world.injected_fault == Some(InjectedFault::LosesSyncedBatch) {
+            self.disk(id).borrow_mut().forget_last_batch();
+        }
+        bump(&self.counts.crashes);
+        self.trace.note(format_args!("m{id} crashes {at}: {what}"));
+        self.end_process(id);
+        self.start_after(id, down);
+    }
+
+    /// Stops a member gracefully: it finishes and closes its log, and then its process ends. The power may fail before
+    /// that. Restarts it later.
+    pub(crate) fn stop(&self, process: &Process, down: Duration) {
+        process.stopping.set(true);
+        process.inbox.push(Call::Nothing);
+        process.log.push(storage::LogOp::Stop { down });
+    }
+
+    /// The log of a stopping member is complete.
+    pub(crate) fn stopped(self: &Rc<Self>, process: &Process, down: Duration) {
+        let id = process.id;
+        let kept = {
+            let disk = self.disk(id);
+            disk.borrow_mut().close();
+            disk.borrow().last_index()
+        };
+        if kept < process.last_log_index.get() {
+            let handed = process.last_log_index.get();
+            let details = format!(
+                "m{id} stopped gracefully with {kept} as its last entry, and {handed} was to be written"
+            );
+            self.fail(Failure::new("recovery", details));
+        }
+        self.trace.note(format_args!("m{id} stops gracefully"));
+        self.end_process(id);
+        self.start_after(id, down);
+    }
+
+    /// The member was told that it was removed. It has answered all clients, and its process ends. An operator who does
+    /// not know that may restart it.
+    pub(crate) fn leave(self: &Rc<Self>, process: &Process) {
+        let id = process.id;
+        let told = self.checkers.borrow().memberships.check_removed(id);
+        if let Err(failure) = told {
+            self.fail(failure);
+        }
+        if !process.pending.borrow().is_empty() {
+            let details = format!("m{id} was removed and left clients without a response");
+            self.fail(Failure::new("answers", details));
+        }
+        let (term, led) = (process.published.borrow().term, process.last_led_term.get());
+        let some = &self.sometimes;
+        some.saw_if(led > 0 && led + 1 >= term, Situation::RemovedLeader);
+        let state = self.nodes.borrow().state(id);
+        some.saw_if(
+            state == Some(NodeState::Removed),
+            Situation::RemovedRestarted,
+        );
+        let what = self.disk(id).borrow_mut().crash();
+        self.trace
+            .note(format_args!("m{id} was removed, and stops: {what}"));
+        bump(&self.counts.removed);
+        self.nodes.borrow_mut().set_state(id, NodeState::Removed);
+        self.end_process(id);
+        let after = {
+            let mut starts = self.start_rng.borrow_mut();
+            let after = Duration::from_millis(starts.between(500, COMES_BACK_MS_MAX));
+            starts.permille(500).then_some(after)
+        };
+        if let Some(after) = after {
+            let cluster = Rc::clone(self);
+            spawn_local(async move {
+                sleep(after).await;
+                if cluster.faults_enabled.get() {
+                    cluster.restart_removed(id);
+                }
+            });
+        }
+    }
+
+    /// Destroys the node of a member with its disk.
+    pub(crate) fn destroy(self: &Rc<Self>, id: u64) {
+        self.trace
+            .note(format_args!("the node of m{id} is destroyed"));
+        self.nodes.borrow_mut().set_state(id, NodeState::Destroyed);
+        if self.process(id).is_some() {
+            self.disk(id).borrow_mut().crash();
+            self.end_process(id);
+        }
+    }
+
+    /// Ends the process of a member. Its disk has been told already.
+    fn end_process(&self, id: u64) {
+        let process = self.processes.borrow_mut().remove(&id);
+        let process = process.expect("only a running process ends");
+        process.alive.set(false);
+        for (_, pending) in std::mem::take(&mut *process.pending.borrow_mut()) {
+            pending.answer.push(Ending::Lost);
+        }
+        for other in self.nodes.borrow().all() {
+            if other != id {
+                self.break_connection(id, other);
+            }
+        }
+        // Wakes the tasks of this process, which then end.
+        process.inbox.push(Call::Nothing);
+        process.log.push(storage::LogOp::Nothing);
+        process.checkpoints.push(None);
+        process.watch_streams.end();
+        process.views.push(());
+    }
+
+    fn start_after(self: &Rc<Self>, id: u64, down: Duration) {
+        let cluster = Rc::clone(self);
+        spawn_local(async move {
+            sleep(down).await;
+            cluster.start(id);
+        });
+    }
+
+    /// How long a member stays down after a crash that was not scheduled.
+    pub(crate) fn down_time(&self) -> Duration {
+        let most = self.world.down_ms_max;
+        Duration::from_millis(self.fault_rng.borrow_mut().between(1, most))
+    }
+}
+
+/// The longest time from a removal to a restart.
+const COMES_BACK_MS_MAX: u64 = 5000;

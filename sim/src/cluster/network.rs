@@ -1,0 +1,205 @@
+//! The network: how long a message takes, whether it arrives, and how often.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use metastore_core::raft::PeerMessage;
+
+use crate::runner::rng::Rng;
+use crate::runner::trace::now;
+use crate::runner::world::World;
+
+/// From one member to another.
+pub(crate) type Route = (u64, u64);
+
+/// All links between members.
+pub(crate) struct Network {
+    seed: u64,
+    rng: Rng,
+    links: BTreeMap<Route, Link>,
+    /// Groups that are cut off from all other members, also from members that are added later.
+    splits: Vec<BTreeSet<u64>>,
+    message_ms_max: u64,
+    loss_permille: u64,
+    duplicate_permille: u64,
+}
+
+/// The link from one member to another.
+#[derive(Default)]
+struct Link {
+    way_ms_max: u64,
+    /// Faults that cut it. It is open if there is none.
+    cuts: u64,
+    /// Faults that hold back its messages.
+    holds: u64,
+    /// Held messages, with the incarnation of the receiver when they arrived.
+    held: Vec<(u32, PeerMessage)>,
+    /// Recent messages, with the time when they were sent.
+    recent: VecDeque<(Duration, PeerMessage)>,
+}
+
+/// What happens to a message when it arrives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    Open,
+    Cut,
+    HeldBack,
+}
+
+impl Network {
+    /// The links between the initial members. Others are created when they are needed.
+    pub(crate) fn new(world: &World) -> Self {
+        let mut rng = Rng::new(world.seed, "network");
+        let mut links = BTreeMap::new();
+        for from in 1..=world.members {
+            for to in (1..=world.members).filter(|to| *to != from) {
+                links.insert((from, to), Link::draw(&mut rng, world.message_ms_max));
+            }
+        }
+        Self {
+            seed: world.seed,
+            rng,
+            links,
+            splits: Vec::new(),
+            message_ms_max: world.message_ms_max,
+            loss_permille: world.loss_permille,
+            duplicate_permille: world.duplicate_permille,
+        }
+    }
+
+    /// Accepts a message. Returns for each copy how long it takes and whether it is lost.
+    pub(crate) fn send(&mut self, route: Route, message: &PeerMessage) -> Vec<(Duration, bool)> {
+        let (lost, twice) = (self.loss_permille, self.duplicate_permille);
+        let link = self.link(route);
+        link.recent.push_back((now(), message.clone()));
+        let old = now().saturating_sub(CALL_TIME_MAX);
+        while link.recent.front().is_some_and(|(sent, _)| *sent < old) {
+            link.recent.pop_front();
+        }
+        let most = link.way_ms_max;
+        let takes = |rng: &mut Rng| Duration::from_millis(rng.between(1, most));
+        let mut copies = vec![(takes(&mut self.rng), self.rng.permille(lost))];
+        if self.rng.permille(twice) {
+            copies.push((takes(&mut self.rng) * 3, false));
+        }
+        copies
+    }
+
+    /// What happens to a message when it arrives.
+    pub(crate) fn arrive(
+        &mut self,
+        route: Route,
+        message: &PeerMessage,
+        incarnation: u32,
+    ) -> Arrival {
+        if !self.is_open(route) {
+            return Arrival::Cut;
+        }
+        let link = self.link(route);
+        if link.holds > 0 {
+            link.held.push((incarnation, message.clone()));
+            return Arrival::HeldBack;
+        }
+        Arrival::Open
+    }
+
+    /// One more fault cuts this link. Returns whether it was open.
+    pub(crate) fn cut(&mut self, route: Route) -> bool {
+        let was_open = self.is_open(route);
+        self.link(route).cuts += 1;
+        was_open
+    }
+
+    /// Whether no fault cuts this link.
+    pub(crate) fn is_open(&self, route: Route) -> bool {
+        let apart = |side: &BTreeSet<u64>| side.contains(&route.0) != side.contains(&route.1);
+        self.links.get(&route).is_none_or(|link| link.cuts == 0) && !self.splits.iter().any(apart)
+    }
+
+    /// Cuts these members off from all others.
+    pub(crate) fn split(&mut self, side: BTreeSet<u64>) {
+        self.splits.push(side);
+    }
+
+    /// One such split is over.
+    pub(crate) fn end_split(&mut self, side: &BTreeSet<u64>) {
+        let place = self.splits.iter().position(|split| split == side);
+        place.map(|place| self.splits.swap_remove(place));
+    }
+
+    /// A fault that cut this link is over.
+    pub(crate) fn repair(&mut self, route: Route) {
+        if let Some(link) = self.links.get_mut(&route) {
+            link.cuts -= 1;
+        }
+    }
+
+    /// One more fault holds back the messages of this link.
+    pub(crate) fn hold(&mut self, route: Route) {
+        self.link(route).holds += 1;
+    }
+
+    /// A fault that held back messages is over. Returns the held messages in a random order, each with the incarnation
+    /// of its receiver when it arrived.
+    pub(crate) fn release(&mut self, route: Route) -> Vec<(u32, PeerMessage)> {
+        let Some(link) = self.links.get_mut(&route) else {
+            return Vec::new();
+        };
+        link.holds -= 1;
+        if link.holds > 0 {
+            return Vec::new();
+        }
+        let mut held = std::mem::take(&mut link.held);
+        for place in (1..held.len()).rev() {
+            let other = self.rng.index(place + 1);
+            held.swap(place, other);
+        }
+        held
+    }
+
+    /// The connection breaks. Returns the recent messages, which may not have arrived.
+    pub(crate) fn forget(&mut self, route: Route) -> Vec<PeerMessage> {
+        let link = self.links.get_mut(&route);
+        let recent = link.map(|link| std::mem::take(&mut link.recent));
+        let recent = recent.into_iter().flatten();
+        recent.map(|(_, message)| message).collect()
+    }
+
+    /// A link. Its latency is drawn at its first use.
+    fn link(&mut self, route: Route) -> &mut Link {
+        let (seed, most, (from, to)) = (self.seed, self.message_ms_max, route);
+        self.links.entry(route).or_insert_with(|| {
+            let mut rng = Rng::new(seed, &format!("way from {from} to {to}"));
+            Link::draw(&mut rng, most)
+        })
+    }
+
+    /// Messages are lost and duplicated again, as the world says.
+    pub(crate) fn resume_losses(&mut self, world: &World) {
+        self.loss_permille = world.loss_permille;
+        self.duplicate_permille = world.duplicate_permille;
+    }
+
+    /// Removes all links of a member that is gone for good.
+    pub(crate) fn remove_member(&mut self, id: u64) {
+        self.links.retain(|(from, to), _| *from != id && *to != id);
+    }
+
+    /// From now on no message is lost or duplicated.
+    pub(crate) fn stop_losses(&mut self) {
+        (self.loss_permille, self.duplicate_permille) = (0, 0);
+    }
+}
+
+impl Link {
+    fn draw(rng: &mut Rng, message_ms_max: u64) -> Self {
+        let slower = if rng.permille(100) { 10 } else { 1 };
+        Self {
+            way_ms_max: rng.between(1, message_ms_max) * slower,
+            ..Self::default()
+        }
+    }
+}
+
+/// No call to a peer takes longer.
+const CALL_TIME_MAX: Duration = Duration::from_secs(10);

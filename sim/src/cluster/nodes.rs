@@ -1,0 +1,106 @@
+//! The nodes: one for each member that ever ran, with its disk.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use crate::cluster::disk::Disk;
+use crate::runner::rng::Rng;
+use crate::runner::world::World;
+
+/// All nodes.
+pub(crate) struct Nodes {
+    seed: u64,
+    segment_bytes: usize,
+    nodes: BTreeMap<u64, Node>,
+    next_id: u64,
+    /// Members whose nodes were discarded.
+    discarded: BTreeSet<u64>,
+}
+
+struct Node {
+    disk: Rc<RefCell<Disk>>,
+    state: NodeState,
+}
+
+/// Whether a node is still used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NodeState {
+    /// It is restarted whenever it is down.
+    InService,
+    /// Its member was told that it was removed, and has stopped.
+    Removed,
+    /// It is gone with its disk.
+    Destroyed,
+}
+
+impl Nodes {
+    /// The nodes of the initial members, with empty disks.
+    pub(crate) fn new(world: &World) -> Self {
+        let mut nodes = Self {
+            seed: world.seed,
+            segment_bytes: world.segment_bytes,
+            nodes: BTreeMap::new(),
+            next_id: world.members + 1,
+            discarded: BTreeSet::new(),
+        };
+        (1..=world.members).for_each(|id| nodes.add(id));
+        nodes
+    }
+
+    /// An id that no member has or had.
+    pub(crate) fn new_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    /// Adds the node of a member, with an empty disk.
+    pub(crate) fn add(&mut self, id: u64) {
+        let rng = Rng::new(self.seed, &format!("disk {id}"));
+        let disk = Disk::new(id, self.segment_bytes, rng);
+        let node = Node {
+            disk: Rc::new(RefCell::new(disk)),
+            state: NodeState::InService,
+        };
+        let before = self.nodes.insert(id, node);
+        assert!(before.is_none(), "a member has one node");
+    }
+
+    /// The state of a member's node. None if it never had one.
+    pub(crate) fn state(&self, id: u64) -> Option<NodeState> {
+        if self.discarded.contains(&id) {
+            return Some(NodeState::Destroyed);
+        }
+        self.nodes.get(&id).map(|node| node.state)
+    }
+
+    /// Changes the state of a member's node.
+    pub(crate) fn set_state(&mut self, id: u64, state: NodeState) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.state = state;
+        }
+    }
+
+    /// Discards the node of a member with its disk.
+    pub(crate) fn discard(&mut self, id: u64) {
+        self.nodes.remove(&id);
+        self.discarded.insert(id);
+    }
+
+    /// A member's disk, which outlives its processes.
+    pub(crate) fn disk(&self, id: u64) -> Option<Rc<RefCell<Disk>>> {
+        self.nodes.get(&id).map(|it| Rc::clone(&it.disk))
+    }
+
+    /// The members whose nodes are in this state, by id.
+    pub(crate) fn in_state(&self, state: NodeState) -> Vec<u64> {
+        let nodes = self.nodes.iter();
+        let nodes = nodes.filter(|(_, node)| node.state == state);
+        nodes.map(|(id, _)| *id).collect()
+    }
+
+    /// All members with a node, by id.
+    pub(crate) fn all(&self) -> Vec<u64> {
+        self.nodes.keys().copied().collect()
+    }
+}

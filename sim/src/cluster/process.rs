@@ -1,0 +1,207 @@
+//! One process of a member, from its start to its end.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use madsim::task::spawn_local;
+use metastore_core::config::AutoCompaction;
+use metastore_core::config::MemberConfig;
+use metastore_core::member::{Member, Recovered};
+use metastore_core::state::checkpoint::Checkpoint;
+
+use super::channel::Channel;
+use super::clock::Clock;
+use super::driver::{self, Call};
+use super::watch_streams::{self, PublishedViews, WatchStreams};
+use super::{Cluster, storage};
+use crate::clients::membership;
+use crate::faults;
+use crate::faults::injected::InjectedFault;
+use crate::faults::schedule::DiskError;
+use crate::runner::recovery;
+use crate::runner::rng::Rng;
+use crate::runner::trace::now;
+use metastore_checkers::Failure;
+use metastore_checkers::history::Ending;
+use metastore_checkers::memberships::{Configuration, SeenMembership};
+use metastore_checkers::model::Op;
+use metastore_checkers::monotonic::LastPublished;
+use metastore_checkers::state_hashes::LastChecked;
+
+/// One process of a member, from its start to its crash or stop.
+pub(crate) struct Process {
+    pub(crate) id: u64,
+    /// Counts the processes of the member, from 1.
+    pub(crate) incarnation: u32,
+    pub(crate) clock: Clock,
+    pub(crate) inbox: Channel<Call>,
+    pub(crate) alive: Cell<bool>,
+    pub(crate) published: PublishedViews,
+    pub(crate) last_published: RefCell<LastPublished>,
+    pub(crate) seen_membership: Cell<SeenMembership>,
+    pub(crate) last_checked: Cell<LastChecked>,
+    /// Whether it considers itself the leader, and the last term in which it did.
+    pub(crate) leads: Cell<bool>,
+    pub(crate) last_led_term: Cell<u64>,
+    /// The entry of the newest membership that was applied before the last input.
+    pub(crate) applied_membership: Cell<u64>,
+    /// The candidate, while a request for a vote is handled.
+    pub(crate) vote_candidate: Cell<Option<u64>>,
+    /// The newest membership in its log.
+    pub(crate) newest_membership: RefCell<Option<Configuration>>,
+    /// Whether it is applying an entry that deletes many keys.
+    pub(crate) is_deleting: Cell<bool>,
+    /// When its last pause ended.
+    pub(crate) last_paused: Cell<Option<Duration>>,
+    /// The clients' requests without a response, by token.
+    pub(crate) pending: RefCell<BTreeMap<u64, PendingRequest>>,
+    pub(crate) log: Channel<storage::LogOp>,
+    pub(crate) checkpoints: Channel<Option<Checkpoint>>,
+    pub(crate) unwritten_checkpoints: Cell<u64>,
+    /// How much longer than usual the next checkpoint takes.
+    pub(crate) checkpoint_delay: Cell<Duration>,
+    /// How a log write fails before a time. The member then stays down until that time.
+    pub(crate) log_fault: Cell<Option<(DiskError, Duration)>>,
+    /// It stops gracefully, and only finishes its log.
+    pub(crate) stopping: Cell<bool>,
+    /// The last entry that was given to the log task.
+    pub(crate) last_log_index: Cell<u64>,
+    /// The compact revision of the checkpoint that it started from, and the last entry that it replayed.
+    pub(crate) replay_end: Cell<(i64, u64)>,
+    pub(crate) watch_streams: WatchStreams,
+    /// Wakes the task of the watch streams.
+    pub(crate) views: Channel<()>,
+}
+
+/// A client's request without a response.
+pub(crate) struct PendingRequest {
+    pub(crate) op: Op,
+    pub(crate) answer: Channel<Ending>,
+    /// The leader that the member knew when the request came.
+    pub(crate) leader: Option<u64>,
+    /// The newest revision that the member had published then.
+    pub(crate) last_published: i64,
+}
+
+impl PendingRequest {
+    /// A request that reaches a member now.
+    pub(crate) fn new(process: &Process, op: Op, answer: Channel<Ending>) -> Self {
+        let published = process.published.borrow();
+        Self {
+            op,
+            answer,
+            leader: published.leader,
+            last_published: published.view.revision(),
+        }
+    }
+}
+
+impl Cluster {
+    pub(super) fn run(self: &Rc<Self>, id: u64, incarnation: u32, recovered: Recovered) {
+        let mut rng = Rng::new(self.world.seed, &format!("member {id} {incarnation}"));
+        let seed = rng.next_u64();
+        let clock = Clock::draw(&mut rng, self.world.clock_rate_ppm_max);
+        if faults::is_suspended(self, id) {
+            clock.suspend(now());
+        }
+        let bootstraps = id <= self.world.members && is_blank(&recovered);
+        let settings = self.settings(id, incarnation, seed, bootstraps);
+        let compacted = recovered.checkpoint.as_ref();
+        let compacted = compacted.map_or(0, |(store, _)| store.compact_revision());
+        let last = recovered.log.entries.last();
+        let replays = (compacted, last.map_or(0, |entry| entry.log_id.index()));
+        let member = match Member::new(settings, recovered, clock.at(now())) {
+            Ok(member) => member,
+            Err(error) => return self.fail(Failure::new("recovery", error.to_string())),
+        };
+        member.validate();
+        let published = PublishedViews::new(Arc::new(member.published().clone()));
+        let process = Rc::new(Process {
+            id,
+            incarnation,
+            clock,
+            inbox: Channel::new(),
+            alive: Cell::new(true),
+            watch_streams: WatchStreams::new(
+                published.clone(),
+                self.world.fragment_bytes,
+                InjectedFault::for_core(self.world.injected_fault),
+            ),
+            published,
+            last_published: RefCell::default(),
+            seen_membership: Cell::default(),
+            last_checked: Cell::default(),
+            leads: Cell::default(),
+            last_led_term: Cell::default(),
+            applied_membership: Cell::default(),
+            vote_candidate: Cell::default(),
+            newest_membership: RefCell::default(),
+            is_deleting: Cell::default(),
+            last_paused: Cell::default(),
+            pending: RefCell::default(),
+            log: Channel::new(),
+            checkpoints: Channel::new(),
+            unwritten_checkpoints: Cell::default(),
+            checkpoint_delay: Cell::default(),
+            log_fault: Cell::new(None),
+            stopping: Cell::default(),
+            last_log_index: Cell::default(),
+            replay_end: Cell::new(replays),
+            views: Channel::new(),
+        });
+        self.processes.borrow_mut().insert(id, Rc::clone(&process));
+        spawn_local(driver::drive(Rc::clone(self), Rc::clone(&process), member));
+        spawn_local(storage::write_log(Rc::clone(self), Rc::clone(&process)));
+        spawn_local(storage::write_checkpoints(
+            Rc::clone(self),
+            Rc::clone(&process),
+        ));
+        if self.world.membership_changes() {
+            spawn_local(membership::publish(Rc::clone(self), Rc::clone(&process)));
+        }
+        if self.world.watch_clients + self.world.watch_resume_clients + self.world.lock_clients > 0
+        {
+            spawn_local(watch_streams::run(Rc::clone(self), process, rng));
+        }
+    }
+
+    fn settings(&self, id: u64, incarnation: u32, seed: u64, bootstraps: bool) -> MemberConfig {
+        let initial_members = (1..=self.world.members).filter(|_| bootstraps);
+        MemberConfig {
+            id,
+            initial_members: initial_members
+                .map(|id| (id, vec![format!("http://m{id}")]))
+                .collect(),
+            known_members: recovery::members_listed(self),
+            heartbeat: Duration::from_millis(self.world.election_ms / 10),
+            election_timeout: Duration::from_millis(self.world.election_ms),
+            pre_vote: true,
+            request_timeout: Duration::from_secs(3),
+            snapshot_entries: self.world.snapshot_entries,
+            catch_up_entries: self.world.catch_up_entries,
+            checkpoint_log_bytes: self.world.checkpoint_log_bytes,
+            checkpoint_entries: self.world.checkpoint_entries(),
+            auto_compaction: AutoCompaction::Off,
+            learners_max: 1,
+            strict_reconfiguration: true,
+            comparison_interval: Some(Duration::from_secs(5)),
+            limits: self.world.limits(),
+            // Short, so that leases of seconds are recorded, too.
+            lease_record_interval: Some(Duration::from_secs(3)),
+            seed,
+            // Random, as on a server, which does not count its starts.
+            incarnation: u32::try_from(Rng::new(seed, "incarnation").between(0, u32::MAX.into()))
+                .unwrap_or(incarnation),
+            failpoints: InjectedFault::for_core(self.world.injected_fault),
+        }
+    }
+}
+
+/// Whether a disk has no trace of an earlier start. Only such a start is told the initial members, as on a server.
+fn is_blank(recovered: &Recovered) -> bool {
+    let log = &recovered.log;
+    recovered.checkpoint.is_none() && log.vote.is_none() && log.entries.is_empty()
+}

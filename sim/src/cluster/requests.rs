@@ -1,0 +1,202 @@
+//! Turns what reached a member into its inputs. Each kind of request takes the same way as on a server.
+
+use std::sync::Arc;
+
+use metastore_core::api::command::Request;
+use metastore_core::member::Member;
+use metastore_core::member::{Admission, Input, InputBatch};
+use metastore_core::state::quota;
+use metastore_proto::etcdserverpb::RangeRequest;
+
+use super::driver::{Call, StateSummary};
+use super::{Cluster, PendingRequest, Process, bump};
+use crate::faults::effects::evaluate_guards_early;
+use crate::faults::injected::InjectedFault;
+use crate::runner::coverage;
+use metastore_checkers::history::Ending;
+use metastore_checkers::model::Op;
+
+/// The inputs of one step, in the order that the server uses. Without any input a timeout has fired.
+pub(super) fn inputs(
+    cluster: &Cluster,
+    process: &Process,
+    member: &Member,
+    calls: Vec<Call>,
+    next_token: &mut u64,
+) -> Vec<Input> {
+    let mut batch = InputBatch::default();
+    for call in calls {
+        match call {
+            Call::Written { up_to } => batch.push(Input::Written {
+                up_to,
+                result: Ok(()),
+            }),
+            Call::Checkpointed { index, result } => {
+                batch.push(Input::Checkpointed { index, result });
+            }
+            Call::Peer { from, message } => {
+                coverage::receives(cluster, &message);
+                batch.push(Input::Peer { from, message });
+            }
+            Call::Undelivered(message) => batch.push(Input::PeerUnreachable {
+                message,
+                reason: "the network lost it".into(),
+            }),
+            Call::Client(op, answer) => {
+                *next_token += 1;
+                enqueue(
+                    cluster,
+                    process,
+                    &mut batch,
+                    *next_token,
+                    PendingRequest::new(process, op, answer),
+                );
+            }
+            Call::StepDown(answer) => {
+                *next_token += 1;
+                let token = *next_token;
+                let pending = PendingRequest::new(process, Op::Transfer { to: process.id }, answer);
+                process.pending.borrow_mut().insert(token, pending);
+                batch.push(Input::StepDown { token });
+            }
+            Call::Summarize(answer) => {
+                member.validate();
+                answer.push(StateSummary::of(member));
+            }
+            Call::Nothing => {}
+        }
+    }
+    batch.into_inputs().into_iter().flatten().collect()
+}
+
+/// Adds a request to the batch by its kind.
+fn enqueue(
+    cluster: &Cluster,
+    process: &Process,
+    batch: &mut InputBatch,
+    token: u64,
+    pending: PendingRequest,
+) {
+    let op = &pending.op;
+    if let Some(request) = op.request() {
+        if is_full(cluster, process, &request) {
+            bump(&cluster.counts.full);
+            return pending.answer.push(Ending::NoSpace);
+        }
+        let command = with_injected_fault(cluster, process, request).into();
+        match op {
+            // Lock keys. Their clients have to know the outcome, as on a server.
+            Op::Campaign { .. } => batch.propose_to_the_end(token, command),
+            _ => batch.propose(token, command),
+        }
+    } else if let Some(question) = op.lease_query() {
+        batch.request_lease(token, question);
+    } else if let Some(input) = other_input(op, token) {
+        batch.push(input);
+        respond_to_change_early(cluster, process, &pending);
+    } else if let Some(refusal) = process.published.borrow().refusal.clone() {
+        return pending.answer.push(Ending::Refused(refusal));
+    } else if skips_read_index(cluster, process, op) {
+        let older = cluster.world.injected_fault == Some(InjectedFault::ReadsOlderView)
+            && token.is_multiple_of(5);
+        let ending = match older {
+            true => read_before(process, op),
+            false => read(process, op),
+        };
+        coverage::read_at_once(cluster, op, &ending);
+        coverage::listed_at_once(cluster, process, op);
+        return pending.answer.push(ending);
+    } else {
+        batch.read(token);
+    }
+    process.pending.borrow_mut().insert(token, pending);
+}
+
+/// Whether the quota leaves no space for a request, as the server checks it.
+fn is_full(cluster: &Cluster, process: &Process, request: &Request) -> bool {
+    let injected = cluster.world.injected_fault == Some(InjectedFault::QuotaHalved);
+    let quota_bytes = cluster.world.quota_bytes.map(|bytes| match injected {
+        true => bytes / 2,
+        false => bytes,
+    });
+    quota::check(&process.published.borrow(), request, quota_bytes, 0).is_err()
+}
+
+fn with_injected_fault(cluster: &Cluster, process: &Process, request: Request) -> Request {
+    match (cluster.world.injected_fault, request) {
+        (Some(InjectedFault::ShortensLeases), Request::LeaseGrant(mut grant)) => {
+            grant.ttl = (grant.ttl / 2).max(1);
+            Request::LeaseGrant(grant)
+        }
+        (Some(InjectedFault::GuardsTooEarly), Request::Txn(txn)) => {
+            evaluate_guards_early(&process.published.borrow().view, txn)
+        }
+        (_, request) => request,
+    }
+}
+
+fn skips_read_index(cluster: &Cluster, process: &Process, op: &Op) -> bool {
+    let published = process.published.borrow();
+    let injected = match cluster.world.injected_fault {
+        Some(InjectedFault::ReadWithoutReadIndex) => true,
+        Some(InjectedFault::ListWithoutReadIndex) => matches!(op, Op::List { .. }),
+        Some(InjectedFault::StaleLeaderRead) => published.leader == Some(process.id),
+        _ => false,
+    };
+    let admission = match op.read_txn() {
+        Some(read_txn) => Admission::txn(&published, &read_txn),
+        None => Admission::read(&published, op.is_serializable()),
+    };
+    injected || admission == Admission::View
+}
+
+/// An injected fault: responds to a change before it is made. The real response is dropped.
+fn respond_to_change_early(cluster: &Cluster, process: &Process, pending: &PendingRequest) {
+    let published = process.published.borrow();
+    let injected = cluster.world.injected_fault == Some(InjectedFault::AcksChangesEarly);
+    if injected && published.leader == Some(process.id) && matches!(pending.op, Op::Change(_)) {
+        let members = Arc::clone(&published.committed_members);
+        pending.answer.push(Ending::Changed(members));
+    }
+}
+
+/// Inputs for membership changes and leader transfers.
+fn other_input(op: &Op, token: u64) -> Option<Input> {
+    match op {
+        Op::Change(change) => Some(Input::ChangeMembership {
+            token,
+            change: change.clone(),
+        }),
+        Op::Transfer { to } => Some(Input::TransferLeader { token, to: *to }),
+        _ => None,
+    }
+}
+
+pub(super) fn read(process: &Process, op: &Op) -> Ending {
+    if let Op::List { .. } = op {
+        return Ending::Listed(Arc::clone(&process.published.borrow().committed_members));
+    }
+    let view = &process.published.borrow().view;
+    if let Some(read_txn) = op.read_txn() {
+        return Ending::ReadTxnDone(view.txn_read_only(&read_txn));
+    }
+    let range = op.range().expect("only reads wait for a read index");
+    Ending::Read(view.range(&range))
+}
+
+/// An injected fault: reads the revision before the newest, if there is one.
+fn read_before(process: &Process, op: &Op) -> Ending {
+    let view = process.published.borrow().view.clone();
+    let (newest, oldest) = (view.revision(), view.compact_revision().max(1));
+    match op.range() {
+        Some(range) if range.revision == 0 && newest > oldest => {
+            let revision = newest - 1;
+            let answer = view.range(&RangeRequest { revision, ..range });
+            Ending::Read(answer.map(|mut answer| {
+                answer.header.get_or_insert_default().revision = revision;
+                answer
+            }))
+        }
+        _ => read(process, op),
+    }
+}

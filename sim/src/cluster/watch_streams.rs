@@ -1,0 +1,179 @@
+//! The watch streams of one process. They use the core's watch code, which is fed with published views as on the
+//! server.
+
+use std::cell::{Ref, RefCell};
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use madsim::time::sleep;
+use metastore_core::state::published::Published;
+use metastore_core::failpoint::Failpoints;
+use metastore_core::watch::{self, ViewQueue, StreamsEnded, Response, HubConfig, ViewSource, StreamKey};
+use metastore_proto::etcdserverpb::WatchCreateRequest;
+
+use crate::cluster::{Cluster, Process};
+use crate::runner::rng::Rng;
+use crate::runner::trace::now;
+use metastore_checkers::{Failure, bounds};
+
+/// What a process has published, and the views that its watch streams have not taken yet.
+#[derive(Clone)]
+pub(crate) struct PublishedViews(Rc<Shown>);
+
+struct Shown {
+    newest: RefCell<Arc<Published>>,
+    /// The queue of views. There is one while watchers need it.
+    backlog: RefCell<Option<ViewQueue>>,
+}
+
+impl PublishedViews {
+    /// Of a process that has just started.
+    pub(crate) fn new(published: Arc<Published>) -> Self {
+        Self(Rc::new(Shown {
+            newest: RefCell::new(published),
+            backlog: RefCell::default(),
+        }))
+    }
+
+    /// Publishes a view. Returns whether watchers need it.
+    pub(crate) fn show(&self, published: Arc<Published>) -> bool {
+        *self.0.newest.borrow_mut() = Arc::clone(&published);
+        let mut backlog = self.0.backlog.borrow_mut();
+        let wanted = backlog.as_mut().map(|backlog| backlog.put(&published));
+        wanted.is_some()
+    }
+
+    /// The newest view.
+    pub(crate) fn borrow(&self) -> Ref<'_, Arc<Published>> {
+        self.0.newest.borrow()
+    }
+}
+
+impl ViewSource for PublishedViews {
+    fn want(&self, wanted: bool) {
+        *self.0.backlog.borrow_mut() = wanted.then(ViewQueue::default);
+    }
+
+    fn newest(&self) -> impl Deref<Target = Arc<Published>> {
+        self.borrow()
+    }
+
+    fn take(&self) -> Vec<Arc<Published>> {
+        let mut backlog = self.0.backlog.borrow_mut();
+        backlog.as_mut().map_or(Vec::new(), ViewQueue::take)
+    }
+}
+
+/// The watch streams of one process.
+pub(crate) struct WatchStreams(RefCell<watch::WatchStreams<PublishedViews>>);
+
+impl WatchStreams {
+    /// Of a process that has just started.
+    pub(crate) fn new(views: PublishedViews, fragment_bytes: usize, failpoints: Failpoints) -> Self {
+        let settings = settings(fragment_bytes, failpoints);
+        Self(RefCell::new(watch::WatchStreams::new(views, settings)))
+    }
+
+    /// Opens a stream.
+    pub(crate) fn open(&self) -> StreamKey {
+        self.0.borrow_mut().open()
+    }
+
+    /// Closes a stream.
+    pub(crate) fn close(&self, stream: StreamKey) {
+        self.0.borrow_mut().close(stream);
+    }
+
+    /// Creates a watcher.
+    pub(crate) fn create(&self, now: Duration, stream: StreamKey, request: &WatchCreateRequest) {
+        self.0.borrow_mut().create(now, stream, request);
+    }
+
+    /// Cancels a watcher.
+    pub(crate) fn cancel(&self, stream: StreamKey, watch_id: i64) {
+        self.0.borrow_mut().cancel(stream, watch_id);
+    }
+
+    /// Requests the progress of a stream.
+    pub(crate) fn request_progress(&self, stream: StreamKey) {
+        self.0.borrow_mut().request_progress(stream);
+    }
+
+    /// The next response of a stream, with the term for its header.
+    pub(crate) fn poll_next(
+        &self,
+        stream: StreamKey,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(Response, u64), StreamsEnded>> {
+        self.0.borrow_mut().poll_next(stream, cx)
+    }
+
+    /// Checks the size of a stream's buffer.
+    pub(crate) fn is_bounded(&self, stream: StreamKey) -> Result<(), Failure> {
+        let bytes = self.0.borrow().waiting_bytes(stream);
+        bounds::check_stream_buffer(bytes, STREAM_BYTES_MAX)
+    }
+
+    /// When periodic progress is due.
+    pub(crate) fn poll_timeout(&self) -> Option<Duration> {
+        self.0.borrow().poll_timeout()
+    }
+
+    /// Passes on new views and due progress.
+    pub(crate) fn turn(&self, now: Duration) {
+        self.0.borrow_mut().turn(now);
+    }
+
+    /// The process ends.
+    pub(crate) fn end(&self) {
+        self.0.borrow_mut().end();
+    }
+}
+
+/// Passes on new views and due progress to the watch streams of one process, sometimes late.
+pub(crate) async fn run(cluster: Rc<Cluster>, process: Rc<Process>, mut rng: Rng) {
+    let delay_ms_max = [1, 5, DELAY_MS_MAX][rng.index(3)];
+    loop {
+        let deadline = process
+            .watch_streams
+            .poll_timeout()
+            .map(|at| process.clock.when(at));
+        process.views.recv_until(deadline).await;
+        sleep(Duration::from_millis(rng.between(1, delay_ms_max))).await;
+        cluster.wait_while_paused(&process).await;
+        if !process.alive.get() {
+            return;
+        }
+        process.views.take_all();
+        process.watch_streams.turn(process.clock.at(now()));
+    }
+}
+
+/// Limits that are so small that responses are fragmented and streams fall behind.
+fn settings(fragment_bytes: usize, failpoints: Failpoints) -> HubConfig {
+    HubConfig {
+        progress_interval: PROGRESS_INTERVAL,
+        fragment_bytes,
+        stream_bytes_max: STREAM_BYTES_MAX,
+        changes_per_step: 16,
+        events_per_revision_max: 12,
+        failpoints,
+    }
+}
+
+/// The buffer of one stream.
+const STREAM_BYTES_MAX: usize = 8192;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest delay until [`run`] passes on a view.
+const DELAY_MS_MAX: u64 = 50;
+/// The same with the time that tasks and timers take.
+pub(crate) const DELAY_MAX: Duration = Duration::from_millis(DELAY_MS_MAX + 10);
+/// Within this time a watcher with periodic progress receives a response. An event may come just after the first of
+/// three intervals, and a watcher that lags for a moment is skipped in the second, as in etcd. Each interval is up to a
+/// tenth longer for the stream, is passed on late, and is measured by a clock that may be slow by a tenth.
+pub(crate) const PROGRESS_MAX: Duration = Duration::from_millis(
+    3 * (PROGRESS_INTERVAL.as_millis() as u64 * 11 / 10 + DELAY_MS_MAX + 10) * 10 / 9 + 300,
+);

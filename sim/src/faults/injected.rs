@@ -1,0 +1,509 @@
+//! Injected faults: they prove that the checkers can fail. Those of the simulated environment are here. Those of the
+//! core are behind its feature `failpoints`, which does not compile in release builds. A checker is never told which fault
+//! is injected.
+
+use metastore_core::failpoint::{Failpoints, Failpoint as CoreFault};
+
+/// An injected fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum InjectedFault {
+    /// A fault inside the core.
+    Core(CoreFault),
+    /// The disk confirms entries when their write begins instead of when it is synced. Votes are confirmed in time.
+    AckBeforeSync,
+    /// Every member answers linearizable reads from its own state, without a read index.
+    ReadWithoutReadIndex,
+    /// A member that considers itself the leader answers linearizable reads without asking the quorum.
+    StaleLeaderRead,
+    /// A crash also loses the last synced batch.
+    LosesSyncedBatch,
+    /// Votes never reach the disk.
+    VoteNotDurable,
+    /// Truncations of the log never reach the disk.
+    TruncationNotDurable,
+    /// The log before a checkpoint is removed when the checkpoint is begun.
+    DropsLogEarly,
+    /// Checkpoints lack the leases without keys.
+    CheckpointWithoutLeases,
+    /// Checkpoints lack the ids of removed members.
+    CheckpointWithoutRemoved,
+    /// Leases are granted for half the requested TTL, and the response says otherwise.
+    ShortensLeases,
+    /// A leader acknowledges membership changes when they are requested.
+    AcksChangesEarly,
+    /// The member list is answered without a read index.
+    ListWithoutReadIndex,
+    /// Every fiftieth watch response with events is lost.
+    LosesWatchResponses,
+    /// The guards of a transaction are evaluated when it is requested, not when it is executed.
+    GuardsTooEarly,
+    /// Every fifth serializable read is answered from the revision before.
+    ReadsOlderView,
+    /// Every fiftieth response of a member is lost.
+    DropsResponses,
+    /// A client that waits for a lock takes itself for the owner as soon as any key before its own is deleted.
+    OwnsLockTooEarly,
+    /// A transaction whose guards fail reads the revision before.
+    FailureBranchReadsOld,
+    /// The last read of a read-only transaction comes from the revision before.
+    ReadTxnMixesRevisions,
+    /// A store counts as full at half of its quota.
+    QuotaHalved,
+    /// The response to a renewal names a second too much.
+    RenewalSaysLonger,
+    /// Checkpoints lack the remaining TTLs of leases.
+    CheckpointWithoutRemainingTtls,
+    /// A member that stops gracefully drops what still waits for its log.
+    StopsWithoutFlush,
+    /// A truncated log file is read as if its end had never been written.
+    AcceptsTruncatedFiles,
+}
+
+/// An injected fault, and who must find it.
+pub(crate) struct Mutant {
+    pub(crate) injected_fault: InjectedFault,
+    pub(crate) name: &'static str,
+    /// Each of the checkers must fail within this number of seeds.
+    pub(crate) seeds: u64,
+    /// The checkers that must find it. If another one fails first in a seed, that proves nothing about these.
+    pub(crate) checkers: &'static [&'static str],
+    /// Parameters of its worlds that are not drawn, for faults that few worlds would show.
+    pub(crate) set: &'static [(&'static str, u64)],
+}
+
+impl Mutant {
+    const fn new(
+        injected_fault: InjectedFault,
+        name: &'static str,
+        seeds: u64,
+        checkers: &'static [&'static str],
+    ) -> Self {
+        Self {
+            injected_fault,
+            name,
+            seeds,
+            checkers,
+            set: &[],
+        }
+    }
+}
+
+impl InjectedFault {
+    /// All injected faults. The checkers of each are those that would be useless if they missed it.
+    pub(crate) const ALL: &'static [Mutant] = &[
+        Mutant::new(
+            InjectedFault::AckBeforeSync,
+            "ack-before-sync",
+            200,
+            &["quorum"],
+        ),
+        Mutant::new(
+            InjectedFault::ReadWithoutReadIndex,
+            "read-without-read-index",
+            100,
+            &["linearizable"],
+        ),
+        Mutant::new(
+            InjectedFault::StaleLeaderRead,
+            "stale-leader-read",
+            200,
+            &["linearizable"],
+        ),
+        Mutant::new(
+            InjectedFault::LosesSyncedBatch,
+            "loses-synced-batch",
+            100,
+            &["durable"],
+        ),
+        Mutant::new(
+            InjectedFault::VoteNotDurable,
+            "vote-not-durable",
+            200,
+            &["membership"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::LeaderRestore),
+            "leader-restore",
+            200,
+            &["one-history", "membership"],
+        ),
+        Mutant::new(
+            InjectedFault::CheckpointWithoutLeases,
+            "checkpoint-without-leases",
+            200,
+            &["equal-states"],
+        ),
+        Mutant::new(
+            InjectedFault::ShortensLeases,
+            "shortens-leases",
+            100,
+            &["leases"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::PromotesEarly),
+            "promotes-early",
+            200,
+            &["membership"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::ReusesMemberIds),
+            "ids-return",
+            200,
+            &["membership"],
+        ),
+        Mutant::new(
+            InjectedFault::AcksChangesEarly,
+            "acks-changes-early",
+            100,
+            &["changes"],
+        ),
+        Mutant::new(
+            InjectedFault::ListWithoutReadIndex,
+            "list-without-read-index",
+            200,
+            &["changes"],
+        ),
+        Mutant::new(
+            InjectedFault::LosesWatchResponses,
+            "loses-watch-responses",
+            100,
+            &["watch"],
+        ),
+        Mutant::new(
+            InjectedFault::TruncationNotDurable,
+            "truncation-not-durable",
+            200,
+            &["recovery"],
+        ),
+        Mutant::new(
+            InjectedFault::DropsLogEarly,
+            "drops-log-early",
+            200,
+            &["recovery"],
+        ),
+        Mutant::new(
+            InjectedFault::CheckpointWithoutRemoved,
+            "checkpoint-without-removed",
+            200,
+            &["replay"],
+        ),
+        Mutant::new(
+            InjectedFault::GuardsTooEarly,
+            "guards-too-early",
+            200,
+            &["answers", "bank"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::FollowersRevokeLeases),
+            "followers-end-leases",
+            200,
+            &["leases"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::FollowersRenewLeases),
+            "renews-anywhere",
+            200,
+            &["leases"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::ShowsUncommitted),
+            "shows-uncommitted",
+            200,
+            &["equal-states"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::ForgetsCompaction),
+            "forgets-compaction",
+            200,
+            &["replay"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::ReusesRevision),
+            "reuses-revision",
+            200,
+            &["one-history"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::TearsTransaction),
+            "tears-transaction",
+            200,
+            &["one-history"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::AppliesTwice),
+            "applies-twice",
+            200,
+            &["one-history"],
+        ),
+        Mutant {
+            // Members are removed all the time and crash for a moment, also a leader that removes itself. The others
+            // have shorter logs than a voter, and get no vote for that reason alone.
+            set: LEADERS_LEAVE,
+            ..Mutant::new(
+                InjectedFault::Core(CoreFault::VotesForRemovedMembers),
+                "votes-for-removed",
+                200,
+                &["membership"],
+            )
+        },
+        Mutant::new(
+            InjectedFault::Core(CoreFault::IgnoresRemoval),
+            "removed-keeps-voting",
+            200,
+            &["liveness"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::TrustsOneRemovalNotice),
+            "trusts-any-removal-notice",
+            200,
+            &["membership"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::AcceptsNonMembers),
+            "accepts-non-members",
+            200,
+            &["membership"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::ReusesReadIndex),
+            "keeps-read-index",
+            200,
+            &["linearizable"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::AcceptsDuplicateProposals),
+            "accepts-duplicate-proposals",
+            200,
+            &["once"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::RetriesEarly),
+            "retries-too-early",
+            200,
+            &["once"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::InstallsEarly),
+            "installs-early",
+            200,
+            &["membership"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::SkipsCompacted),
+            "watch-skips-compacted",
+            200,
+            &["watch"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::StartsEarly),
+            "watch-starts-early",
+            200,
+            &["watch"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::ProgressTooEarly),
+            "progress-too-early",
+            200,
+            &["watch"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::NewestAsPrevious),
+            "newest-as-previous",
+            200,
+            &["watch"],
+        ),
+        Mutant::new(
+            InjectedFault::ReadsOlderView,
+            "reads-older-view",
+            200,
+            &["monotonic-reads"],
+        ),
+        Mutant::new(
+            InjectedFault::OwnsLockTooEarly,
+            "owns-lock-too-early",
+            200,
+            &["locks"],
+        ),
+        Mutant::new(
+            InjectedFault::DropsResponses,
+            "drops-responses",
+            100,
+            &["deadline"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::CountsCompactedBytes),
+            "counts-compacted-records",
+            200,
+            &["liveness"],
+        ),
+        Mutant::new(
+            InjectedFault::FailureBranchReadsOld,
+            "failure-branch-reads-old",
+            200,
+            &["answers"],
+        ),
+        Mutant::new(
+            InjectedFault::ReadTxnMixesRevisions,
+            "read-txn-mixes-revisions",
+            200,
+            &["answers"],
+        ),
+        Mutant::new(InjectedFault::QuotaHalved, "quota-halved", 200, &["quota"]),
+        Mutant::new(
+            InjectedFault::RenewalSaysLonger,
+            "renewal-says-longer",
+            200,
+            &["leases"],
+        ),
+        Mutant::new(
+            InjectedFault::CheckpointWithoutRemainingTtls,
+            "checkpoint-without-remaining-ttls",
+            200,
+            &["equal-states"],
+        ),
+        Mutant {
+            // Many leases are revoked and granted again just when they expire, with writes in between. Then it is known
+            // which of two leases with one id a revocation ended.
+            set: LEASES_RETURN,
+            ..Mutant::new(
+                InjectedFault::Core(CoreFault::RevokesReusedLease),
+                "expiry-ends-newer-lease",
+                200,
+                &["leases"],
+            )
+        },
+        Mutant::new(
+            InjectedFault::Core(CoreFault::OmitsPrevious),
+            "forgets-previous",
+            200,
+            &["watch"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::LosesWakeUps),
+            "loses-wake-ups",
+            200,
+            &["watch"],
+        ),
+        Mutant {
+            set: MANY_KEYS,
+            ..Mutant::new(
+                InjectedFault::Core(CoreFault::ShowsPartialDeletes),
+                "shows-half-deletes",
+                200,
+                &["equal-states"],
+            )
+        },
+        Mutant::new(
+            InjectedFault::StopsWithoutFlush,
+            "stops-without-flush",
+            200,
+            &["recovery"],
+        ),
+        Mutant::new(
+            InjectedFault::AcceptsTruncatedFiles,
+            "accepts-truncated-files",
+            200,
+            &["disk-damage"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::LeadsWithoutQuorum),
+            "heartbeats-without-quorum",
+            200,
+            &["majority"],
+        ),
+    ];
+
+    /// The injected fault of this name.
+    pub(crate) fn named(name: &str) -> Option<InjectedFault> {
+        let found = Self::ALL.iter().find(|mutant| mutant.name == name);
+        found.map(|mutant| mutant.injected_fault)
+    }
+
+    /// Its name on the command line.
+    pub(crate) fn name(self) -> &'static str {
+        let found = Self::ALL
+            .iter()
+            .find(|mutant| mutant.injected_fault == self);
+        found.expect("every injected fault is in the list").name
+    }
+
+    /// The setting for a member or a hub of the core.
+    pub(crate) fn for_core(injected_fault: Option<InjectedFault>) -> Failpoints {
+        Failpoints::new(match injected_fault {
+            Some(InjectedFault::Core(injected_fault)) => Some(injected_fault),
+            _ => None,
+        })
+    }
+}
+
+const LEASES_RETURN: &[(&str, u64)] = &[
+    ("key_clients", 12),
+    ("crash_permille", 0),
+    ("lease_clients", 12),
+    ("message_ms_max", 40),
+    ("pause_ms_max", 1),
+    ("watch_clients", 0),
+];
+
+/// More keys than one step of a delete handles.
+const MANY_KEYS: &[(&str, u64)] = &[("keys", 150), ("pause_ms_max", 10), ("size_seed", 3)];
+
+const LEADERS_LEAVE: &[(&str, u64)] = &[
+    ("membership_clients", 5),
+    ("key_clients", 1),
+    ("crash_permille", 60),
+    ("down_ms_max", 20),
+    ("loss_permille", 0),
+    ("members", 3),
+    ("message_ms_max", 5),
+    ("pause_ms_max", 400),
+    ("fault_phase", 40_000),
+    ("size_seed", 0),
+    ("start_crash_permille", 0),
+    ("sync_ms_max", 25),
+];
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::InjectedFault;
+    use crate::runner::child::NO_VERDICT;
+
+    #[test]
+    fn every_injected_fault_is_found_by_its_name() {
+        for mutant in InjectedFault::ALL {
+            assert_eq!(
+                InjectedFault::named(mutant.name),
+                Some(mutant.injected_fault)
+            );
+            assert_eq!(mutant.injected_fault.name(), mutant.name);
+            assert!((1..=200).contains(&mutant.seeds));
+        }
+        assert_eq!(InjectedFault::named("weeds"), None);
+    }
+
+    #[test]
+    fn every_injected_fault_has_its_row_in_the_readme() {
+        let readme = include_str!("../../checkers/README.md").lines();
+        let table = readme.skip_while(|line| !line.starts_with("| injected |"));
+        let rows = table.skip(2).take_while(|line| line.starts_with("| "));
+        assert_eq!(rows.count(), InjectedFault::ALL.len());
+    }
+
+    #[test]
+    fn every_injected_fault_has_a_checker() {
+        for mutant in InjectedFault::ALL {
+            assert!(!mutant.checkers.is_empty(), "{}", mutant.name);
+            // An assertion is no checker, and a run without a result proves nothing.
+            let by_nobody = ["invariant", NO_VERDICT];
+            assert!(by_nobody.iter().all(|it| !mutant.checkers.contains(it)));
+        }
+        let checkers: BTreeSet<&str> = InjectedFault::ALL
+            .iter()
+            .flat_map(|it| it.checkers)
+            .copied()
+            .collect();
+        assert!(checkers.len() >= 15, "{checkers:?}");
+    }
+}

@@ -1,0 +1,16 @@
+//! Runs worlds: one seed from its first event to its result, many seeds in processes of their own, and what is counted.
+
+pub(crate) mod child;
+pub(crate) mod coverage;
+pub(crate) mod features;
+pub(crate) mod majority;
+pub(crate) mod parameters;
+pub(crate) mod recovery;
+pub(crate) mod rng;
+pub(crate) mod rounds;
+pub(crate) mod run;
+pub(crate) mod seeds;
+pub(crate) mod shrink;
+pub(crate) mod sometimes;
+pub(crate) mod trace;
+pub(crate) mod world;

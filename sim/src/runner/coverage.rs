@@ -1,0 +1,360 @@
+//! Recognizes the situations of `sometimes.rs` from the events of a run.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use metastore_core::api::error::KvError;
+use metastore_core::api::error::MembershipError;
+use metastore_core::api::error::RequestError;
+use metastore_core::api::error::TransferError;
+use metastore_core::api::response::CommandResponse;
+use metastore_core::raft::{MessageKind, PeerMessage};
+use metastore_core::state::published::Published;
+use metastore_proto::etcdserverpb::WatchCreateRequest;
+
+use crate::cluster::network::Route;
+use crate::cluster::{Cluster, PendingRequest, Process};
+use crate::faults::targeted;
+use crate::runner::sometimes::Situation::*;
+use crate::runner::sometimes::Sometimes;
+use crate::runner::trace::now;
+use metastore_checkers::history::Ending;
+use metastore_checkers::memberships::{Configuration, Step};
+use metastore_checkers::model::Op;
+
+/// The state that is needed to recognize situations.
+#[derive(Default)]
+pub(crate) struct Coverage {
+    /// When the last chunk of a snapshot was sent on a route, until it is installed.
+    snapshots: RefCell<BTreeMap<Route, Duration>>,
+    /// When a member installed its last snapshot.
+    installed: RefCell<BTreeMap<u64, Duration>>,
+    /// The leader when a lease was granted.
+    granted_under: RefCell<BTreeMap<i64, u64>>,
+    /// The last member of a watcher, its leader, and its compact revision then.
+    watched: RefCell<BTreeMap<u64, Place>>,
+    /// The last committed membership: its index, its term, and whether it was joint.
+    last_committed: Cell<(u64, u64, bool)>,
+    /// The newest term in which a member considered itself the leader.
+    pub(crate) newest_led: Cell<u64>,
+    /// Members whose last start crashed.
+    pub(crate) crashed_during_start: RefCell<BTreeSet<u64>>,
+}
+
+/// A member, its leader, and its compact revision.
+type Place = (u64, Option<u64>, i64);
+
+/// A transfer may still be in progress this long after its last chunk.
+const TRANSFER_GAP: Duration = Duration::from_millis(500);
+/// Two snapshots within this time come in quick succession.
+const SHORT_ORDER: Duration = Duration::from_secs(5);
+
+/// Whether a request goes through the log.
+fn writes(op: &Op) -> bool {
+    op.request().is_some()
+}
+
+fn has_writes(process: &Process) -> bool {
+    let pending = process.pending.borrow();
+    pending.values().any(|pending| writes(&pending.op))
+}
+
+/// A request is completed, before its client receives the response.
+pub(crate) fn ended(
+    cluster: &Cluster,
+    process: &Process,
+    pending: &PendingRequest,
+    ending: &Ending,
+) {
+    let some = &cluster.sometimes;
+    let leader = process.published.borrow().leader;
+    let leads = leader == Some(process.id);
+    let moved = pending.leader.is_some() && leader.is_some() && pending.leader != leader;
+    let forwarded = !leads && pending.leader != Some(process.id);
+    match ending {
+        Ending::Wrote(outcome) => {
+            let instead = matches!(outcome, CommandResponse::Txn(response) if !response.succeeded);
+            some.saw_if(instead, TookFailureBranch);
+            some.saw_if(moved, SurvivedLeaderChange);
+            some.saw_if(moved && forwarded, ForwardedSurvived);
+            if let (CommandResponse::LeaseGranted(granted), Some(leader)) = (outcome, leader) {
+                let mut under = cluster.coverage.granted_under.borrow_mut();
+                under.insert(granted.id, leader);
+            }
+        }
+        Ending::Read(result) => {
+            some.saw_if(!leads, ReadByFollower);
+            some.saw_if(moved, ReadSurvivedLeaderChange);
+            some.saw_if(matches!(result, Err(KvError::Compacted)), PastCompacted);
+        }
+        Ending::ReadTxnDone(_) => some.saw_if(!leads, ReadTxnByFollower),
+        Ending::Renewed { ttl_seconds: 0 } => some.saw(RenewedTooLate),
+        Ending::Renewed { .. } => {
+            some.saw_if(!leads, RenewedThroughFollower);
+            if let Op::Renew { id } = &pending.op {
+                let under = cluster.coverage.granted_under.borrow();
+                let other = under.get(id).is_some_and(|under| Some(*under) != leader);
+                some.saw_if(other && leader.is_some(), RenewedUnderAnother);
+            }
+        }
+        Ending::Listed(_) => some.saw_if(knows_of_a_change(process), ListedInChange),
+        Ending::Transferred => some.saw_if(has_writes(process), TransferredWithWrites),
+        Ending::Refused(refusal) => refused(some, &pending.op, refusal),
+        Ending::TimeToLive(_)
+        | Ending::Leases { .. }
+        | Ending::Changed(_)
+        | Ending::NoSpace
+        | Ending::Lost => {}
+    }
+    let change = matches!(pending.op, Op::Change(_));
+    some.saw_if(change && !cluster.is_member(process.id), AnsweredByRemoved);
+}
+
+/// Whether the member's log has a membership that it does not know to be committed.
+fn knows_of_a_change(process: &Process) -> bool {
+    let newest = process.newest_membership.borrow();
+    let newest = newest.as_ref().map_or(0, |newest| newest.index);
+    newest > process.seen_membership.get().applied()
+}
+
+fn refused(some: &Sometimes, op: &Op, refusal: &RequestError) {
+    match refusal {
+        RequestError::LeaderChanged => some.saw_if(writes(op), OutcomeUnknown),
+        RequestError::TimedOut
+        | RequestError::TimedOutLeaderLost
+        | RequestError::TimedOutDisconnected => {
+            some.saw(TimedOut);
+        }
+        RequestError::Transfer(TransferError::TooLong) => some.saw(TransferTimedOut),
+        RequestError::Membership(MembershipError::NotInSync) => some.saw(NotInSync),
+        RequestError::Kv(KvError::LeaseNotFound) => some.saw(AttachedTooLate),
+        _ => {}
+    }
+}
+
+/// A read without a read index is about to be answered.
+pub(crate) fn read_at_once(cluster: &Cluster, op: &Op, ending: &Ending) {
+    let stale = ending.revision().is_some_and(|at| at < cluster.newest());
+    let some = &cluster.sometimes;
+    some.saw_if(stale && op.is_serializable(), StaleSerializable);
+}
+
+/// A serializable member list is about to be answered.
+pub(crate) fn listed_at_once(cluster: &Cluster, process: &Process, op: &Op) {
+    let lists = matches!(op, Op::List { .. });
+    let some = &cluster.sometimes;
+    some.saw_if(lists && knows_of_a_change(process), ListedInChange);
+}
+
+/// A member is about to publish this.
+pub(crate) fn publishes(cluster: &Cluster, process: &Process, published: &Published, leads: bool) {
+    let before = process.published.borrow();
+    let alone = leads && before.leader == Some(process.id) && published.leader.is_none();
+    cluster.sometimes.saw_if(alone, LeaderAlone);
+    let some = &cluster.sometimes;
+    some.saw_if(alone && has_promotion_due(process), AloneWithPromotionDue);
+    let (compacted, last) = process.replay_end.get();
+    if published.view.compact_revision() > compacted && published.applied <= last {
+        process.replay_end.set((i64::MAX, 0));
+        some.saw(CompactionReplayed);
+    }
+    if published.view.compact_revision() > before.view.compact_revision() {
+        let snapshots = cluster.coverage.snapshots.borrow();
+        let mut in_flight = snapshots.iter().filter(|(_, at)| is_recent(**at));
+        let sends = in_flight.any(|((from, _), _)| *from == process.id);
+        cluster.sometimes.saw_if(sends, CompactedWhileSent);
+    }
+}
+
+/// A member becomes the leader, or ceases to be.
+pub(crate) fn leads(cluster: &Cluster, process: &Process, term: u64, leads: bool) {
+    let led = process.leads.replace(leads);
+    if leads {
+        process.last_led_term.set(term);
+        let newest = &cluster.coverage.newest_led;
+        newest.set(newest.get().max(term));
+    }
+    if leads && !led {
+        cluster
+            .sometimes
+            .saw_if(cluster.others_lead(process.id), TwoLeaders);
+    }
+    if led && !leads {
+        cluster
+            .sometimes
+            .saw_if(has_writes(process), DeposedWithWrites);
+    }
+}
+
+/// The newest membership of a member has changed.
+pub(crate) fn membership_known(
+    cluster: &Cluster,
+    before: Option<&Configuration>,
+    after: Option<&Configuration>,
+) {
+    let went_back = match (before, after) {
+        (Some(before), Some(after)) => after.index < before.index,
+        _ => false,
+    };
+    cluster.sometimes.saw_if(went_back, MembershipTruncated);
+    let checkers = cluster.checkers.borrow();
+    let (last, term, was_joint) = cluster.coverage.last_committed.get();
+    let Some(newest) = checkers.memberships.committed().next_back() else {
+        return;
+    };
+    let now = &newest.configuration;
+    if now.index == last {
+        return;
+    }
+    let is_joint = now.voters.len() > 1;
+    cluster
+        .coverage
+        .last_committed
+        .set((now.index, now.term, is_joint));
+    let some = &cluster.sometimes;
+    some.saw_if(was_joint && !is_joint && now.term > term, FinishedByNext);
+    match newest.step {
+        Step::Promoted { .. } => some.saw(Promoted),
+        Step::Removed { id } => some.saw_if(cluster.process(id).is_none(), RemovedWhileDown),
+        _ => {}
+    }
+}
+
+/// Whether the member's newest membership has a member that is to be promoted.
+fn has_promotion_due(process: &Process) -> bool {
+    let newest = process.newest_membership.borrow();
+    newest.as_ref().is_some_and(|newest| {
+        let mut members = newest.members.iter();
+        members.any(|(id, peer)| peer.auto_promote && !newest.is_voter(*id))
+    })
+}
+
+/// Whether the member's newest membership is on the way to one without it.
+fn is_leaving(process: &Process) -> bool {
+    let newest = process.newest_membership.borrow();
+    newest
+        .as_ref()
+        .is_some_and(|newest| newest.voters.iter().any(|set| !set.contains(&process.id)))
+}
+
+/// A member knows of another membership.
+pub(crate) fn promotes_while_leaving(cluster: &Cluster, process: &Process, leads: bool) {
+    let holds = leads && is_leaving(process) && has_promotion_due(process);
+    cluster.sometimes.saw_if(holds, LeftWithPromotionDue);
+}
+
+/// A message is sent.
+pub(crate) fn sends(cluster: &Rc<Cluster>, route: Route, message: &PeerMessage) {
+    match message.kind() {
+        MessageKind::Chunk => {
+            let mut snapshots = cluster.coverage.snapshots.borrow_mut();
+            snapshots.insert(route, now());
+            drop(snapshots);
+            targeted::chunk_sent(cluster, route);
+            cluster
+                .sometimes
+                .saw_if(message.is_chunk_beyond_window(), ChunkWaited);
+        }
+        MessageKind::Change => cluster.sometimes.saw(ChangeForwarded),
+        _ => {}
+    }
+}
+
+/// A message is lost.
+pub(crate) fn loses(cluster: &Cluster, kind: MessageKind) {
+    let some = &cluster.sometimes;
+    let silent = cluster.world.silent_loss;
+    some.saw_if(silent && kind == MessageKind::Chunk, ChunkLost);
+    some.saw_if(silent && kind == MessageKind::Append, AppendLost);
+}
+
+/// The second copy of a message reached a later incarnation of its receiver than the first.
+pub(crate) fn duplicate_arrived(cluster: &Cluster, kind: MessageKind) {
+    let some = &cluster.sometimes;
+    some.saw(DuplicateInLaterIncarnation);
+    some.saw_if(kind == MessageKind::Proposals, ForwardedTwice);
+}
+
+/// A message is received.
+pub(crate) fn receives(cluster: &Cluster, message: &PeerMessage) {
+    let refused = message.kind() == MessageKind::NoReadIndex;
+    cluster.sometimes.saw_if(refused, ReadIndexRefused);
+}
+
+/// A member installs a snapshot, and its log starts again behind it.
+pub(crate) fn installs(cluster: &Rc<Cluster>, id: u64) {
+    let (some, coverage) = (&cluster.sometimes, &cluster.coverage);
+    some.saw(Installed);
+    let last = coverage.installed.borrow_mut().insert(id, now());
+    some.saw_if(
+        last.is_some_and(|last| last + SHORT_ORDER > now()),
+        InstalledTwice,
+    );
+    let is_joint = {
+        let checkers = cluster.checkers.borrow();
+        let newest = checkers.memberships.newest();
+        newest.is_some_and(|newest| newest.voters.len() > 1)
+    };
+    let coordination = is_joint || cluster.coordination.in_flight.get() > 0;
+    some.saw_if(coordination, InstalledInChange);
+    coverage
+        .snapshots
+        .borrow_mut()
+        .retain(|(_, to), _| *to != id);
+    targeted::installed(cluster, id);
+}
+
+/// A member crashes.
+pub(crate) fn crashes(cluster: &Cluster, process: &Process) {
+    let some = &cluster.sometimes;
+    some.saw_if(
+        process.leads.get() && has_writes(process),
+        CrashedWithWrites,
+    );
+    some.saw_if(process.leads.get() && is_leaving(process), CrashedLeaving);
+    some.saw_if(process.is_deleting.get(), CrashedDeleting);
+    let mut snapshots = cluster.coverage.snapshots.borrow_mut();
+    snapshots.retain(|_, at| is_recent(*at));
+    some.saw_if(
+        snapshots.keys().any(|(_, to)| *to == process.id),
+        ReceiverCrashed,
+    );
+    some.saw_if(
+        snapshots.keys().any(|(from, _)| *from == process.id),
+        SenderCrashed,
+    );
+    snapshots.retain(|(from, to), _| *from != process.id && *to != process.id);
+}
+
+fn is_recent(at: Duration) -> bool {
+    at + TRANSFER_GAP > now()
+}
+
+/// A watcher starts on a member, perhaps again.
+pub(crate) fn watches(cluster: &Cluster, client: u64, process: &Process, newest: &Published) {
+    let compacted = newest.view.compact_revision();
+    let here = (process.id, newest.leader, compacted);
+    let before = cluster.coverage.watched.borrow_mut().insert(client, here);
+    let Some((member, leader, boundary)) = before else {
+        return;
+    };
+    let some = &cluster.sometimes;
+    some.saw_if(compacted > boundary, ResumedAcrossCompaction);
+    let moved = leader.is_some() && newest.leader.is_some() && leader != newest.leader;
+    some.saw_if(moved && member != process.id, ResumedAcrossLeaders);
+}
+
+/// What a watcher received in response to its request. `at` is the member's revision when it was created.
+pub(crate) fn hears(
+    cluster: &Cluster,
+    create: &WatchCreateRequest,
+    at: i64,
+    (last_event, compacted): (i64, i64),
+) {
+    let some = &cluster.sometimes;
+    some.saw_if(compacted > 0, OvertakenByCompaction);
+    let began_in_the_past = create.start_revision > 0 && create.start_revision <= at;
+    some.saw_if(began_in_the_past && last_event > at, CaughtUp);
+}

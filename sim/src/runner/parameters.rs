@@ -1,0 +1,160 @@
+//! The parameters of a world by name. A run can set them on the command line, and a scenario fixes them.
+
+use std::time::Duration;
+
+use crate::runner::world::World;
+
+/// One parameter.
+pub(crate) struct Parameter {
+    /// The name of the field in `World`.
+    pub(crate) name: &'static str,
+    /// The least value, if a lower value makes a simpler world.
+    pub(crate) min: Option<u64>,
+    pub(crate) get: fn(&World) -> u64,
+    pub(crate) set: fn(&mut World, u64),
+    /// The value as Rust source.
+    pub(crate) source: fn(u64) -> String,
+}
+
+macro_rules! number {
+    ($field:ident, $min:expr) => {
+        Parameter {
+            name: stringify!($field),
+            min: $min,
+            get: |world| u64::try_from(world.$field).unwrap_or(u64::MAX),
+            set: |world, value| world.$field = value.try_into().unwrap_or_default(),
+            source: grouped,
+        }
+    };
+}
+
+/// All parameters. Those whose reduction simplifies a run most come first.
+pub(crate) const ALL: [Parameter; 36] = [
+    Parameter {
+        name: "fault_phase",
+        min: Some(500),
+        get: |world| u64::try_from(world.fault_phase.as_millis()).unwrap_or(u64::MAX),
+        set: |world, value| world.fault_phase = Duration::from_millis(value),
+        source: |value| format!("Duration::from_millis({})", grouped(value)),
+    },
+    number!(membership_clients, Some(0)),
+    number!(watch_clients, Some(0)),
+    number!(lock_clients, Some(0)),
+    number!(sticky_read_clients, Some(0)),
+    number!(watch_resume_clients, Some(0)),
+    number!(lease_clients, Some(0)),
+    number!(transfer_clients, Some(0)),
+    number!(key_clients, Some(0)),
+    number!(crash_permille, Some(0)),
+    number!(start_crash_permille, Some(0)),
+    number!(loss_permille, Some(0)),
+    Parameter {
+        name: "silent_loss",
+        min: Some(0),
+        get: |world| u64::from(world.silent_loss),
+        set: |world, value| world.silent_loss = value > 0,
+        source: |value| (value > 0).to_string(),
+    },
+    number!(duplicate_permille, Some(0)),
+    number!(stall_permille, Some(0)),
+    number!(mixed_txn_permille, Some(0)),
+    number!(read_txn_permille, Some(0)),
+    number!(targeted_fault_permille, Some(0)),
+    number!(clock_rate_ppm_max, Some(0)),
+    Parameter {
+        name: "quota_bytes",
+        min: Some(0),
+        get: |world| world.quota_bytes.unwrap_or(0),
+        set: |world, value| world.quota_bytes = Some(value).filter(|value| *value > 0),
+        source: |value| match value {
+            0 => "None".to_owned(),
+            value => format!("Some({})", grouped(value)),
+        },
+    },
+    number!(members, Some(1)),
+    number!(keys, Some(1)),
+    number!(sync_ms_max, Some(1)),
+    number!(message_ms_max, Some(1)),
+    number!(down_ms_max, Some(1)),
+    number!(pause_ms_max, None),
+    number!(segment_bytes, None),
+    number!(checkpoint_log_bytes, None),
+    number!(snapshot_entries, None),
+    number!(catch_up_entries, None),
+    number!(lease_storm_size, Some(0)),
+    number!(size_seed, Some(0)),
+    number!(election_ms, None),
+    number!(slow_permille, Some(0)),
+    number!(compaction_back_max, None),
+    number!(fragment_bytes, None),
+];
+
+/// The parameter of this name.
+pub(crate) fn named(name: &str) -> Option<&'static Parameter> {
+    ALL.iter().find(|parameter| parameter.name == name)
+}
+
+/// The world with these parameters set.
+pub(crate) fn with_parameters(mut world: World, asked: &[(&'static str, u64)]) -> World {
+    for (name, value) in asked {
+        let parameter = named(name).expect("only known parameters can be set");
+        (parameter.set)(&mut world, *value);
+    }
+    world
+}
+
+/// Parses `name=7,other=0`.
+pub(crate) fn parse(words: &str) -> Option<Vec<(&'static str, u64)>> {
+    let asked = words.split(',').map(|word| {
+        let (name, value) = word.split_once('=')?;
+        let parameter = named(name)?;
+        let value = value.parse().ok()?;
+        (value >= parameter.min.unwrap_or(1)).then_some((parameter.name, value))
+    });
+    asked.collect()
+}
+
+/// A number with its thousands grouped, as clippy requires for long ones.
+pub(crate) fn grouped(value: u64) -> String {
+    let digits = value.to_string();
+    if digits.len() < 5 {
+        return digits;
+    }
+    let mut text = String::new();
+    for (place, digit) in digits.chars().enumerate() {
+        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+            text.push('_');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runner::world::Options;
+
+    #[test]
+    fn every_parameter_is_found_by_its_name_and_can_be_set() {
+        let mut world = World::draw(3, &Options::default());
+        for parameter in &ALL {
+            assert!(named(parameter.name).is_some());
+            let value = parameter.min.unwrap_or(0) + 1;
+            (parameter.set)(&mut world, value);
+            assert_eq!((parameter.get)(&world), value, "{}", parameter.name);
+        }
+        let asked = parse("crash_permille=0,members=5");
+        assert_eq!(asked, Some(vec![("crash_permille", 0), ("members", 5)]));
+        for wrong in ["", "crash_permille", "weather=1", "members=0", "keys=x"] {
+            assert_eq!(parse(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn long_numbers_are_written_in_groups() {
+        assert_eq!(grouped(9999), "9999");
+        assert_eq!(grouped(65_536), "65_536");
+        assert_eq!(grouped(1_000_000), "1_000_000");
+    }
+}

@@ -1,0 +1,396 @@
+//! Many seeds, each in a child process, and the commands that need several processes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::faults::injected::{InjectedFault, Mutant};
+use crate::runner::child::{self, NO_VERDICT, Ran, checker_of};
+use crate::runner::sometimes::{COVERED, Situation, Tally, without_counts};
+use crate::runner::world::Options;
+use crate::scenarios::{self, Scenario};
+
+/// How many seeds to run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Limit {
+    Seeds(u64),
+    Time(Duration),
+}
+
+impl Limit {
+    /// As many as fit into this time. None if it is zero.
+    pub(crate) fn lasting(time: Duration) -> Option<Self> {
+        (!time.is_zero()).then_some(Limit::Time(time))
+    }
+}
+
+/// Runs seeds from `first` on, on all cores, until a check fails. Prints the progress and the rate. With `meets_all`,
+/// or after many seeds, a situation that never occurred is a failure, too.
+pub(crate) fn swarm(
+    first: u64,
+    limit: Limit,
+    options: &Options,
+    meets_all: bool,
+) -> io::Result<bool> {
+    println!("from seed {first}: {limit:?}");
+    let words = |seed: u64| {
+        let mut words = vec![seed.to_string(), "--counts".to_owned()];
+        words.extend(options.words());
+        words
+    };
+    let swarm = SeedRuns::run(
+        first,
+        limit,
+        &words,
+        &|text| checker_of(text).is_some(),
+        true,
+    )?;
+    println!("{}", swarm.rate());
+    if let Some((_, report)) = swarm.found {
+        print!("{report}");
+        return Ok(false);
+    }
+    if options.counts || meets_all || swarm.ran >= MANY_SEEDS {
+        print!("{}", swarm.tally.table());
+    }
+    // Worlds with options cannot reach all situations.
+    let drawn = Options {
+        counts: false,
+        ..options.clone()
+    } == Options::default();
+    let decided = |(situation, words): &&(Situation, &str)| {
+        *situation == Situation::OrderFound && swarm.tally.times(words) > 0
+    };
+    if drawn && swarm.ran >= SOME_SEEDS && !Situation::ALL.iter().any(|it| decided(&it)) {
+        println!("NO register search finished in {} seeds", swarm.ran);
+        return Ok(false);
+    }
+    let never = swarm.tally.never();
+    if never.is_empty() || !(meets_all || drawn && swarm.ran >= MANY_SEEDS) {
+        return Ok(true);
+    }
+    for words in never {
+        println!("NEVER in {} seeds: {words}", swarm.ran);
+    }
+    Ok(false)
+}
+
+/// What a change has to pass before it is merged: seeds with their situations, and the mutants.
+pub(crate) fn pull_request() -> io::Result<bool> {
+    let options = Options {
+        counts: true,
+        ..Options::default()
+    };
+    let kept = swarm(1, Limit::Seeds(PULL_REQUEST_SEEDS), &options, false)?;
+    Ok(mutants()? && kept)
+}
+
+/// Runs a seed twice, in two processes, and compares the full traces. Returns whether they are equal and all checks
+/// passed.
+pub(crate) fn meta(seed: u64, options: &Options) -> io::Result<bool> {
+    let run = || {
+        let mut words = vec![seed.to_string(), "--log".to_owned(), "full".to_owned()];
+        words.extend(options.words());
+        child::run(&words).map(|ran| ran.text)
+    };
+    let (one, other) = (run()?, run()?);
+    let mut lines = one.lines().zip(other.lines()).enumerate();
+    if let Some((number, (one, other))) = lines.find(|(_, (one, other))| one != other) {
+        println!("NOT DETERMINISTIC seed={seed}: line {} differs", number + 1);
+        println!("  {one}\n  {other}");
+        return Ok(false);
+    }
+    if one.len() != other.len() {
+        println!(
+            "NOT DETERMINISTIC seed={seed}: {} and {} bytes",
+            one.len(),
+            other.len()
+        );
+        return Ok(false);
+    }
+    let lines = one.lines().count();
+    println!(
+        "equal seed={seed}: {lines} lines, {} bytes, twice the same",
+        one.len()
+    );
+    if let Some(checker) = checker_of(&one) {
+        println!("FAILED TWICE seed={seed}, in both runs: {checker} fails");
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+/// Proves that the checkers can fail: each injected fault must be found within its number of seeds, by each of its
+/// checkers. If an assertion of consensus or another checker fails first, that proves nothing about them.
+pub(crate) fn mutants() -> io::Result<bool> {
+    let (mut all, mut needed) = (true, Vec::new());
+    for mutant in InjectedFault::ALL {
+        let mut last = 0;
+        for checker in mutant.checkers {
+            match seeds_needed(mutant, checker)? {
+                Some(seeds) => last = last.max(seeds),
+                None => last = u64::MAX,
+            }
+        }
+        all &= last < u64::MAX;
+        needed.push(last);
+    }
+    let found = needed.iter().filter(|last| **last < u64::MAX).count();
+    needed.sort_unstable();
+    let median = needed.get(needed.len() / 2).copied().unwrap_or(u64::MAX);
+    println!(
+        "{} mutants, {found} found; half of them within {median} seeds, at most {MEDIAN_MAX}",
+        needed.len(),
+    );
+    Ok(all && median <= MEDIAN_MAX)
+}
+
+/// Injects a fault into seed after seed until this checker fails. Returns the number of seeds. None if the checker did
+/// not fail, or a run had no result.
+fn seeds_needed(mutant: &Mutant, checker: &str) -> io::Result<Option<u64>> {
+    let options = Options {
+        injected_fault: Some(mutant.injected_fault),
+        set: mutant.set.to_vec(),
+        ..Options::default()
+    };
+    let words = |seed: u64| {
+        let mut words = vec![seed.to_string()];
+        words.extend(options.words());
+        words
+    };
+    let (name, seeds) = (mutant.name, mutant.seeds);
+    let ends = |text: &str| checker_of(text).is_some_and(|by| by == checker || by == NO_VERDICT);
+    let swarm = SeedRuns::run(1, Limit::Seeds(seeds), &words, &ends, false)?;
+    let others: Vec<String> = swarm
+        .objections
+        .iter()
+        .filter(|(by, _)| *by != checker)
+        .map(|(by, times)| format!("{by} {times}"))
+        .collect();
+    let others = match others.is_empty() {
+        true => String::new(),
+        false => format!("; others failed first in some: {}", others.join(", ")),
+    };
+    match &swarm.found {
+        Some((seed, report)) if checker_of(report) == Some(checker) => {
+            println!("{name}: {seed} seeds needed, at most {seeds}; checker: {checker}{others}");
+            Ok(Some(*seed))
+        }
+        Some((seed, report)) => {
+            println!("{name}: NO RESULT in seed {seed}\n{report}");
+            Ok(None)
+        }
+        None => {
+            println!("{name}: NOT FOUND by {checker} within {seeds} seeds{others}");
+            Ok(None)
+        }
+    }
+}
+
+/// Runs all worlds of a scenario.
+pub(crate) fn scenario(scenario: &Scenario) -> io::Result<bool> {
+    let words = |seed: u64| {
+        let name = scenario.name.to_owned();
+        vec!["scenario".to_owned(), name, seed.to_string()]
+    };
+    let (first, last) = (*scenario.seeds.start(), *scenario.seeds.end());
+    let limit = Limit::Seeds(last + 1 - first);
+    let swarm = SeedRuns::run(
+        first,
+        limit,
+        &words,
+        &|text| checker_of(text).is_some(),
+        false,
+    )?;
+    if let Some((seed, report)) = swarm.found {
+        println!("{}: FAILED in world {seed}", scenario.name);
+        println!("  the bug was: {}", scenario.bug);
+        print!("{report}");
+        return Ok(false);
+    }
+    let (name, ran, times) = (scenario.name, swarm.ran, swarm.tally.times(COVERED));
+    if times == 0 {
+        println!("{name}: NEVER occurred in {ran} worlds");
+        return Ok(false);
+    }
+    let issues = match scenario.etcd_issues {
+        [] => String::new(),
+        issues => format!("; etcd {issues:?}"),
+    };
+    println!("{name}: holds in {ran} worlds, where its situation occurred {times} times{issues}");
+    Ok(true)
+}
+
+/// Runs all scenarios.
+pub(crate) fn scenarios() -> io::Result<bool> {
+    let mut all = true;
+    for one in scenarios::all() {
+        all &= scenario(one)?;
+    }
+    Ok(all)
+}
+
+/// The results of many seeds.
+struct SeedRuns {
+    ran: u64,
+    virtual_seconds: f64,
+    started: Instant,
+    /// The processor time of earlier children, such as the compiler that started this process.
+    cpu_seconds_before: f64,
+    told: Instant,
+    /// The situations that occurred.
+    tally: Tally,
+    /// The checkers that failed, and in how many seeds.
+    objections: BTreeMap<String, u64>,
+    /// The lowest seed that was looked for, and its output.
+    found: Option<(u64, String)>,
+}
+
+impl SeedRuns {
+    /// Runs the arguments of one seed after the other until an output `is_found`.
+    fn run(
+        first: u64,
+        limit: Limit,
+        words: &(dyn Fn(u64) -> Vec<String> + Sync),
+        is_found: &(dyn Fn(&str) -> bool + Sync),
+        prints_progress: bool,
+    ) -> io::Result<Self> {
+        let next = AtomicU64::new(first);
+        let stop = AtomicBool::new(false);
+        let started = Instant::now();
+        let swarm = SeedRuns {
+            ran: 0,
+            virtual_seconds: 0.0,
+            started,
+            cpu_seconds_before: children_cpu_seconds(),
+            told: started,
+            tally: Tally::default(),
+            objections: BTreeMap::new(),
+            found: None,
+        };
+        let done = Mutex::new((swarm, None));
+        let work = || {
+            while !stop.load(Ordering::Relaxed) {
+                let seed = next.fetch_add(1, Ordering::Relaxed);
+                let over = match limit {
+                    Limit::Seeds(count) => seed >= first.saturating_add(count),
+                    Limit::Time(time) => started.elapsed() >= time,
+                };
+                if over {
+                    return;
+                }
+                let ended = child::run(&words(seed));
+                let mut done = done.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+                match ended {
+                    Ok(ran) => done.0.take(seed, &ran, is_found, prints_progress),
+                    Err(error) => done.1 = Some(error),
+                }
+                if done.0.found.is_some() || done.1.is_some() {
+                    stop.store(true, Ordering::Relaxed);
+                }
+            }
+        };
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        thread::scope(|scope| {
+            for _ in 0..cores {
+                scope.spawn(work);
+            }
+        });
+        let (swarm, error) = done
+            .into_inner()
+            .unwrap_or_else(|poisoned| poisoned.into_inner());
+        error.map_or(Ok(swarm), Err)
+    }
+
+    fn take(
+        &mut self,
+        seed: u64,
+        ran: &Ran,
+        is_found: &dyn Fn(&str) -> bool,
+        prints_progress: bool,
+    ) {
+        let Ran {
+            text,
+            errors,
+            status,
+        } = ran;
+        self.ran += 1;
+        self.virtual_seconds += virtual_seconds(text);
+        self.tally.take(text);
+        if let Some(checker) = checker_of(text) {
+            *self.objections.entry(checker.to_owned()).or_default() += 1;
+        }
+        if prints_progress && self.told.elapsed() > PROGRESS {
+            self.told = Instant::now();
+            println!("{}", self.rate());
+        }
+        let is_lowest = self.found.as_ref().is_none_or(|(other, _)| seed < *other);
+        if is_lowest && is_found(text) {
+            let text = without_counts(text);
+            let report = format!("{text}{errors}seed {seed} ended with {status}\n");
+            self.found = Some((seed, report));
+        }
+    }
+
+    /// The number of seeds so far, and the rate.
+    fn rate(&self) -> String {
+        let seconds = self.started.elapsed().as_secs_f64();
+        let cpu_minutes = (children_cpu_seconds() - self.cpu_seconds_before) / 60.0;
+        format!(
+            "{} seeds in {seconds:.1}s ({:.2} seeds/s), {:.2} hours of virtual time, {:.2} cluster-hours per CPU minute",
+            self.ran,
+            self.ran as f64 / seconds,
+            self.virtual_seconds / 3600.0,
+            self.virtual_seconds / 3600.0 / cpu_minutes.max(f64::MIN_POSITIVE),
+        )
+    }
+}
+
+fn virtual_seconds(verdict: &str) -> f64 {
+    let field = verdict
+        .split_whitespace()
+        .find_map(|word| word.strip_prefix("virtual="));
+    field
+        .and_then(|field| field.strip_suffix('s')?.parse().ok())
+        .unwrap_or(0.0)
+}
+
+/// The processor time of all finished children, from `/proc`.
+fn children_cpu_seconds() -> f64 {
+    const TICKS_PER_SECOND: f64 = 100.0;
+    let accounts = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields = accounts.rsplit(')').next().unwrap_or_default();
+    let ticks = fields.split_whitespace().skip(13).take(2);
+    ticks
+        .filter_map(|field| field.parse::<f64>().ok())
+        .sum::<f64>()
+        / TICKS_PER_SECOND
+}
+
+/// Half of the mutants must be found within this number of seeds.
+const MEDIAN_MAX: u64 = 50;
+/// This many seeds reach all situations, unless the worlds have become too tame.
+const MANY_SEEDS: u64 = 1000;
+/// In this many seeds at least one register search finishes. Otherwise that checker proves nothing.
+const SOME_SEEDS: u64 = 20;
+/// The seeds for a change that is to be merged.
+const PULL_REQUEST_SEEDS: u64 = 300;
+/// The time between two progress lines.
+const PROGRESS: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::virtual_seconds;
+
+    #[test]
+    fn the_virtual_time_is_parsed_from_a_result() {
+        assert_eq!(
+            virtual_seconds("ok seed=1 members=3 virtual=12.500s events=9"),
+            12.5
+        );
+        assert_eq!(virtual_seconds("FAILED durable"), 0.0);
+    }
+}

@@ -1,0 +1,261 @@
+//! "Sometimes" assertions: counters of the situations that the worlds are there for.
+//!
+//! A checker that never saw a torn tail says nothing about torn tails. So each run counts the situations that it
+//! reached, and the counts of many seeds are added up. If one never occurred in many seeds, the worlds have become too
+//! tame, and the command fails.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+/// A list of situations, each with its description.
+macro_rules! situations {
+    ($($name:ident = $words:literal,)*) => {
+        /// A situation.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum Situation {
+            $(#[doc = $words] $name,)*
+        }
+
+        impl Situation {
+            /// All situations, with their descriptions.
+            pub(crate) const ALL: &'static [(Situation, &'static str)] =
+                &[$((Situation::$name, $words),)*];
+        }
+    };
+}
+
+situations! {
+    // Disks.
+    TornTailTruncated = "a torn tail was truncated",
+    TornTailHalfTruncated = "a start crashed while it truncated a torn tail",
+    StartCrashed = "a start crashed and the next one went on",
+    CheckpointAhead = "a start found its checkpoint ahead of its log",
+    ReplayedBehindCheckpoint = "a start replayed a log behind a checkpoint",
+    CheckpointUnconfirmed = "a start found a checkpoint that was never confirmed",
+    SegmentsDropped = "segments were dropped behind a checkpoint",
+    DiskRefused = "a disk refused a write and its member stopped",
+    CheckpointFailed = "a checkpoint failed and the log went on",
+    EntriesTruncated = "a follower truncated entries that it had written",
+    DamagedLogRefused = "a member refused a log with a flipped bit",
+    DamagedCheckpointRefused = "a member refused a checkpoint with a flipped bit",
+    LostFilesRefused = "a member refused a log with truncated, lost or swapped files",
+    DamageNeverRead = "damaged data was removed before it was read",
+    DamagedNodeReplaced = "a node with a damaged disk was replaced",
+    // Leaders.
+    DeposedWithWrites = "a leader was deposed with writes in flight",
+    CrashedWithWrites = "a leader crashed with writes in flight",
+    TwoLeaders = "two members considered themselves the leader",
+    LeaderAlone = "a leader without a quorum stepped down",
+    TransferredWithWrites = "leadership was transferred with writes in flight",
+    TransferTimedOut = "a leader transfer timed out",
+    SteppedDown = "a stopping member transferred leadership",
+    StoppedGracefully = "a start found a gracefully closed log",
+    PausedThroughElection = "a process was paused while others elected a leader",
+    ElectedBesideLeader = "a majority elected a leader while it received messages of one without a quorum",
+    SuspendedLeader = "a leader was suspended with its clock",
+    // Proposals.
+    SurvivedLeaderChange = "a write was requested under one leader and acknowledged under the next",
+    ForwardedSurvived = "a forwarded proposal survived a leader change",
+    OutcomeUnknown = "a client was told that the outcome of its write is unknown",
+    TimedOut = "a request timed out",
+    DuplicateInLaterIncarnation = "a duplicate message reached a later incarnation",
+    HeldIntoLaterIncarnation = "a held message reached a later incarnation",
+    // Reads.
+    ReadByFollower = "a linearizable read was answered by a follower",
+    ReadSurvivedLeaderChange = "a read was requested under one leader and answered under the next",
+    ReadIndexRefused = "a read index was refused",
+    StaleSerializable = "a serializable read showed an older state",
+    PastCompacted = "a read was rejected because its revision was compacted",
+    // Leases.
+    RenewedThroughFollower = "a lease was renewed through a follower",
+    RenewedUnderAnother = "a lease was renewed under another leader than granted it",
+    LeaseExpired = "a lease expired",
+    RenewedTooLate = "a renewal came too late",
+    AttachedTooLate = "a key was to be attached to a missing lease",
+    // Watchers.
+    ResumedAcrossCompaction = "a watcher resumed across a compaction",
+    OvertakenByCompaction = "a watcher was cancelled because its start was compacted",
+    ResumedAcrossLeaders = "a watcher resumed on another member under another leader",
+    CaughtUp = "a watcher began in the past and caught up",
+    // Snapshots.
+    Installed = "a snapshot was installed",
+    InstalledInChange = "a snapshot was installed during a membership change",
+    InstalledTwice = "a member installed two snapshots within seconds",
+    CompactedWhileSent = "a compaction came while a snapshot was being sent",
+    CheckpointWhileInstalled = "a snapshot arrived during a checkpoint",
+    ReceiverCrashed = "a member crashed while a snapshot was on its way to it",
+    SenderCrashed = "a leader crashed while it sent a snapshot",
+    ChunkWaited = "a chunk of a snapshot waited for earlier ones",
+    // Membership.
+    Promoted = "a learner was promoted",
+    FinishedByNext = "a leader finished the membership change of the one before",
+    MembershipTruncated = "a membership in a log was truncated",
+    RemovedLeader = "a removed leader stepped down",
+    RemovedWhileDown = "a member was removed while it was down",
+    RemovedRestarted = "a removed member was restarted and told",
+    NonMemberSent = "a non-member told a member that it was removed",
+    NotInSync = "a promotion was rejected because the learner lagged",
+    NodeReplaced = "a destroyed node was replaced",
+    ChangeForwarded = "a membership change was forwarded to the leader",
+    // Transactions and registers.
+    TookFailureBranch = "a transaction took its failure branch",
+    ReadTxnByFollower = "a read-only transaction was answered by a follower",
+    OrderFound = "a register search found an order",
+    // Situations for scenarios. Few drawn worlds reach them, see FOR_SCENARIOS.
+    DrainedAtStop = "a stopping member flushed its log",
+    AloneWithPromotionDue = "a leader without a quorum had a member to promote",
+    LeftWithPromotionDue = "a leader that had removed itself had a member to promote",
+    CrashedLeaving = "a leader that had removed itself crashed before that was committed",
+    CrashedDeleting = "a member crashed while it deleted many keys",
+    AnsweredByRemoved = "a removed member answered a request for a membership change",
+    ListedInChange = "members were listed with an uncommitted change in the log",
+    InstallFailed = "the checkpoint of a received snapshot failed",
+    ChunkLost = "a chunk of a snapshot was lost silently",
+    AppendLost = "an append was lost silently",
+    ForwardedTwice = "a second copy of forwarded proposals reached a later incarnation",
+    CompactionReplayed = "a start replayed a compaction from its log",
+    ResumedWithin = "a watcher resumed within a transaction",
+    ProgressWhileBehind = "progress was requested while a watcher of the stream lagged",
+}
+
+/// The first situation that drawn worlds need not reach, because scenarios do.
+const FOR_SCENARIOS: Situation = Situation::DrainedAtStop;
+
+/// How often each situation occurred.
+pub(crate) struct Sometimes(Vec<Cell<u64>>);
+
+impl Default for Sometimes {
+    fn default() -> Self {
+        Self(vec![Cell::new(0); Situation::ALL.len()])
+    }
+}
+
+impl Sometimes {
+    /// A situation occurred.
+    pub(crate) fn saw(&self, situation: Situation) {
+        self.saw_times(situation, 1);
+    }
+
+    /// As [`Sometimes::saw`], if `holds`.
+    pub(crate) fn saw_if(&self, holds: bool, situation: Situation) {
+        self.saw_times(situation, u64::from(holds));
+    }
+
+    /// A situation occurred this many times.
+    pub(crate) fn saw_times(&self, situation: Situation, times: u64) {
+        let count = &self.0[situation as usize];
+        count.set(count.get() + times);
+    }
+
+    /// How often a situation occurred.
+    pub(crate) fn count(&self, situation: Situation) -> u64 {
+        self.0[situation as usize].get()
+    }
+
+    /// One line for each, which [`Tally::take`] parses.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = String> + '_ {
+        let all = Situation::ALL.iter().zip(&self.0);
+        all.map(|((_, words), count)| line(count.get(), words))
+    }
+}
+
+/// The sum of many runs: how often each situation occurred, and in how many runs.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    runs: u64,
+    seen: BTreeMap<String, (u64, u64)>,
+}
+
+impl Tally {
+    /// Adds the output of a run.
+    pub(crate) fn take(&mut self, output: &str) {
+        self.runs += 1;
+        for line in output.lines().filter_map(|line| line.strip_prefix(LINE)) {
+            let Some((count, words)) = line.split_once(' ') else {
+                continue;
+            };
+            let count: u64 = count.parse().unwrap_or(0);
+            let (times, runs) = self.seen.entry(words.to_owned()).or_default();
+            *times += count;
+            *runs += u64::from(count > 0);
+        }
+    }
+
+    /// How often the situation with this description occurred.
+    pub(crate) fn times(&self, words: &str) -> u64 {
+        self.seen.get(words).map_or(0, |(times, _)| *times)
+    }
+
+    /// The situations that never occurred.
+    pub(crate) fn never(&self) -> Vec<&'static str> {
+        let names = Situation::ALL.iter().take(FOR_SCENARIOS as usize);
+        let names = names.map(|(_, words)| *words);
+        names.filter(|words| self.times(words) == 0).collect()
+    }
+
+    /// One line for each, the rarest first.
+    pub(crate) fn table(&self) -> String {
+        let row = |words: &'static str| {
+            let (times, runs) = self.seen.get(words).copied().unwrap_or_default();
+            (runs, times, words)
+        };
+        let names = Situation::ALL.iter().map(|(_, words)| *words);
+        let mut rows: Vec<(u64, u64, &str)> = names.map(row).collect();
+        rows.sort_unstable();
+        let mut text = format!("sometimes, in {} runs:\n", self.runs);
+        for (runs, times, words) in rows {
+            text.push_str(&format!("  {times:>8} times in {runs:>6} runs: {words}\n"));
+        }
+        text
+    }
+}
+
+/// The line that says how often something occurred.
+pub(crate) fn line(count: u64, words: &str) -> String {
+    format!("{LINE}{count} {words}")
+}
+
+/// The description under which a scenario counts its situation.
+pub(crate) const COVERED: &str = "the situation of the scenario";
+
+/// The output without the counts of situations.
+pub(crate) fn without_counts(output: &str) -> String {
+    let lines = output.lines().filter(|line| !line.starts_with(LINE));
+    lines.map(|line| format!("{line}\n")).collect()
+}
+
+const LINE: &str = "sometimes ";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_situation_has_a_name_of_its_own_and_there_are_many() {
+        let names: std::collections::BTreeSet<&str> =
+            Situation::ALL.iter().map(|(_, words)| *words).collect();
+        assert_eq!(names.len(), Situation::ALL.len());
+        assert!(names.len() >= 30);
+        for (place, (situation, _)) in Situation::ALL.iter().enumerate() {
+            assert_eq!(*situation as usize, place);
+        }
+    }
+
+    #[test]
+    fn situations_that_never_occurred_are_listed() {
+        let some = Sometimes::default();
+        some.saw(Situation::TornTailTruncated);
+        some.saw(Situation::TornTailTruncated);
+        let mut tally = Tally::default();
+        let output: String = some.lines().map(|line| line + "\n").collect();
+        tally.take(&format!("world\n{output}ok seed=1\n"));
+        tally.take("no counts here\n");
+        let never = tally.never();
+        assert_eq!(never.len(), FOR_SCENARIOS as usize - 1);
+        assert!(!never.contains(&"a torn tail was truncated"));
+        let expected = "2 times in      1 runs: a torn tail was truncated";
+        assert!(tally.table().contains(expected), "{}", tally.table());
+        let people = without_counts(&format!("world\n{output}ok\n"));
+        assert_eq!(people, "world\nok\n");
+    }
+}

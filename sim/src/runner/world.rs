@@ -1,0 +1,453 @@
+//! The world: everything that a seed decides before anything happens. It is printed first.
+
+use std::fmt;
+use std::time::Duration;
+
+use crate::cluster::Cluster;
+use crate::faults::injected::InjectedFault;
+use crate::faults::schedule::{self, Fault, FaultKind};
+use crate::runner::features::OmittedFeatures;
+use crate::runner::parameters;
+use crate::runner::rng::Rng;
+use metastore_checkers::leases::CLOCK_RATE_PPM_MAX;
+use metastore_core::config::MemberLimits;
+
+/// The parameters of one run.
+#[derive(Debug, Clone)]
+pub(crate) struct World {
+    /// The seed of all random numbers.
+    pub(crate) seed: u64,
+    /// A fault that the checkers must find.
+    pub(crate) injected_fault: Option<InjectedFault>,
+    /// Initial voters, from 1 to 7.
+    pub(crate) members: u64,
+    /// Clients that read and write shared keys.
+    pub(crate) key_clients: u64,
+    /// Clients that transfer money between accounts.
+    pub(crate) transfer_clients: u64,
+    /// Clients that hold leases.
+    pub(crate) lease_clients: u64,
+    /// Clients that change the membership.
+    pub(crate) membership_clients: u64,
+    /// Clients that compete for locks.
+    pub(crate) lock_clients: u64,
+    /// Clients with several watchers on one stream, which start where watches have had bugs.
+    pub(crate) watch_resume_clients: u64,
+    /// Clients that read from one member only.
+    pub(crate) sticky_read_clients: u64,
+    /// The quota of the store. None for no quota.
+    pub(crate) quota_bytes: Option<u64>,
+    /// Leases that each client of a storm grants and lets expire together.
+    pub(crate) lease_storm_size: u64,
+    /// Odds of a transaction that reads a past revision and writes, or that changes a key twice, before each other
+    /// request of key clients, in thousandths.
+    pub(crate) mixed_txn_permille: u64,
+    /// Odds of a read-only transaction or a filtered range, before each other request of key clients, in thousandths.
+    pub(crate) read_txn_permille: u64,
+    /// A compaction keeps at most this many revisions before the newest that its client knows.
+    pub(crate) compaction_back_max: u64,
+    /// Odds that a watch client reads slowly, in thousandths.
+    pub(crate) slow_permille: u64,
+    /// Bytes of events from which on responses are fragmented, for watchers that allow it.
+    pub(crate) fragment_bytes: usize,
+    /// The longest response time, in worlds without faults.
+    pub(crate) latency_max: Option<Duration>,
+    /// Counts the situation of a scenario, which the result then shows.
+    pub(crate) coverage: Option<fn(&Cluster) -> u64>,
+    /// Clients that watch.
+    pub(crate) watch_clients: u64,
+    /// Keys that key clients share.
+    pub(crate) keys: u64,
+    /// The duration of the fault phase.
+    pub(crate) fault_phase: Duration,
+    /// The longest pause of a client between two requests.
+    pub(crate) pause_ms_max: u64,
+    /// Odds that a client stalls for seconds between two requests, in thousandths.
+    pub(crate) stall_permille: u64,
+    /// The longest sync of a log batch. The shortest is a millisecond, the resolution of the runtime's timers.
+    pub(crate) sync_ms_max: u64,
+    /// Odds of a crash at each disk write, in thousandths.
+    pub(crate) crash_permille: u64,
+    /// Odds of a crash during a start, in thousandths.
+    pub(crate) start_crash_permille: u64,
+    /// The longest time that a member stays down.
+    pub(crate) down_ms_max: u64,
+    /// The longest latency of a message. The shortest is a millisecond, and a slow link takes ten times as long.
+    pub(crate) message_ms_max: u64,
+    /// Odds that a message is lost, in thousandths.
+    pub(crate) loss_permille: u64,
+    /// Odds that a message is duplicated, in thousandths.
+    pub(crate) duplicate_permille: u64,
+    /// Whether messages are lost silently. Otherwise a loss breaks the connection, as a transport would.
+    pub(crate) silent_loss: bool,
+    /// Size of a log segment.
+    pub(crate) segment_bytes: usize,
+    /// Bytes of log after which a checkpoint is written.
+    pub(crate) checkpoint_log_bytes: u64,
+    /// Entries between snapshots in memory.
+    pub(crate) snapshot_entries: u64,
+    /// Entries that are kept in memory behind a snapshot.
+    pub(crate) catch_up_entries: u64,
+    /// The seed of the members' limits that are constants on a server. 0 leaves them at those constants.
+    pub(crate) size_seed: u64,
+    /// The election timeout. The heartbeat interval is a tenth of it.
+    pub(crate) election_ms: u64,
+    /// The scheduled faults.
+    pub(crate) schedule: Vec<Fault>,
+    /// The most by which a clock runs fast or slow, in millionths.
+    pub(crate) clock_rate_ppm_max: u64,
+    /// Odds of a fault exactly when a snapshot is sent or installed, in thousandths.
+    pub(crate) targeted_fault_permille: u64,
+    /// The features that this seed omits.
+    pub(crate) omitted: OmittedFeatures,
+    /// The least duration of the run, in as many rounds as that takes. Zero for one round.
+    pub(crate) duration: Duration,
+    /// Numbers of faults that are left out, also in later rounds.
+    pub(crate) without: Vec<u64>,
+    /// Whether the membership never changes.
+    pub(crate) fixed: bool,
+    /// See [`Options::counts`].
+    pub(crate) counts: bool,
+}
+
+/// What the command line sets instead of the seed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Options {
+    /// An injected fault.
+    pub(crate) injected_fault: Option<InjectedFault>,
+    /// Messages are lost silently.
+    pub(crate) silent_loss: bool,
+    /// The membership never changes.
+    pub(crate) fixed: bool,
+    /// The number of initial members.
+    pub(crate) members: Option<u64>,
+    /// Scheduled faults to leave out.
+    pub(crate) without: Vec<u64>,
+    /// Parameters with their values.
+    pub(crate) set: Vec<(&'static str, u64)>,
+    /// Hours of virtual time, in as many rounds as that takes. 0 for one round.
+    pub(crate) hours: u64,
+    /// Draw only what worlds had when most scenarios were found: no rarer faults, and nothing omitted.
+    pub(crate) plain: bool,
+    /// Print how often each situation occurred. This changes nothing in the run, so replays do not need it.
+    pub(crate) counts: bool,
+}
+
+impl Options {
+    /// The arguments for these options.
+    pub(crate) fn words(&self) -> Vec<String> {
+        let mut words = Vec::new();
+        if let Some(injected_fault) = self.injected_fault {
+            words.extend(["--inject".to_owned(), injected_fault.name().to_owned()]);
+        }
+        if self.silent_loss {
+            words.push("--silent-loss".to_owned());
+        }
+        if self.fixed {
+            words.push("--fixed".to_owned());
+        }
+        if let Some(members) = self.members {
+            words.extend(["--members".to_owned(), members.to_string()]);
+        }
+        if self.hours > 0 {
+            words.extend(["--hours".to_owned(), self.hours.to_string()]);
+        }
+        if !self.without.is_empty() {
+            let numbers: Vec<String> = self.without.iter().map(u64::to_string).collect();
+            words.extend(["--without".to_owned(), numbers.join(",")]);
+        }
+        if !self.set.is_empty() {
+            let set = self
+                .set
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"));
+            let set: Vec<String> = set.collect();
+            words.extend(["--set".to_owned(), set.join(",")]);
+        }
+        words
+    }
+}
+
+impl World {
+    /// The world of this seed.
+    pub(crate) fn draw(seed: u64, options: &Options) -> Self {
+        let mut rng = Rng::new(seed, "world");
+        let drawn = [1, 3, 3, 5][rng.index(4)];
+        let members = options
+            .members
+            .unwrap_or(first_members(seed, drawn, options.plain));
+        let fault_phase = Duration::from_secs(rng.between(15, 40));
+        // Random streams of their own leave the rest of the world as it is.
+        let membership_clients = membership_clients(seed, options.fixed);
+        let (start_crash_permille, stall_permille) = start_crashes_and_stalls(seed);
+        let seats = match membership_clients {
+            0 => members,
+            _ => members.max(SEATS),
+        };
+        let mut schedule = schedule::draw(seed, seats, fault_phase, [0, 3, 8, 16][rng.index(4)]);
+        schedule.retain(|fault| !options.without.contains(&fault.number));
+        let mut world = Self {
+            seed,
+            injected_fault: options.injected_fault,
+            members,
+            key_clients: rng.between(1, 6),
+            transfer_clients: rng.between(0, 2),
+            lease_clients: rng.between(0, 2),
+            membership_clients,
+            lock_clients: 0,
+            sticky_read_clients: 0,
+            watch_resume_clients: 0,
+            quota_bytes: None,
+            lease_storm_size: 0,
+            mixed_txn_permille: 0,
+            read_txn_permille: 0,
+            compaction_back_max: 50,
+            slow_permille: 200,
+            fragment_bytes: 4096,
+            latency_max: None,
+            coverage: None,
+            watch_clients: rng.between(0, 3),
+            keys: rng.between(2, 10),
+            fault_phase,
+            pause_ms_max: [20, 100, 400][rng.index(3)],
+            stall_permille,
+            sync_ms_max: [1, 4, 25][rng.index(3)],
+            crash_permille: [0, 2, 5, 15][rng.index(4)],
+            start_crash_permille,
+            down_ms_max: [20, 500, 3000][rng.index(3)],
+            message_ms_max: [1, 5, 40][rng.index(3)],
+            loss_permille: [0, 5, 30][rng.index(3)],
+            duplicate_permille: [0, 5, 50][rng.index(3)],
+            silent_loss: rng.permille(300) || options.silent_loss,
+            segment_bytes: [2048, 8192, 65_536][rng.index(3)],
+            checkpoint_log_bytes: [4096, 16_384, 131_072][rng.index(3)],
+            snapshot_entries: [20, 100, 1000][rng.index(3)],
+            catch_up_entries: [5, 50][rng.index(2)],
+            size_seed: 0,
+            election_ms: ELECTION_MS,
+            schedule,
+            counts: options.counts,
+            clock_rate_ppm_max: CLOCK_RATE_PPM_MAX,
+            targeted_fault_permille: 0,
+            omitted: OmittedFeatures::default(),
+            duration: Duration::from_secs(3600 * options.hours),
+            without: options.without.clone(),
+            fixed: options.fixed,
+        };
+        if !options.plain {
+            world.draw_more_clients();
+            world.draw_more_faults(seats, options);
+        }
+        parameters::with_parameters(world, &options.set)
+    }
+
+    /// Draws the clients that few worlds have, and the quota.
+    fn draw_more_clients(&mut self) {
+        let mut more = Rng::new(self.seed, "claims, followers and a quota");
+        self.lock_clients = [0, 0, 0, 3][more.index(4)];
+        self.sticky_read_clients = [0, 0, 1][more.index(3)];
+        self.watch_resume_clients = [0, 0, 1][more.index(3)];
+        self.quota_bytes = [None, None, None, Some(40_000), Some(15_000)][more.index(5)];
+        self.mixed_txn_permille = 30;
+        self.read_txn_permille = 40;
+    }
+
+    /// Draws the rarer faults, and removes what this seed omits.
+    fn draw_more_faults(&mut self, seats: u64, options: &Options) {
+        let mut rare = Rng::new(self.seed, "clocks and moments");
+        self.clock_rate_ppm_max = match rare.index(8) {
+            0 => 20_000,
+            1 => 100_000,
+            _ => CLOCK_RATE_PPM_MAX,
+        };
+        self.targeted_fault_permille = [0, 0, 100, 400][rare.index(4)];
+        self.omitted = OmittedFeatures::draw(self.seed);
+        let mut small = Rng::new(self.seed, "smallness");
+        self.size_seed = small.between(1, 1_000_000) * u64::from(small.permille(500));
+        let mut haste = Rng::new(self.seed, "election timeout");
+        // Only where round trips take far less, even on slow links.
+        self.election_ms = match (self.message_ms_max, haste.index(8)) {
+            (0..=5, 0) => 300,
+            (0..=5, 1) => 500,
+            _ => ELECTION_MS,
+        };
+        let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
+        let scheduled = scheduled.max(SCHEDULED_MAX);
+        let more = schedule::draw_more(self.seed, seats, self.fault_phase, scheduled);
+        let more = more.into_iter().filter(|fault| {
+            let unwanted = options.without.contains(&fault.number);
+            !unwanted && self.allows(fault)
+        });
+        self.schedule.extend(more.collect::<Vec<_>>());
+        self.omitted.clone().apply(self);
+    }
+
+    /// Whether this world allows a fault.
+    pub(crate) fn allows(&self, fault: &Fault) -> bool {
+        let replaces = matches!(fault.kind, FaultKind::BitRot(_) | FaultKind::LostFiles(_));
+        let unwanted = replaces && self.fixed;
+        !unwanted && !self.omitted.holds(fault.kind.feature())
+    }
+
+    /// The members' limits. Each is either the constant of a server, or so small that the few values of a world exceed
+    /// it.
+    pub(crate) fn limits(&self) -> MemberLimits {
+        let usual = MemberLimits::default();
+        if self.size_seed == 0 {
+            return usual;
+        }
+        let mut rng = Rng::new(self.size_seed, "sizes");
+        let mut draw = |usual: usize, small: [usize; 3]| match rng.index(6) {
+            place @ 0..3 => small[place],
+            _ => usual,
+        };
+        MemberLimits {
+            proposals_max: draw(usual.proposals_max, [3, 5, 10]),
+            reads_max: draw(usual.reads_max, [1, 3, 10]),
+            compaction_entries: draw(256, [1, 8, 32]) as u64,
+            log_bytes_max: draw(usual.log_bytes_max, [2_000, 8_000, 32_000]),
+            log_bytes_kept: draw(usual.log_bytes_kept, [0, 1_000, 4_000]),
+            log_bytes_held_max: draw(usual.log_bytes_held_max, [4_000, 16_000, 64_000]),
+            log_bytes_step: draw(usual.log_bytes_step, [500, 2_000, 8_000]),
+            // If an append held only an entry or two, a slow link would need minutes to catch up.
+            read_bytes: draw(usual.read_bytes, [1_000, 4_000, 16_000]),
+            append_bytes: draw(usual.append_bytes, [2_000, 8_000, 32_000]),
+            message_bytes: draw(usual.message_bytes, [1, 300, 2_000]),
+            chunk_bytes: draw(usual.chunk_bytes, [100, 500, 2_000]),
+            compaction_changes: draw(usual.compaction_changes, [1, 4, 16]),
+            lease_revokes: draw(usual.lease_revokes, [1, 2, 4]),
+            lease_checks: draw(usual.lease_checks, [1, 2, 4]),
+            transfer_entries: draw(1_000, [0, 2, 20]) as u64,
+            transfer_bytes: draw(usual.transfer_bytes, [1, 500, 4_000]),
+            apply_work: draw(1 << 18, [64, 320, 1_280]) as u64,
+            apply_pause: Duration::from_micros(draw(100, [200, 1_000, 3_000]) as u64),
+        }
+    }
+
+    /// Whether messages are encoded and decoded, as between servers. This takes time, so few worlds do it.
+    pub(crate) fn encodes_messages(&self) -> bool {
+        self.size_seed > 0 && self.size_seed.is_multiple_of(7)
+    }
+
+    /// Entries after which a member writes a checkpoint, as with `--snapshot-count`.
+    pub(crate) fn checkpoint_entries(&self) -> Option<u64> {
+        let mut rng = Rng::new(self.size_seed, "checkpoint entries");
+        let drawn = [None, None, None, Some(10), Some(100)][rng.index(5)];
+        drawn.filter(|_| self.size_seed > 0)
+    }
+
+    /// Whether the membership changes, if only to replace a node.
+    pub(crate) fn membership_changes(&self) -> bool {
+        let rots =
+            |fault: &Fault| matches!(fault.kind, FaultKind::BitRot(_) | FaultKind::LostFiles(_));
+        let later = !self.fixed && !self.duration.is_zero();
+        self.membership_clients > 0 || later || self.schedule.iter().any(rots)
+    }
+}
+
+fn start_crashes_and_stalls(seed: u64) -> (u64, u64) {
+    let mut rng = Rng::new(seed, "starts and standstills");
+    ([0, 50, 300][rng.index(3)], [0, 5, 30][rng.index(3)])
+}
+
+/// Three in four worlds have clients that change the membership.
+fn membership_clients(seed: u64, fixed: bool) -> u64 {
+    let mut rng = Rng::new(seed, "changes of the membership");
+    [0, 1, 1, 2][rng.index(4)] * u64::from(!fixed)
+}
+
+/// Most worlds start with one, three or five voters, the others with any other number.
+fn first_members(seed: u64, drawn: u64, plain: bool) -> u64 {
+    let mut rng = Rng::new(seed, "members");
+    match rng.permille(250) && !plain {
+        true => [2, 4, 6, 7][rng.index(4)],
+        false => drawn,
+    }
+}
+
+/// The default election timeout of a server.
+const ELECTION_MS: u64 = 1000;
+/// The first part of the schedule has numbers up to this.
+const SCHEDULED_MAX: u64 = 16;
+/// Positions in the schedule of a world whose membership changes. There may be fewer members, and more.
+const SEATS: u64 = 5;
+
+impl fmt::Display for World {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ omitted={}",
+            self.seed,
+            self.injected_fault.map_or("none", InjectedFault::name),
+            self.members,
+            self.key_clients,
+            self.transfer_clients,
+            self.lease_clients,
+            self.membership_clients,
+            self.lock_clients,
+            self.sticky_read_clients,
+            self.watch_resume_clients,
+            self.quota_bytes
+                .map_or("none".to_owned(), |bytes| format!("{bytes}B")),
+            self.watch_clients,
+            self.keys,
+            self.fault_phase.as_secs(),
+            self.pause_ms_max,
+            self.stall_permille,
+            self.sync_ms_max,
+            self.crash_permille,
+            self.start_crash_permille,
+            self.down_ms_max,
+            self.message_ms_max,
+            self.loss_permille,
+            self.duplicate_permille,
+            self.silent_loss,
+            self.segment_bytes,
+            self.checkpoint_log_bytes,
+            self.snapshot_entries,
+            self.catch_up_entries,
+            self.size_seed,
+            self.election_ms,
+            self.clock_rate_ppm_max,
+            self.targeted_fault_permille,
+            self.omitted,
+        )?;
+        self.schedule
+            .iter()
+            .try_for_each(|fault| write!(f, "\n  {fault}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runner::parameters;
+
+    /// Lists the fields of a world. A field that is missing here does not compile.
+    macro_rules! numbers {
+        ($world:expr, $($number:ident)*; beside $($other:ident)*) => {{
+            let World { $($number: _,)* $($other: _,)* } = $world;
+            [$(stringify!($number)),*]
+        }};
+    }
+
+    #[test]
+    fn every_parameter_of_a_world_can_be_set_and_is_fixed_in_scenarios() {
+        let world = World::draw(1, &Options::default());
+        let mut numbers = numbers!(world,
+            members key_clients transfer_clients lease_clients membership_clients lock_clients watch_resume_clients sticky_read_clients watch_clients quota_bytes
+            lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
+            stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
+            loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed election_ms;
+            beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max
+        );
+        let mut known: Vec<&str> = parameters::ALL
+            .iter()
+            .map(|parameter| parameter.name)
+            .collect();
+        numbers.sort_unstable();
+        known.sort_unstable();
+        assert_eq!(known, numbers);
+    }
+}

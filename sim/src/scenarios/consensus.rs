@@ -1,0 +1,241 @@
+//! Bugs of elections, forwarded proposals, linearizable reads and membership changes.
+
+use std::time::Duration;
+
+use metastore_core::api::error::KvError;
+use metastore_core::api::error::RequestError;
+
+use super::{Scenario, bare, repeat_fault};
+use crate::cluster::Cluster;
+use crate::faults::schedule::{Fault, FaultKind};
+use crate::runner::sometimes::Situation;
+use crate::runner::world::{Options, World};
+use metastore_checkers::history::Ending;
+use metastore_checkers::model::Op;
+
+pub(super) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "a_cut_off_leader_rests_between_tries",
+        bug: "A leader without a quorum tried to promote a reachable member, was refused at once, and retried without a \
+              pause until the quorum was back. It kept a whole core busy.",
+        etcd_issues: &[],
+        seeds: 1..=40,
+        options: Options::default,
+        // Members are added all the time. The initial members take turns in being left alone with the new ones.
+        shape: |world| {
+            world.members = 3;
+            world.key_clients = 3;
+            world.membership_clients = 3;
+            world.pause_ms_max = 100;
+            world.sync_ms_max = 4;
+            world.crash_permille = 0;
+            world.start_crash_permille = 0;
+            world.loss_permille = 0;
+            world.message_ms_max = 5;
+            world.fault_phase = Duration::from_secs(30);
+            let alone = [[2, 3], [1, 3], [1, 2], [2, 3]];
+            let splits = (1..).zip(alone).map(|(number, others)| Fault {
+                number,
+                at: Duration::from_secs(6 * number - 2),
+                duration: Duration::from_secs(4),
+                kind: FaultKind::Split(others.to_vec()),
+            });
+            world.schedule = splits.collect();
+        },
+        coverage: |cluster| cluster.sometimes.count(Situation::AloneWithPromotionDue),
+    },
+    Scenario {
+        name: "a_forwarded_proposal_is_executed_once",
+        bug: "A forwarded proposal was executed twice. Either a copy of its message reached a later incarnation of the \
+              leader than the one that had rejected it, or a copy of such a rejection was taken for the response to a \
+              later attempt.",
+        etcd_issues: &[],
+        seeds: 681..=700,
+        options: || Options {
+            fixed: true,
+            ..Options::default()
+        },
+        // The drawn worlds with their crashes and splits, many duplicate messages on slow links, and short downtimes: all
+        // of these are needed.
+        shape: |world| {
+            world.start_crash_permille = 0;
+            world.stall_permille = 0;
+            world.members = world.members.max(3);
+            world.key_clients = 6;
+            world.duplicate_permille = 200;
+            world.message_ms_max = 40;
+            world.down_ms_max = 20;
+            world.crash_permille = world.crash_permille.max(5);
+        },
+        coverage: |cluster| cluster.sometimes.count(Situation::ForwardedTwice),
+    },
+    Scenario {
+        name: "a_leader_that_left_begins_nothing",
+        bug: "A leader that had removed itself went on to promote a member that had just caught up, before it stepped \
+              down. An assertion of consensus failed.",
+        etcd_issues: &[],
+        seeds: 1..=30,
+        options: Options::default,
+        // Members are added and removed all the time, without other faults.
+        shape: |world| {
+            world.schedule.clear();
+            world.members = 3;
+            world.key_clients = 3;
+            world.membership_clients = 2;
+            world.pause_ms_max = 100;
+            world.sync_ms_max = 4;
+            world.crash_permille = 0;
+            world.start_crash_permille = 0;
+            world.loss_permille = 0;
+            world.message_ms_max = 5;
+            world.fault_phase = Duration::from_secs(30);
+        },
+        coverage: |cluster| cluster.sometimes.count(Situation::LeftWithPromotionDue),
+    },
+    Scenario {
+        name: "a_lost_message_does_not_stop_replication",
+        bug: "A call to a peer had no timeout. One silently lost message stopped replication to that peer for good.",
+        etcd_issues: &[],
+        seeds: 1..=5,
+        options: || Options {
+            silent_loss: true,
+            ..Options::default()
+        },
+        shape: |world| {
+            world.schedule.clear();
+            world.crash_permille = 0;
+            world.loss_permille = 30;
+            world.message_ms_max = 5;
+            world.members = 3;
+            world.membership_clients = 0;
+        },
+        coverage: |cluster| cluster.sometimes.count(Situation::AppendLost),
+    },
+    Scenario {
+        name: "a_member_list_shows_what_is_agreed_on",
+        bug: "The member list contained changes that were in the member's log and not committed. Some never were.",
+        etcd_issues: &[],
+        seeds: 1..=10,
+        options: Options::default,
+        // Members are added and removed all the time, on slow disks, and crash.
+        shape: |world| {
+            world.schedule.clear();
+            world.members = 3;
+            world.key_clients = 3;
+            world.membership_clients = 2;
+            world.pause_ms_max = 100;
+            world.sync_ms_max = 25;
+            world.crash_permille = 5;
+            world.down_ms_max = 500;
+            world.start_crash_permille = 0;
+            world.loss_permille = 0;
+            world.message_ms_max = 5;
+            world.fault_phase = Duration::from_secs(30);
+        },
+        coverage: |cluster| cluster.sometimes.count(Situation::ListedInChange),
+    },
+    Scenario {
+        name: "a_removed_leader_is_not_elected_again",
+        bug: "A leader removed itself and crashed before it knew that this was committed. It then requested votes, and \
+              members that had applied its removal granted them: they still considered it the leader.",
+        etcd_issues: &[],
+        seeds: 1..=60,
+        options: Options::default,
+        shape: members_change_and_crash,
+        coverage: |cluster| cluster.sometimes.count(Situation::CrashedLeaving),
+    },
+    Scenario {
+        name: "everybody_hears_what_came_of_a_removal",
+        bug: "A removed member reported success to all clients that had asked it for its removal, also to those whose \
+              request the leader had rejected. Its list of members was its own, too.",
+        etcd_issues: &[],
+        seeds: 51..=60,
+        options: Options::default,
+        shape: members_change_and_crash,
+        coverage: |cluster| cluster.sometimes.count(Situation::AnsweredByRemoved),
+    },
+    Scenario {
+        name: "a_transaction_depends_on_replicated_state_alone",
+        bug: "A transaction read at a revision that only some members had compacted already, and the members' states \
+              diverged.",
+        etcd_issues: &[18667, 21432],
+        seeds: 1..=8,
+        options: Options::default,
+        // Transactions read past revisions and write, while compactions follow the newest revision closely.
+        shape: |world| {
+            bare(world);
+            world.key_clients = 5;
+            world.pause_ms_max = 20;
+            world.mixed_txn_permille = 400;
+            world.compaction_back_max = 10;
+            world.crash_permille = 5;
+            world.down_ms_max = 500;
+        },
+        coverage: transactions_refused_as_compacted,
+    },
+    Scenario {
+        name: "a_barrier_from_before_a_pause_serves_no_read",
+        bug: "A process was paused while the others elected a leader. Afterwards it answered reads as if it still led.",
+        etcd_issues: &[20418, 21417],
+        seeds: 1..=8,
+        options: Options::default,
+        // Processes are paused for seconds, one after the other, while clients read from all members.
+        shape: |world| {
+            bare(world);
+            world.key_clients = 6;
+            world.pause_ms_max = 5;
+            repeat_fault(world, 4000, 3000, FaultKind::Pause);
+        },
+        coverage: |cluster| cluster.sometimes.count(Situation::PausedThroughElection),
+    },
+    Scenario {
+        name: "a_read_index_counts_under_its_leader_alone",
+        bug: "A read used a read index of a leader that had been replaced in the meantime.",
+        etcd_issues: &[21378],
+        seeds: 1..=8,
+        options: Options::default,
+        // Leadership is transferred every second, messages are slow, and clients read from all members.
+        shape: |world| {
+            bare(world);
+            world.key_clients = 6;
+            world.pause_ms_max = 5;
+            world.message_ms_max = 40;
+            repeat_fault(world, 1000, 500, FaultKind::Transfer);
+        },
+        coverage: |cluster| {
+            let some = &cluster.sometimes;
+            some.count(Situation::ReadSurvivedLeaderChange)
+                + some.count(Situation::ReadIndexRefused)
+        },
+    },
+];
+
+/// Members are added and removed all the time, and crash for a moment.
+fn members_change_and_crash(world: &mut World) {
+    world.schedule.clear();
+    world.members = 3;
+    world.key_clients = 2;
+    world.membership_clients = 2;
+    world.pause_ms_max = 400;
+    world.sync_ms_max = 25;
+    world.crash_permille = 30;
+    world.start_crash_permille = 0;
+    world.down_ms_max = 20;
+    world.loss_permille = 0;
+    world.message_ms_max = 5;
+    world.fault_phase = Duration::from_secs(30);
+}
+
+/// Transactions that were refused because the revision that they read at was compacted.
+fn transactions_refused_as_compacted(cluster: &Cluster) -> u64 {
+    let history = cluster.history.borrow();
+    let refused = history.iter().filter(|record| {
+        let ending = record.ended.as_ref().map(|(_, ending)| ending);
+        let compacted = matches!(
+            ending,
+            Some(Ending::Refused(RequestError::Kv(KvError::Compacted)))
+        );
+        compacted && matches!(record.op, Op::ReadAndPut { .. })
+    });
+    refused.count() as u64
+}
