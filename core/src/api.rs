@@ -5,5 +5,6 @@ pub mod error;
 pub mod key;
 pub mod lease;
 pub mod membership;
+pub mod request;
 pub mod response;
 pub mod validate;

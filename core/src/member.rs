@@ -24,7 +24,7 @@ use crate::raft::types::{Peer, Raft};
 use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
 
-mod admission;
+pub mod admission;
 mod auto_compaction;
 mod background_compaction;
 mod check_quorum;
@@ -48,12 +48,12 @@ mod proposals;
 mod publish;
 mod read_index;
 mod request_numbers;
+mod requests;
 mod snapshot_install;
 mod stopping;
 mod timers;
 
-pub use admission::Admission;
-pub use input::{Input, Proposal, Recovered};
+pub use input::{Input, Recovered};
 pub use input_batch::InputBatch;
 pub use output::Output;
 pub use timers::Timer;
@@ -193,28 +193,15 @@ impl Member {
     pub fn handle(&mut self, now: Duration, input: Input) {
         assert!(now >= self.cx.now, "time never goes backwards");
         self.cx.now = now;
-        let Some(input) = self.reject_unavailable(input) else {
-            return;
-        };
         let cx = &mut self.cx;
         match input {
+            Input::Requests(requests) => {
+                if !self.handle_requests(requests) || self.is_stopped {
+                    return;
+                }
+            }
+            _ if self.is_stopped => return,
             Input::Tick => {}
-            Input::Propose(proposals) => self.proposals.handle_requests(cx, proposals, false),
-            Input::ProposeToTheEnd(proposals) => {
-                self.proposals.handle_requests(cx, proposals, true)
-            }
-            Input::ReadIndex { tokens } => self.read_index.handle_reads(cx, tokens),
-            Input::LeaseRequests(queries) => {
-                self.lease_requests.handle_requests(cx, queries);
-                self.confirm_lease_requests();
-            }
-            Input::ChangeMembership { token, change } => {
-                self.membership_changes.handle_request(cx, token, change);
-            }
-            Input::TransferLeader { token, to } => {
-                self.leader_transfer.handle_transfer(cx, token, to);
-            }
-            Input::StepDown { token } => self.leader_transfer.handle_step_down(cx, token),
             Input::Peer { from, message } => self.handle_message(from, message),
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
             Input::Written { up_to, result } => cx.executor.enter(|| {

@@ -45,7 +45,6 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Status};
 use tower_service::Service;
 
-pub(crate) use admission::lease_ttl_seconds_min;
 pub(crate) use context::{Context, HeaderIds, RequestLimits};
 pub(crate) use key_cleanup::KeyCleanup;
 pub(crate) use status_encoding::ResponseBody;
@@ -100,6 +99,7 @@ impl Services {
     pub(crate) fn new(context: &Context) -> Self {
         let message_max = context
             .limits
+            .admission
             .request_bytes_max
             .saturating_add(MESSAGE_OVERHEAD_BYTES);
         let message_max = usize::try_from(message_max).unwrap_or(usize::MAX);

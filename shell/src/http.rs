@@ -1,6 +1,7 @@
 //! The plain HTTP endpoints beside gRPC on the client port: health and version.
 
 use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use metastore_core::member::admission::Operation;
 use metastore_proto::etcdserverpb::RangeRequest;
 use tonic::Status;
 use tonic::body::Body;
@@ -88,8 +89,8 @@ async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String>
     if let Some(error) = &context.published().refusal {
         return Err(range_error(status::from_request_error(error)));
     }
-    let admission = context.admit_read(serializable);
-    context.prepare_read(admission).await.map_err(range_error)?;
+    let read = Operation::Read { serializable };
+    context.admit_read(read).await.map_err(range_error)?;
     let request = RangeRequest {
         key: b"health".to_vec(),
         ..RangeRequest::default()

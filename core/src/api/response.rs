@@ -1,9 +1,28 @@
 //! The responses to clients.
 
+use std::sync::Arc;
+
 use metastore_proto::etcdserverpb::{
     CompactionResponse, DeleteRangeResponse, LeaseGrantResponse, LeaseRevokeResponse, PutResponse,
     TxnResponse,
 };
+
+use crate::api::lease::LeaseResponse;
+
+/// The response to a [`ClientRequest`](crate::api::request::ClientRequest).
+#[derive(Debug)]
+pub enum ClientResponse {
+    /// The proposed command was applied.
+    Applied(CommandResponse),
+    /// The response of the lessor.
+    Lease(LeaseResponse),
+    /// The published view holds every write that was acknowledged before the request.
+    ReadIndexReached,
+    /// All members after a change of the membership.
+    Members(Arc<[MemberInfo]>),
+    /// The leader transfer is complete.
+    LeaderTransferred,
+}
 
 /// A member of the cluster, as in the member list.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,9 +1,53 @@
 //! Decides what a client's request needs before it is answered. The server and the simulator both ask here.
 
-use metastore_proto::etcdserverpb::TxnRequest;
+use std::time::Duration;
 
+use metastore_proto::etcdserverpb::RangeRequest;
+
+use crate::api::command::{Command, Request};
+use crate::api::error::KvError;
+use crate::api::validate::{self, TxnLimits};
 use crate::mvcc::txn;
 use crate::state::published::Published;
+use crate::state::quota::{self, QuotaError};
+
+/// What a client wants to do.
+#[derive(Debug, Clone, Copy)]
+pub enum Operation<'a> {
+    /// Reads a range.
+    Range(&'a RangeRequest),
+    /// Reads a range as a stream.
+    RangeStream(&'a RangeRequest),
+    /// Reads anything else of the published state, such as the members.
+    Read {
+        /// Whether any view of the past will do.
+        serializable: bool,
+    },
+    /// Runs a command. A transaction that cannot write is a read.
+    Command(&'a Command),
+}
+
+/// The limits on one request.
+#[derive(Debug, Clone, Copy)]
+pub struct AdmissionLimits {
+    /// Bytes of a request that is proposed.
+    pub request_bytes_max: u64,
+    /// Limits on the shape of transactions.
+    pub shape: TxnLimits,
+    /// Bytes of the store above which nothing may be added; `None` if only the memory limits it.
+    pub quota_bytes: Option<u64>,
+}
+
+/// Why a request is not admitted. Nothing has changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AdmissionError {
+    /// The request is wrong in any state.
+    Invalid(KvError),
+    /// The request exceeds [`AdmissionLimits::request_bytes_max`].
+    TooLarge,
+    /// The store has no room for it.
+    NoSpace(QuotaError),
+}
 
 /// What an admitted request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,31 +60,102 @@ pub enum Admission {
     Propose,
 }
 
-impl Admission {
-    /// What a read needs. A serializable one accepts any view of the past.
-    pub fn read(published: &Published, serializable: bool) -> Self {
-        match serializable || published.reads_need_no_quorum {
-            true => Self::View,
-            false => Self::ReadIndex,
-        }
-    }
+/// Decides what an operation needs. `pending_bytes` is the [`quota::charge`] of admitted commands without a response.
+///
+/// # Errors
+/// The first of the reasons in [`AdmissionError`] that applies.
+pub fn admit(
+    operation: Operation<'_>,
+    published: &Published,
+    limits: &AdmissionLimits,
+    pending_bytes: u64,
+) -> Result<Admission, AdmissionError> {
+    validate(operation, &limits.shape).map_err(AdmissionError::Invalid)?;
+    let serializable = match operation {
+        Operation::Range(request) | Operation::RangeStream(request) => request.serializable,
+        Operation::Read { serializable } => serializable,
+        Operation::Command(command) => match command.request() {
+            Request::Txn(request) if txn::is_read_only(request) => txn::is_serializable(request),
+            _ if command.encoded_len() as u64 > limits.request_bytes_max => {
+                return Err(AdmissionError::TooLarge);
+            }
+            request => {
+                quota::check(published, request, limits.quota_bytes, pending_bytes)
+                    .map_err(AdmissionError::NoSpace)?;
+                return Ok(Admission::Propose);
+            }
+        },
+    };
+    Ok(match serializable || published.reads_need_no_quorum {
+        true => Admission::View,
+        false => Admission::ReadIndex,
+    })
+}
 
-    /// What a transaction needs. It is a read if it cannot write, and serializable if all its ranges are.
-    pub fn txn(published: &Published, request: &TxnRequest) -> Self {
-        match txn::is_read_only(request) {
-            true => Self::read(published, txn::is_serializable(request)),
-            false => Self::Propose,
-        }
+fn validate(operation: Operation<'_>, limits: &TxnLimits) -> Result<(), KvError> {
+    match operation {
+        Operation::Range(request) => validate::range(request, limits),
+        Operation::RangeStream(request) => validate::range_stream(request, limits),
+        Operation::Read { .. } => Ok(()),
+        Operation::Command(command) => match command.request() {
+            Request::Put(request) => validate::put(request, limits),
+            Request::DeleteRange(request) => validate::delete_range(request, limits),
+            Request::Txn(request) => validate::txn(request, limits),
+            _ => Ok(()),
+        },
     }
+}
+
+/// The shortest TTL of a lease, in seconds. A lease must outlive a change of leaders: one and a half election timeouts,
+/// in whole heartbeats, rounded up to seconds.
+pub fn lease_ttl_seconds_min(heartbeat: Duration, election_timeout: Duration) -> i64 {
+    let heartbeats = election_timeout.as_millis() / heartbeat.as_millis();
+    let millis = heartbeats * 3 / 2 * heartbeat.as_millis();
+    i64::try_from(millis.div_ceil(1000))
+        .unwrap_or(i64::MAX)
+        .max(1)
 }
 
 #[cfg(test)]
 mod tests {
     use metastore_proto::etcdserverpb::request_op::Request as Op;
-    use metastore_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp};
+    use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
     use super::*;
     use crate::mvcc::Store;
+
+    const LIMITS: AdmissionLimits = AdmissionLimits {
+        request_bytes_max: 2000,
+        shape: TxnLimits {
+            txn_operations_max: 1,
+        },
+        quota_bytes: Some(1000),
+    };
+
+    fn put(key: &str, bytes: usize) -> PutRequest {
+        PutRequest {
+            key: key.into(),
+            value: vec![0; bytes],
+            ..PutRequest::default()
+        }
+    }
+
+    fn run(published: &Published, request: Request) -> Result<Admission, AdmissionError> {
+        admit(Operation::Command(&request.into()), published, &LIMITS, 0)
+    }
+
+    #[test]
+    fn validity_comes_before_size_and_size_before_the_quota() {
+        let published = Published::at_start(Store::new().view(), 0);
+        for (key, bytes, expected) in [
+            ("", 3000, Err(AdmissionError::Invalid(KvError::EmptyKey))),
+            ("a", 3000, Err(AdmissionError::TooLarge)),
+            ("a", 1500, Err(AdmissionError::NoSpace(QuotaError::Quota))),
+            ("a", 1, Ok(Admission::Propose)),
+        ] {
+            assert_eq!(run(&published, Request::Put(put(key, bytes))), expected);
+        }
+    }
 
     #[test]
     fn only_a_serializable_read_or_a_single_voter_does_without_a_read_index() {
@@ -53,20 +168,41 @@ mod tests {
         };
         let range = |serializable| {
             txn(Op::RequestRange(RangeRequest {
+                key: b"a".to_vec(),
                 serializable,
                 ..RangeRequest::default()
             }))
         };
-        let put = txn(Op::RequestPut(PutRequest::default()));
+        let put = txn(Op::RequestPut(put("a", 0)));
         let needs = |published: &Published| {
             let txns = [&range(true), &range(false), &put];
-            txns.map(|txn| Admission::txn(published, txn))
+            txns.map(|txn| run(published, Request::Txn(txn.clone())).expect("admitted"))
         };
         let expected = [Admission::View, Admission::ReadIndex, Admission::Propose];
         assert_eq!(needs(&published), expected);
-        assert_eq!(Admission::read(&published, false), Admission::ReadIndex);
+        let read = Operation::Read {
+            serializable: false,
+        };
+        assert_eq!(
+            admit(read, &published, &LIMITS, 0),
+            Ok(Admission::ReadIndex)
+        );
         published.reads_need_no_quorum = true;
         let expected = [Admission::View, Admission::View, Admission::Propose];
         assert_eq!(needs(&published), expected);
+    }
+
+    #[test]
+    fn the_shortest_ttl_is_counted_in_whole_heartbeats() {
+        let shortest = |heartbeat, election| {
+            let time = Duration::from_millis;
+            lease_ttl_seconds_min(time(heartbeat), time(election))
+        };
+        assert_eq!(shortest(100, 1000), 2);
+        // 13 heartbeats fit, 19 are one and a half of them.
+        assert_eq!(shortest(100, 1390), 2);
+        assert_eq!(shortest(100, 1400), 3);
+        assert_eq!(shortest(10, 50), 1);
+        assert_eq!(shortest(10_000, 50_000), 70);
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use crate::api::error::RequestError;
-use crate::api::response::CommandResponse;
+use crate::api::response::{ClientResponse, CommandResponse};
 use crate::member::Output;
 use crate::mvcc::CompactionProgress;
 
@@ -68,8 +68,7 @@ impl BackgroundCompaction {
             let revision = cx.published.view.compact_revision();
             cx.output(Output::Compacted { revision });
             for (token, response) in self.waiting.drain(..) {
-                let answer = Ok(response);
-                cx.output(Output::Answer { token, answer });
+                cx.respond(token, Ok(ClientResponse::Applied(response)));
             }
         }
     }
@@ -77,8 +76,7 @@ impl BackgroundCompaction {
     /// Answers all waiting clients with an error.
     pub(super) fn close(&mut self, cx: &mut Context, error: &RequestError) {
         for (token, _) in self.waiting.drain(..) {
-            let answer = Err(error.clone());
-            cx.output(Output::Answer { token, answer });
+            cx.respond(token, Err(error.clone()));
         }
     }
 

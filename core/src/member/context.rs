@@ -21,6 +21,7 @@ use std::time::Duration;
 use super::request_numbers::RequestNumbers;
 use crate::api::command::Command;
 use crate::api::error::RequestError;
+use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
 use crate::member::Output;
 use crate::raft::log_storage::LogStorage;
@@ -146,6 +147,11 @@ impl Context {
     /// Adds an output for the caller.
     pub(super) fn output(&mut self, output: Output) {
         self.outputs.push_back(output);
+    }
+
+    /// Responds to a client of this member.
+    pub(super) fn respond(&mut self, token: u64, result: Result<ClientResponse, RequestError>) {
+        self.output(Output::Response { token, result });
     }
 
     /// Sends a message of the forwarding protocols to another member. It may be lost.

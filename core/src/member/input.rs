@@ -1,8 +1,6 @@
 //! The inputs of a member.
 
-use crate::api::command::Command;
-use crate::api::lease::LeaseRequest;
-use crate::api::membership::MembershipChange;
+use crate::api::request::ClientRequest;
 use crate::mvcc::Store;
 use crate::raft::{PeerMessage, RecoveredLog};
 
@@ -10,38 +8,8 @@ use crate::raft::{PeerMessage, RecoveredLog};
 pub enum Input {
     /// Only the time has passed.
     Tick,
-    /// Commands of clients, proposed in this order.
-    Propose(Vec<Proposal>),
-    /// The same for clients that must know the result. If it is unknown at the deadline, they wait until it is known, or until
-    /// no member can know it any more.
-    ProposeToTheEnd(Vec<Proposal>),
-    /// Linearizable reads: they must see every write that was acknowledged before now.
-    ReadIndex {
-        /// Chosen by the caller and returned with the response.
-        tokens: Vec<u64>,
-    },
-    /// Lease requests, handled in this order.
-    LeaseRequests(Vec<LeaseRequest>),
-    /// A change of the membership. The leader makes one at a time.
-    ChangeMembership {
-        /// Chosen by the caller, unique among those without a response.
-        token: u64,
-        /// What to change.
-        change: MembershipChange,
-    },
-    /// Transfers leadership to another member.
-    TransferLeader {
-        /// Chosen by the caller, unique among those without a response.
-        token: u64,
-        /// The new leader.
-        to: u64,
-    },
-    /// This member is about to stop. If it leads, it transfers leadership to the most up-to-date voter. The response is that of
-    /// a transfer, also if this member does not lead.
-    StepDown {
-        /// Chosen by the caller, unique among those without a response.
-        token: u64,
-    },
+    /// Requests of clients, each with a token. The caller chooses the token, which returns with the response.
+    Requests(Vec<(u64, ClientRequest)>),
     /// A message from another member.
     Peer {
         /// The sender.
@@ -70,14 +38,6 @@ pub enum Input {
         /// The size of its file in bytes, or the error.
         result: Result<u64, String>,
     },
-}
-
-/// A command with the token of its response.
-pub struct Proposal {
-    /// Chosen by the caller, unique among those without a response.
-    pub token: u64,
-    /// The command.
-    pub command: Command,
 }
 
 /// The contents of the disk at the start of a member.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use crate::api::error::{RequestError, TransferError};
-use crate::member::Output;
+use crate::api::response::ClientResponse;
 
 /// The state of leader transfers.
 #[derive(Default)]
@@ -139,6 +139,6 @@ fn is_close(cx: &Context, id: u64) -> bool {
         && too_many_bytes.is_none_or(|index| index <= matched)
 }
 
-fn respond(cx: &mut Context, token: u64, answer: Result<(), RequestError>) {
-    cx.output(Output::TransferAnswer { token, answer });
+fn respond(cx: &mut Context, token: u64, result: Result<(), RequestError>) {
+    cx.respond(token, result.map(|()| ClientResponse::LeaderTransferred));
 }

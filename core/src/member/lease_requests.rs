@@ -16,9 +16,9 @@ use crate::api::command::Request;
 use crate::api::error::RequestError;
 use crate::api::key::Keys;
 use crate::api::lease::{LeaseRequest, LeaseRequestKind, LeaseResponse, LeaseStatus};
+use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
 use crate::failpoint::Failpoint;
-use crate::member::Output;
 use crate::raft::message::{Forwarded, LeaseResponses};
 use crate::raft::request_id::first_request_id;
 
@@ -72,24 +72,26 @@ impl LeaseRequests {
         }
     }
 
-    /// Requests of this member's clients. Any member can list the leases, all else needs the leader.
-    pub(super) fn handle_requests(&mut self, cx: &mut Context, requests: Vec<LeaseRequest>) {
-        let deadline = cx.request_deadline();
-        for LeaseRequest { token, question } in requests {
-            let request = PendingLeaseRequest {
-                client: Client::Local(token),
-                question,
-                deadline,
-            };
-            if question == LeaseRequestKind::List {
-                self.ready.push(request);
-            } else if cx.published.reads_need_no_quorum || cx.is_leader() {
-                self.confirm(cx, request);
-            } else if cx.config.failpoints().is(Failpoint::FollowersRenewLeases) {
-                self.renew_without_leader(cx, request);
-            } else {
-                self.forward(cx, request);
-            }
+    /// A request of this member's client. Any member can list the leases, all else needs the leader.
+    pub(super) fn handle_request(
+        &mut self,
+        cx: &mut Context,
+        token: u64,
+        question: LeaseRequestKind,
+    ) {
+        let request = PendingLeaseRequest {
+            client: Client::Local(token),
+            question,
+            deadline: cx.request_deadline(),
+        };
+        if question == LeaseRequestKind::List {
+            self.ready.push(request);
+        } else if cx.published.reads_need_no_quorum || cx.is_leader() {
+            self.confirm(cx, request);
+        } else if cx.config.failpoints().is(Failpoint::FollowersRenewLeases) {
+            self.renew_without_leader(cx, request);
+        } else {
+            self.forward(cx, request);
         }
     }
 
@@ -424,10 +426,7 @@ impl Context {
         response: Result<LeaseResponse, RequestError>,
     ) {
         match client {
-            Client::Local(token) => self.output(Output::LeaseResponse {
-                token,
-                answer: response,
-            }),
+            Client::Local(token) => self.respond(token, response.map(ClientResponse::Lease)),
             Client::Remote { member, number } => {
                 let responses = self.lease_responses.entry(member).or_default();
                 responses.push((number, response));

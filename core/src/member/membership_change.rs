@@ -16,10 +16,9 @@ use super::membership_rules::{self, ClusterStatus, Rules};
 use super::publish::list_members;
 use crate::api::error::{MembershipError, RequestError};
 use crate::api::membership::MembershipChange;
-use crate::api::response::MemberInfo;
+use crate::api::response::{ClientResponse, MemberInfo};
 use crate::config::MemberConfig;
 use crate::failpoint::Failpoint;
-use crate::member::Output;
 use crate::raft::membership::{MembershipConfig, MembershipStep, is_unfinished, joining_voters};
 use crate::raft::message::Forwarded;
 use crate::raft::metrics::{self, Progress};
@@ -281,8 +280,8 @@ impl MembershipChanges {
                 None => Err(error.clone()),
             };
             match (request.client, members) {
-                (Client::Local(token), answer @ Ok(_)) => {
-                    cx.output(Output::MembershipAnswer { token, answer });
+                (Client::Local(token), members @ Ok(_)) => {
+                    cx.respond(token, members.map(ClientResponse::Members));
                 }
                 (client, members) => respond(cx, client, members.map(drop)),
             }
@@ -327,7 +326,7 @@ impl MembershipChanges {
         unfinished || !self.queue.is_empty()
     }
 
-    /// Starts the first allowed change, unless it has to wait for a joining_voters voter. Rejects those before it.
+    /// Starts the first allowed change, unless it has to wait for a joining voter. Rejects those before it.
     fn start_next_request(
         &mut self,
         cx: &mut Context,
@@ -368,7 +367,7 @@ impl MembershipChanges {
         false
     }
 
-    /// Promotes a joining_voters voter that has caught up.
+    /// Promotes a joining voter that has caught up.
     fn promote_joining_voter(
         &mut self,
         cx: &Context,
@@ -406,8 +405,8 @@ impl MembershipChanges {
 fn respond(cx: &mut Context, client: Client, result: Result<(), RequestError>) {
     match client {
         Client::Local(token) => {
-            let answer = result.map(|()| Arc::clone(&cx.published.committed_members));
-            cx.output(Output::MembershipAnswer { token, answer });
+            let members = result.map(|()| Arc::clone(&cx.published.committed_members));
+            cx.respond(token, members.map(ClientResponse::Members));
         }
         Client::Remote { member, number } => {
             let index = cx.applied();

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use crate::api::error::RequestError;
-use crate::api::lease::LeaseResponse;
-use crate::api::response::{CommandResponse, MemberInfo};
+use crate::api::response::ClientResponse;
 use crate::raft::PeerMessage;
 use crate::raft::disk_op::DiskOp;
 use crate::state::published::Published;
@@ -23,46 +22,17 @@ pub enum Output {
     },
     /// The state that clients see from now on. It comes before the responses that depend on it.
     Publish(Arc<Published>),
-    /// The response to a proposal.
-    Answer {
-        /// The token of the proposal.
+    /// The one response to a request of a client.
+    Response {
+        /// The token of the request.
         token: u64,
         /// The response or the error.
-        answer: Result<CommandResponse, RequestError>,
-    },
-    /// Linearizable reads may go on: the published view holds every write that was acknowledged before the reads were
-    /// requested.
-    ReadIndexReached {
-        /// The tokens of all reads that shared the read index.
-        tokens: Vec<u64>,
-        /// Ok if the reads may go on.
-        result: Result<(), RequestError>,
+        result: Result<ClientResponse, RequestError>,
     },
     /// Background compaction is done up to this revision.
     Compacted {
         /// The compact revision.
         revision: i64,
-    },
-    /// The response to a lease request.
-    LeaseResponse {
-        /// The token of the request.
-        token: u64,
-        /// The response or the error.
-        answer: Result<LeaseResponse, RequestError>,
-    },
-    /// The response to a change of the membership.
-    MembershipAnswer {
-        /// The token of the request.
-        token: u64,
-        /// All members after the change, or the error.
-        answer: Result<Arc<[MemberInfo]>, RequestError>,
-    },
-    /// The response to a leader transfer.
-    TransferAnswer {
-        /// The token of the request.
-        token: u64,
-        /// Ok if the requested member leads now.
-        answer: Result<(), RequestError>,
     },
     /// This member was removed from the cluster. It takes no part any more: stop it.
     Removed,

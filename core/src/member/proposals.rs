@@ -27,9 +27,8 @@ use super::context::Context;
 use super::pending_proposals::{PendingProposal, PendingProposals, ProposalState, Proposer};
 use crate::api::command::{Command, Origin, Request};
 use crate::api::error::RequestError;
-use crate::api::response::CommandResponse;
+use crate::api::response::{ClientResponse, CommandResponse};
 use crate::failpoint::Failpoint;
-use crate::member::{Output, Proposal};
 use crate::raft::message::{Forwarded, ForwardedResult};
 use crate::raft::outbox::ProposalResult;
 
@@ -92,28 +91,25 @@ impl Proposals {
 
     // Requests.
 
-    /// Clients of this member propose commands. With `awaits_result` they wait beyond the deadline until the result is known.
-    pub(super) fn handle_requests(
+    /// A client of this member proposes a command. With `awaits_result` it waits beyond the deadline until the result is known.
+    pub(super) fn handle_request(
         &mut self,
         cx: &mut Context,
-        proposals: Vec<Proposal>,
+        token: u64,
+        command: Command,
         awaits_result: bool,
     ) {
-        for Proposal { token, command } in proposals {
-            if self.pending.len() >= cx.config.limits.proposals_max {
-                let answer = Err(RequestError::TooManyRequests);
-                cx.output(Output::Answer { token, answer });
-                continue;
-            }
-            let number = self.pending.add(PendingProposal {
-                proposer: Proposer::Client(token),
-                deadline: cx.request_deadline(),
-                command,
-                state: ProposalState::Queued,
-                awaits_result,
-            });
-            self.queue.push_back(number);
+        if self.pending.len() >= cx.config.limits.proposals_max {
+            return cx.respond(token, Err(RequestError::TooManyRequests));
         }
+        let number = self.pending.add(PendingProposal {
+            proposer: Proposer::Client(token),
+            deadline: cx.request_deadline(),
+            command,
+            state: ProposalState::Queued,
+            awaits_result,
+        });
+        self.queue.push_back(number);
     }
 
     /// This member proposes a command itself. The caller limits how many of these are pending.
@@ -382,8 +378,7 @@ impl Proposals {
     pub(super) fn respond(&mut self, cx: &mut Context, finished: FinishedProposal) {
         match finished.proposer {
             Proposer::Client(token) => {
-                let answer = finished.result;
-                cx.output(Output::Answer { token, answer });
+                cx.respond(token, finished.result.map(ClientResponse::Applied));
             }
             Proposer::Remote {
                 member,
@@ -558,8 +553,7 @@ impl Proposals {
     pub(super) fn close(&mut self, cx: &mut Context, error: &RequestError) {
         for proposal in self.pending.take_all() {
             if let Proposer::Client(token) = proposal.proposer {
-                let answer = Err(error.clone());
-                cx.output(Output::Answer { token, answer });
+                cx.respond(token, Err(error.clone()));
             }
         }
     }

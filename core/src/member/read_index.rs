@@ -17,8 +17,8 @@ use std::time::Duration;
 use super::context::{Context, RESEND_INTERVAL};
 use super::lease_requests::PendingLeaseRequest;
 use crate::api::error::RequestError;
+use crate::api::response::ClientResponse;
 use crate::failpoint::Failpoint;
-use crate::member::Output;
 use crate::raft::message::Forwarded;
 use crate::raft::read_index::read_index;
 use crate::raft::request_id::first_request_id;
@@ -491,5 +491,10 @@ fn keep_reads(
 }
 
 fn respond(cx: &mut Context, tokens: Vec<u64>, result: Result<(), RequestError>) {
-    cx.output(Output::ReadIndexReached { tokens, result });
+    for token in tokens {
+        cx.respond(
+            token,
+            result.clone().map(|()| ClientResponse::ReadIndexReached),
+        );
+    }
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
 
+use self::client::Proposal;
 use super::*;
 use crate::api::command::Command;
 use crate::api::error::RequestError;
 use crate::api::lease::LeaseResponse;
 use crate::api::response::{CommandResponse, MemberInfo};
 use crate::config::AutoCompaction;
-use crate::member::Proposal;
 use crate::raft::disk_op::DiskOp;
 use crate::raft::message::{Body, Forwarded, MessageKind, PeerMessage};
 use crate::raft::network::{Reply, Request as PeerRequest};
@@ -338,58 +338,14 @@ impl Cluster {
                     }
                 }
                 Output::Send { to, message } => self.send(id, to, message),
-                answer => self.answered(id, answer),
+                Output::Response { token, result } => self.record_response(id, token, result),
+                Output::Removed => self.removed.push(id),
+                Output::Diverged { .. } => self.diverged.push(id),
+                Output::Corrupt { .. } => self.corrupt.push(id),
+                Output::CorruptionCleared => self.corruption_cleared.push(id),
             }
         }
         busy
-    }
-
-    fn answered(&mut self, id: u64, output: Output) {
-        match output {
-            Output::MembershipAnswer { token, answer } => {
-                assert!(
-                    self.membership_answers.insert(token, answer).is_none(),
-                    "one answer per token"
-                );
-            }
-            Output::TransferAnswer { token, answer } => {
-                assert!(
-                    self.transfer_answers.insert(token, answer).is_none(),
-                    "one answer per token"
-                );
-            }
-            Output::Removed => self.removed.push(id),
-            Output::Diverged { .. } => self.diverged.push(id),
-            Output::Corrupt { .. } => self.corrupt.push(id),
-            Output::CorruptionCleared => self.corruption_cleared.push(id),
-            Output::Answer { token, answer } => {
-                let visible_revisions = self.visible_revisions.get(&id).copied().unwrap_or(1);
-                self.visible_when_answered.insert(token, visible_revisions);
-                assert!(
-                    self.answers.insert(token, answer).is_none(),
-                    "one answer per token"
-                );
-            }
-            Output::LeaseResponse { token, answer } => {
-                assert!(
-                    self.lease_answers.insert(token, answer).is_none(),
-                    "one answer per token"
-                );
-            }
-            Output::ReadIndexReached { tokens, result } => {
-                let visible_revisions = self.visible_revisions.get(&id).copied().unwrap_or(1);
-                let passed = tokens.iter().map(|token| (*token, visible_revisions));
-                self.visible_when_answered.extend(passed);
-                self.reads
-                    .extend(tokens.into_iter().map(|token| (token, result.clone())));
-            }
-            Output::Disk(_)
-            | Output::Publish(_)
-            | Output::Compacted { .. }
-            | Output::Send { .. } => {
-                unreachable!("no answer")
-            }
-        }
     }
 
     /// The position of a random message.
@@ -485,7 +441,7 @@ impl Cluster {
             ..PutRequest::default()
         };
         let command = Request::Put(put).into();
-        self.handle(at, Input::Propose(vec![Proposal { token, command }]));
+        self.handle(at, client::propose(vec![Proposal { token, command }]));
     }
 }
 
@@ -493,6 +449,7 @@ mod awaited_results;
 mod basics;
 mod check_quorum;
 mod checkpoints;
+mod client;
 mod compactions;
 mod corruption_check;
 mod divergence;

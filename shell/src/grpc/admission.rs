@@ -1,19 +1,12 @@
-//! Decides what a client's request needs: an error at once, the published view, a read index first, or a proposal.
-//!
-//! The rules depend on the request, the published state and the limits alone. Handlers only do what they say.
-
-use std::sync::Arc;
-use std::time::Duration;
+//! Admission of calls: which gRPC methods this member serves now, and the core's decision about a request as a status.
 
 use http::HeaderMap;
-use metastore_core::api::command::Command;
+use metastore_core::api::command::{Command, Request};
 use metastore_core::api::error::KvError;
-use metastore_core::api::validate;
-use metastore_core::member::Admission;
-use metastore_core::mvcc::View;
-use metastore_core::mvcc::txn;
+use metastore_core::member::admission::{Admission, AdmissionError, Operation};
 use metastore_core::mvcc::work::Work;
-use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use metastore_core::mvcc::{View, txn};
+use metastore_proto::etcdserverpb::TxnRequest;
 use tonic::Status;
 
 use super::context::Context;
@@ -67,120 +60,72 @@ impl Context {
         Ok(())
     }
 
-    /// What a read needs that is valid.
-    pub(crate) fn admit_read(&self, serializable: bool) -> Admission {
-        Admission::read(&self.published(), serializable)
+    /// Decides what an operation needs. Keep the reservation until its proposal has ended.
+    pub(super) fn admit(
+        &self,
+        operation: Operation<'_>,
+    ) -> Result<(Admission, QuotaReservation<'_>), Status> {
+        let limits = &self.limits.admission;
+        let admitted = self.quota.admit(operation, &self.published(), limits);
+        admitted.map_err(|error| match error {
+            AdmissionError::Invalid(error) => status::from_kv(&error),
+            AdmissionError::TooLarge => status::request_too_large(),
+            AdmissionError::NoSpace(_) => status::space_exceeded(),
+        })
     }
 
-    pub(super) fn admit_range(&self, request: &RangeRequest) -> Result<Admission, Status> {
-        if !request.serializable && self.is_learner() {
+    /// Admits a read, and waits until the published view may answer it.
+    pub(crate) async fn admit_read(&self, operation: Operation<'_>) -> Result<(), Status> {
+        if matches!(operation, Operation::Range(range) if !range.serializable) && self.is_learner()
+        {
             return Err(status::not_supported_for_learner());
         }
-        validate::range(request, &self.limits.shape).map_err(|e| status::from_kv(&e))?;
-        Ok(self.admit_read(request.serializable))
+        let (admission, _) = self.admit(operation)?;
+        self.prepare_read(admission).await
     }
 
-    pub(super) fn admit_range_stream(&self, request: &RangeRequest) -> Result<Admission, Status> {
-        validate::range_stream(request, &self.limits.shape).map_err(|e| status::from_kv(&e))?;
-        Ok(self.admit_read(request.serializable))
-    }
-
-    pub(super) fn admit_put(&self, request: &PutRequest) -> Result<Admission, Status> {
-        validate::put(request, &self.limits.shape).map_err(|e| status::from_kv(&e))?;
-        Ok(Admission::Propose)
-    }
-
-    pub(super) fn admit_delete_range(
-        &self,
-        request: &DeleteRangeRequest,
-    ) -> Result<Admission, Status> {
-        validate::delete_range(request, &self.limits.shape).map_err(|e| status::from_kv(&e))?;
-        Ok(Admission::Propose)
-    }
-
-    pub(super) fn admit_txn(&self, request: &TxnRequest) -> Result<Admission, Status> {
-        validate::txn(request, &self.limits.shape).map_err(|e| status::from_kv(&e))?;
-        Ok(Admission::txn(&self.published(), request))
-    }
-
-    /// Rejects a transaction that does too much work, as far as the published view tells. Once it is in the log, every
-    /// member has to count its work.
-    pub(super) async fn reject_expensive_txn(
-        &self,
-        request: TxnRequest,
-    ) -> Result<TxnRequest, Status> {
-        let exceeds = |most| self.published().view.txn_exceeds(&request, most);
-        if !txn::may_be_expensive(&request) || !exceeds(COUNTED_HERE_MAX) {
-            return Ok(request);
-        }
-        let request = Arc::new(request);
-        let count = || {
-            let request = Arc::clone(&request);
-            let count = move |view: &View| Ok(view.txn_exceeds(&request, Work::ENTRY_MAX));
-            blocking_read::run(self, ReadCost::Unlimited, count)
-        };
-        if count().await? {
-            // This member may be behind, and have keys that were deleted through another member before.
-            self.prepare_read(Admission::ReadIndex).await?;
-            if count().await? {
-                return Err(status::from_kv(&KvError::TooManyOperations));
-            }
-        }
-        Ok(Arc::unwrap_or_clone(request))
-    }
-
-    /// Rejects a proposal that is too large or exceeds the quota. The reservation lasts until the proposal ends.
-    pub(super) fn admit_proposal(&self, command: &Command) -> Result<QuotaReservation<'_>, Status> {
-        if command.encoded_len() as u64 > self.limits.request_bytes_max {
-            return Err(status::request_too_large());
-        }
-        let quota_bytes = self.limits.quota_bytes;
-        let reservation = self
-            .quota
-            .reserve(&self.published(), command.request(), quota_bytes);
-        reservation.ok_or_else(status::space_exceeded)
-    }
-
-    /// The TTL that a lease is granted for the requested one, in seconds.
-    pub(super) fn granted_ttl(&self, requested: i64) -> i64 {
-        requested.max(self.limits.lease_ttl_seconds_min)
-    }
-
-    /// Waits until the published view may answer a read.
-    pub(crate) async fn prepare_read(&self, admission: Admission) -> Result<(), Status> {
+    /// Waits until the published view may answer an admitted read.
+    pub(super) async fn prepare_read(&self, admission: Admission) -> Result<(), Status> {
         if admission != Admission::ReadIndex {
             return Ok(());
         }
         let read_index = self.member.read_index().await;
         read_index.map_err(|error| status::from_request_error(&error))
     }
-}
 
-/// The shortest TTL of a lease, in seconds. A lease must outlive a change of leaders: one and a half election timeouts,
-/// in whole heartbeats, rounded up to seconds.
-pub(crate) fn lease_ttl_seconds_min(heartbeat: Duration, election_timeout: Duration) -> i64 {
-    let heartbeats = election_timeout.as_millis() / heartbeat.as_millis();
-    let millis = heartbeats * 3 / 2 * heartbeat.as_millis();
-    i64::try_from(millis.div_ceil(1000))
-        .unwrap_or(i64::MAX)
-        .max(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_shortest_ttl_is_counted_in_whole_heartbeats() {
-        let shortest = |heartbeat, election| {
-            let time = Duration::from_millis;
-            lease_ttl_seconds_min(time(heartbeat), time(election))
+    /// Rejects a transaction that does too much work, as far as the published view tells. Once it is in the log, every
+    /// member has to count its work.
+    pub(super) async fn reject_expensive_txn(&self, command: &Command) -> Result<(), Status> {
+        let request = txn_of(command);
+        let exceeds = |most| self.published().view.txn_exceeds(request, most);
+        if !txn::may_be_expensive(request) || !exceeds(COUNTED_HERE_MAX) {
+            return Ok(());
+        }
+        let count = || {
+            let command = command.clone();
+            let count = move |view: &View| Ok(view.txn_exceeds(txn_of(&command), Work::ENTRY_MAX));
+            blocking_read::run(self, ReadCost::Unlimited, count)
         };
-        assert_eq!(shortest(100, 1000), 2);
-        // 13 heartbeats fit, 19 are one and a half of them.
-        assert_eq!(shortest(100, 1390), 2);
-        assert_eq!(shortest(100, 1400), 3);
-        assert_eq!(shortest(10, 50), 1);
-        assert_eq!(shortest(10_000, 50_000), 70);
+        if count().await? {
+            // This member may be behind, and have keys that were deleted through another member before.
+            self.admit_read(LINEARIZABLE).await?;
+            if count().await? {
+                return Err(status::from_kv(&KvError::TooManyOperations));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A linearizable read of the server itself.
+pub(super) const LINEARIZABLE: Operation<'_> = Operation::Read {
+    serializable: false,
+};
+
+/// The transaction of a command that was made from one.
+pub(super) fn txn_of(command: &Command) -> &TxnRequest {
+    match command.request() {
+        Request::Txn(request) => request,
+        _ => unreachable!("the command is a transaction"),
     }
 }

@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::response::MemberInfo;
+use metastore_core::member::admission::Operation;
 use metastore_core::member::membership_rules;
 use metastore_proto::etcdserverpb::cluster_server::Cluster;
 use metastore_proto::etcdserverpb::{
@@ -83,8 +84,10 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        let admission = self.context.admit_read(!request.into_inner().linearizable);
-        self.context.prepare_read(admission).await?;
+        let serializable = !request.into_inner().linearizable;
+        self.context
+            .admit_read(Operation::Read { serializable })
+            .await?;
         let published = self.context.published();
         let members = published.committed_members.iter().map(to_proto).collect();
         Ok(Response::new(MemberListResponse {

@@ -215,7 +215,6 @@ pub(super) async fn update_value(
 
 /// Executes a transaction. It is admitted like one of a client, because names, keys and revisions come from clients.
 pub(super) async fn execute(context: &Context, request: TxnRequest) -> Result<TxnResponse, Status> {
-    context.admit_txn(&request)?;
     let command = Command::from(ReplicatedRequest::Txn(request));
     txn_response(context, context.propose(command).await?)
 }
@@ -225,7 +224,6 @@ async fn execute_without_timeout(
     context: &Context,
     request: TxnRequest,
 ) -> Result<TxnResponse, Status> {
-    context.admit_txn(&request)?;
     let command = Command::from(ReplicatedRequest::Txn(request));
     txn_response(context, context.propose_without_timeout(command).await?)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use arc_swap::Guard;
 use metastore_core::api::command::Command;
 use metastore_core::api::response::{CommandResponse, MemberInfo};
-use metastore_core::api::validate::TxnLimits;
+use metastore_core::member::admission::{AdmissionLimits, Operation};
 use metastore_core::state::published::Published;
 use metastore_core::state::quota::QuotaError;
 use metastore_proto::etcdserverpb::{AlarmMember, AlarmType, ResponseHeader};
@@ -44,12 +44,7 @@ pub(crate) struct HeaderIds {
 /// Limits on what one request may ask.
 #[derive(Debug, Clone)]
 pub(crate) struct RequestLimits {
-    /// Bytes of a request that is proposed.
-    pub(crate) request_bytes_max: u64,
-    /// Limits on the shape of transactions.
-    pub(crate) shape: TxnLimits,
-    /// Bytes of the store above which nothing may be added; `None` if only the memory limits it.
-    pub(crate) quota_bytes: Option<u64>,
+    pub(crate) admission: AdmissionLimits,
     /// The shortest TTL that a lease is granted, in seconds.
     pub(crate) lease_ttl_seconds_min: i64,
     /// Whether this member promotes learners while it leads.
@@ -102,19 +97,27 @@ impl Context {
         *header = Some(self.header(revision));
     }
 
-    /// Proposes a command, unless it is too large or exceeds the quota.
+    /// Proposes a command, if it is admitted.
     pub(crate) async fn propose(&self, command: Command) -> Result<CommandResponse, Status> {
-        let _reservation = self.admit_proposal(&command)?;
+        let _reservation = self.admit(Operation::Command(&command))?;
+        self.propose_admitted(command).await
+    }
+
+    /// Proposes a command whose reservation the caller holds.
+    pub(crate) async fn propose_admitted(
+        &self,
+        command: Command,
+    ) -> Result<CommandResponse, Status> {
         let proposed = self.member.propose(command).await;
         proposed.map_err(|error| status::from_write_error(&error))
     }
 
-    /// The same, but waits until the outcome is known, however long that takes.
+    /// Like [`Context::propose`], but waits until the outcome is known, however long that takes.
     pub(crate) async fn propose_without_timeout(
         &self,
         command: Command,
     ) -> Result<CommandResponse, Status> {
-        let _reservation = self.admit_proposal(&command)?;
+        let _reservation = self.admit(Operation::Command(&command))?;
         let proposed = self.member.propose_without_timeout(command).await;
         proposed.map_err(|error| status::from_write_error(&error))
     }
@@ -123,7 +126,7 @@ impl Context {
     pub(crate) fn alarm(&self) -> Option<AlarmMember> {
         let full = self
             .quota
-            .exceeded(&self.published(), self.limits.quota_bytes)?;
+            .exceeded(&self.published(), self.limits.admission.quota_bytes)?;
         let member_id = match full {
             QuotaError::Quota => self.ids.member_id,
             QuotaError::Memory(least) => least.member,
@@ -161,9 +164,11 @@ impl Context {
                 member_id: 2,
             },
             limits: RequestLimits {
-                request_bytes_max: 1024,
-                shape: TxnLimits::default(),
-                quota_bytes: None,
+                admission: AdmissionLimits {
+                    request_bytes_max: 1024,
+                    shape: Default::default(),
+                    quota_bytes: None,
+                },
                 lease_ttl_seconds_min: 1,
                 auto_promote_learners: false,
                 strict_reconfiguration: true,

@@ -6,7 +6,6 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
-use metastore_core::member::Admission;
 use metastore_core::state::concurrency;
 use metastore_core::watch::Content;
 use metastore_proto::etcdserverpb::range_request::SortOrder;
@@ -22,6 +21,7 @@ use metastore_proto::v3electionpb::{
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
+use super::admission::LINEARIZABLE;
 use super::concurrency::{HeldKey, Ownership, delete_key, update_value};
 use super::watch_streams::WatchStream;
 use super::{Context, status};
@@ -275,7 +275,7 @@ async fn oldest_key(
     context: &Context,
     prefix: &[u8],
 ) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
-    context.prepare_read(Admission::ReadIndex).await?;
+    context.admit_read(LINEARIZABLE).await?;
     let view = context.published().view.clone();
     let found = view.range(&concurrency::first_by_creation(prefix, SortOrder::Ascend));
     let found = found.map_err(|error| status::from_kv(&error))?;

@@ -6,7 +6,7 @@ use futures_util::{Stream, stream};
 use metastore_core::api::command::{Command, Request as ReplicatedRequest};
 use metastore_core::api::error::KvError;
 use metastore_core::api::response::CommandResponse;
-use metastore_core::member::Admission;
+use metastore_core::member::admission::{Admission, Operation};
 use metastore_core::mvcc::View;
 use metastore_proto::etcdserverpb::kv_server::Kv;
 use metastore_proto::etcdserverpb::{
@@ -16,6 +16,7 @@ use metastore_proto::etcdserverpb::{
 use prost::Message;
 use tonic::{Request, Response, Status};
 
+use super::admission::txn_of;
 use super::range_chunks::RangeChunks;
 use super::read_cost::{self, ReadCost};
 use super::yielding_stream::YieldingStream;
@@ -78,8 +79,7 @@ impl Kv for KvService {
     ) -> Result<Response<RangeResponse>, Status> {
         let compressed = is_response_compressed(&request);
         let request = request.into_inner();
-        let admission = self.context.admit_range(&request)?;
-        self.context.prepare_read(admission).await?;
+        self.context.admit_read(Operation::Range(&request)).await?;
         let cost = read_cost::of_range(&request);
         if let Some(cost) = cost
             && !request.keys_only
@@ -100,8 +100,9 @@ impl Kv for KvService {
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let request = request.into_inner();
-        let admission = self.context.admit_range_stream(&request)?;
-        self.context.prepare_read(admission).await?;
+        self.context
+            .admit_read(Operation::RangeStream(&request))
+            .await?;
         let view = self.context.published().view.clone();
         let chunks = view
             .range_stream(&request, CHUNK_BYTES)
@@ -113,7 +114,6 @@ impl Kv for KvService {
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let request = request.into_inner();
-        self.context.admit_put(&request)?;
         match self.propose(ReplicatedRequest::Put(request)).await? {
             CommandResponse::Put(mut response) => {
                 self.context.complete(&mut response.header);
@@ -128,7 +128,6 @@ impl Kv for KvService {
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         let request = request.into_inner();
-        self.context.admit_delete_range(&request)?;
         match self
             .propose(ReplicatedRequest::DeleteRange(request))
             .await?
@@ -143,18 +142,18 @@ impl Kv for KvService {
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let compressed = is_response_compressed(&request);
-        let request = request.into_inner();
-        let admission = self.context.admit_txn(&request)?;
+        let command = Command::from(ReplicatedRequest::Txn(request.into_inner()));
+        let (admission, _reservation) = self.context.admit(Operation::Command(&command))?;
         if admission != Admission::Propose {
             self.context.prepare_read(admission).await?;
-            let cost = read_cost::of_txn(&request);
-            let read = move |view: &View| view.txn_read_only(&request);
+            let cost = read_cost::of_txn(txn_of(&command));
+            let read = move |view: &View| view.txn_read_only(txn_of(&command));
             let mut response = self.read(cost, read).await?;
             self.context.complete(&mut response.header);
             return Ok(respond(response, compressed));
         }
-        let request = self.context.reject_expensive_txn(request).await?;
-        match self.propose(ReplicatedRequest::Txn(request)).await? {
+        self.context.reject_expensive_txn(&command).await?;
+        match self.context.propose_admitted(command).await? {
             CommandResponse::Txn(mut response) => {
                 self.context.complete(&mut response.header);
                 Ok(respond(response, compressed))

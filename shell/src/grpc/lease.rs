@@ -124,7 +124,7 @@ impl Lease for LeaseService {
 }
 
 async fn grant(context: &Context, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
-    let ttl = context.granted_ttl(ttl);
+    let ttl = ttl.max(context.limits.lease_ttl_seconds_min);
     let request = LeaseGrantRequest { id, ttl };
     let command = Command::from(ReplicatedRequest::LeaseGrant(request));
     match context.propose(command).await? {

@@ -36,7 +36,6 @@ impl LockService {
             key,
             ..DeleteRangeRequest::default()
         };
-        self.context.admit_delete_range(&request)?;
         let command = Command::from(ReplicatedRequest::DeleteRange(request));
         match self.context.propose(command).await? {
             CommandResponse::DeleteRange(mut response) => {

@@ -72,10 +72,15 @@ impl Maintenance for MaintenanceService {
             db_size_in_use: in_use,
             is_learner: self.context.is_learner(),
             storage_version: config::ETCD_VERSION.to_owned(),
-            db_size_quota: self.context.limits.quota_bytes.map_or(NO_QUOTA, |quota| {
-                let quota = quota.min(quota::size_max(&published));
-                i64::try_from(quota).unwrap_or(i64::MAX)
-            }),
+            db_size_quota: self
+                .context
+                .limits
+                .admission
+                .quota_bytes
+                .map_or(NO_QUOTA, |quota| {
+                    let quota = quota.min(quota::size_max(&published));
+                    i64::try_from(quota).unwrap_or(i64::MAX)
+                }),
             downgrade_info: Some(DowngradeInfo::default()),
         }))
     }

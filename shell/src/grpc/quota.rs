@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use metastore_core::api::command::Request;
+use metastore_core::member::admission::{
+    Admission, AdmissionError, AdmissionLimits, Operation, admit,
+};
 use metastore_core::state::published::Published;
 use metastore_core::state::quota::{self, QuotaError};
 use tokio::time::Instant;
@@ -27,32 +29,32 @@ pub(crate) struct QuotaReservation<'a> {
 }
 
 impl QuotaUsage {
-    /// Reserves room for a request; `None` if there is none. `quota_bytes` is the quota that is configured.
-    pub(crate) fn reserve(
+    /// Admits an operation, and reserves room for what it may add.
+    pub(crate) fn admit(
         &self,
+        operation: Operation<'_>,
         published: &Published,
-        request: &Request,
-        quota_bytes: Option<u64>,
-    ) -> Option<QuotaReservation<'_>> {
-        let bytes = quota::charge(request);
-        if bytes == 0 {
-            return Some(QuotaReservation { usage: self, bytes });
-        }
-        let reserved = self.reserved_bytes.fetch_add(bytes, Ordering::Relaxed);
+        limits: &AdmissionLimits,
+    ) -> Result<(Admission, QuotaReservation<'_>), AdmissionError> {
+        let bytes = match operation {
+            Operation::Command(command) => quota::charge(command.request()),
+            _ => 0,
+        };
+        let reserved = match bytes {
+            0 => 0,
+            bytes => self.reserved_bytes.fetch_add(bytes, Ordering::Relaxed),
+        };
         // Dropping it returns the bytes, also if the request is rejected.
         let reservation = QuotaReservation { usage: self, bytes };
-        match quota::check(published, request, quota_bytes, reserved) {
-            Ok(()) => {
-                self.exceeded(published, quota_bytes);
-                Some(reservation)
+        let admitted = admit(operation, published, limits, reserved);
+        if let Err(AdmissionError::NoSpace(full)) = admitted {
+            if !self.rejected.swap(true, Ordering::Relaxed) && self.may_log("full") {
+                log_full(full, published, limits.quota_bytes);
             }
-            Err(full) => {
-                if !self.rejected.swap(true, Ordering::Relaxed) && self.may_log("full") {
-                    log_full(full, published, quota_bytes);
-                }
-                None
-            }
+        } else if bytes > 0 {
+            self.exceeded(published, limits.quota_bytes);
         }
+        Ok((admitted?, reservation))
     }
 
     /// The limit that was exceeded, until there is so much room again that the next request does not exceed it.
@@ -110,6 +112,8 @@ fn log_full(full: QuotaError, published: &Published, quota_bytes: Option<u64>) {
 
 #[cfg(test)]
 mod tests {
+    use metastore_core::api::command::Request;
+    use metastore_core::api::validate::TxnLimits;
     use metastore_core::mvcc::Store;
     use metastore_core::state::quota::MemoryQuota;
     use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
@@ -126,12 +130,26 @@ mod tests {
             ..Published::at_start(Store::new().view(), 0)
         };
         let put = Request::Put(PutRequest {
-            value: vec![0; 300],
+            key: b"a".to_vec(),
+            value: vec![0; 299],
             ..PutRequest::default()
         });
-        let delete = Request::DeleteRange(DeleteRangeRequest::default());
+        let delete = Request::DeleteRange(DeleteRangeRequest {
+            key: b"a".to_vec(),
+            ..DeleteRangeRequest::default()
+        });
         let usage = QuotaUsage::default();
-        let reserve = |request| usage.reserve(&published, request, None);
+        let limits = AdmissionLimits {
+            request_bytes_max: 1000,
+            shape: TxnLimits::default(),
+            quota_bytes: None,
+        };
+        let reserve = |request: &Request| {
+            let command = request.clone().into();
+            usage
+                .admit(Operation::Command(&command), &published, &limits)
+                .ok()
+        };
         let first = reserve(&put).expect("556 of 1000 bytes");
         assert!(reserve(&put).is_none());
         assert!(usage.rejected.load(Ordering::Relaxed), "it is logged");

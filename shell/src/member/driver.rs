@@ -9,11 +9,9 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use metastore_core::api::command::Command;
-use metastore_core::api::error::RequestError;
-use metastore_core::api::response::{CommandResponse, MemberInfo};
-use metastore_core::member::Member;
-use metastore_core::member::Output;
-use metastore_core::member::{Input, Proposal};
+use metastore_core::api::request::ClientRequest;
+use metastore_core::api::response::MemberInfo;
+use metastore_core::member::{Input, Member, Output};
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::checkpoint::Checkpoint;
@@ -149,17 +147,14 @@ impl Driver {
             return;
         }
         self.publish.proposed = true;
-        let proposal = Proposal {
-            token: PUBLISH_TOKEN,
-            command: self.publish.command.clone(),
-        };
-        self.member
-            .handle(self.origin.elapsed(), Input::Propose(vec![proposal]));
+        let proposal = ClientRequest::Propose(self.publish.command.clone());
+        let input = Input::Requests(vec![(PUBLISH_TOKEN, proposal)]);
+        self.member.handle(self.origin.elapsed(), input);
         self.perform_outputs(responses);
     }
 
     /// Success means that this member has a leader and all its data. After a failure the proposal is repeated.
-    fn attributes_published(&mut self, result: &Result<CommandResponse, RequestError>) {
+    fn attributes_published(&mut self, result: &MemberResponse) {
         self.publish.proposed = false;
         if result.is_ok() {
             self.publish.committed = true;
@@ -211,29 +206,15 @@ impl Driver {
             match output {
                 Output::Disk(op) => self.perform_disk(op),
                 Output::Publish(published) => self.publish_view(published),
-                Output::Answer { token, answer } => match token {
-                    PUBLISH_TOKEN => self.attributes_published(&answer),
-                    token => respond(token, MemberResponse::Proposed(answer)),
+                Output::Response { token, result } => match token {
+                    PUBLISH_TOKEN => self.attributes_published(&result),
+                    STEP_DOWN_TOKEN => self.stepped_down(&result),
+                    token => respond(token, result),
                 },
                 Output::Compacted { revision } => {
                     tracing::info!(compact_revision = revision, "finished scheduled compaction");
                 }
-                Output::LeaseResponse { token, answer } => {
-                    respond(token, MemberResponse::Lease(answer));
-                }
-                Output::ReadIndexReached { tokens, result } => {
-                    for token in tokens {
-                        respond(token, MemberResponse::ReadIndex(result.clone()));
-                    }
-                }
                 Output::Send { to, message } => self.outbound.push(OutboundMessage { to, message }),
-                Output::MembershipAnswer { token, answer } => {
-                    respond(token, MemberResponse::Membership(answer));
-                }
-                Output::TransferAnswer { token, answer } => match token {
-                    STEP_DOWN_TOKEN => self.stepped_down(&answer),
-                    token => respond(token, MemberResponse::Transfer(answer)),
-                },
                 Output::Removed => self.exit = Some(DriverExit::Removed),
                 Output::Diverged { leader, index } => {
                     self.exit = Some(DriverExit::Diverged { leader, index });
@@ -272,7 +253,7 @@ impl Driver {
         }
     }
 
-    fn stepped_down(&mut self, result: &Result<(), RequestError>) {
+    fn stepped_down(&mut self, result: &MemberResponse) {
         if let Err(error) = result {
             tracing::warn!(%error, "cannot hand over leadership before stopping");
         }

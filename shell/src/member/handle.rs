@@ -1,6 +1,5 @@
 //! How other threads call the member: propose, read index, lease requests, membership changes, the published view.
 
-use metastore_core::member::Admission;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
@@ -9,27 +8,18 @@ use metastore_core::api::command::Command;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
 use metastore_core::api::membership::MembershipChange;
-use metastore_core::api::response::{CommandResponse, MemberInfo};
+use metastore_core::api::request::ClientRequest;
+use metastore_core::api::response::{ClientResponse, CommandResponse, MemberInfo};
 use metastore_core::raft::PeerMessage;
 use metastore_core::state::published::Published;
 
-use super::pending_calls::{MemberResponse, PendingCall, Token};
+use super::pending_calls::{PendingCall, Token};
 use super::queue::{CallQueue, QueueError};
 
-/// A call to the member thread. A call with a token gets a [`MemberResponse`].
+/// A call to the member thread.
 pub(crate) enum MemberCall {
-    /// Propose a command.
-    Propose(Token, Command),
-    /// Propose a command, and respond only when its outcome is known. That may take longer than the request timeout.
-    ProposeWithoutTimeout(Token, Command),
-    /// Respond when a linearizable read may use the published view.
-    ReadIndex(Token),
-    /// A request to the lessor.
-    LeaseRequest(Token, LeaseRequestKind),
-    /// Change the membership.
-    ChangeMembership(Token, MembershipChange),
-    /// Transfer leadership to this member.
-    TransferLeader(Token, u64),
+    /// A request of a client. Its response carries the token.
+    Request(Token, ClientRequest),
     /// Transfer leadership to any member that can take it, because this process is about to end; then send `()`.
     StepDown(Sender<()>),
     /// Messages of another member.
@@ -62,7 +52,11 @@ pub(crate) enum MemberCall {
 impl MemberCall {
     /// Whether the call wakes the member thread during a sync of the log. A proposal has to wait for the sync anyway.
     pub(crate) fn is_urgent(&self) -> bool {
-        !matches!(self, Self::Propose(..) | Self::ProposeWithoutTimeout(..))
+        use ClientRequest::{Propose, ProposeWithoutTimeout};
+        !matches!(
+            self,
+            Self::Request(_, Propose(_) | ProposeWithoutTimeout(_))
+        )
     }
 }
 
@@ -78,41 +72,30 @@ impl MemberHandle {
         Self { queue, published }
     }
 
-    /// Proposes a command and returns its outcome.
+    /// Proposes a command and returns its response.
     pub(crate) async fn propose(&self, command: Command) -> Result<CommandResponse, RequestError> {
-        self.call_for_outcome(|token| MemberCall::Propose(token, command))
-            .await
+        self.apply(ClientRequest::Propose(command)).await
     }
 
-    /// Proposes a command and waits until its outcome is known. Without a leader that may take longer than a request
-    /// may.
+    /// See [`ClientRequest::ProposeWithoutTimeout`].
     pub(crate) async fn propose_without_timeout(
         &self,
         command: Command,
     ) -> Result<CommandResponse, RequestError> {
-        self.call_for_outcome(|token| MemberCall::ProposeWithoutTimeout(token, command))
+        self.apply(ClientRequest::ProposeWithoutTimeout(command))
             .await
     }
 
-    async fn call_for_outcome(
-        &self,
-        call: impl FnOnce(Token) -> MemberCall,
-    ) -> Result<CommandResponse, RequestError> {
-        match self.call(call)?.await? {
-            MemberResponse::Proposed(result) => result,
-            other => unreachable!("the response to a proposal is its outcome: {other:?}"),
+    async fn apply(&self, proposal: ClientRequest) -> Result<CommandResponse, RequestError> {
+        match self.call(proposal)?.await? {
+            ClientResponse::Applied(response) => Ok(response),
+            other => unreachable!("not the response to a proposal: {other:?}"),
         }
     }
 
     /// Returns when the published view holds every write that any member acknowledged before this call.
     pub(crate) async fn read_index(&self) -> Result<(), RequestError> {
-        if Admission::read(&self.published.load(), false) == Admission::View {
-            return Ok(());
-        }
-        match self.call(MemberCall::ReadIndex)?.await? {
-            MemberResponse::ReadIndex(result) => result,
-            other => unreachable!("the response to a read index is one: {other:?}"),
-        }
+        self.call(ClientRequest::ReadIndex)?.await.map(drop)
     }
 
     /// Sends a request to the lessor.
@@ -120,10 +103,9 @@ impl MemberHandle {
         &self,
         request: LeaseRequestKind,
     ) -> Result<LeaseResponse, RequestError> {
-        let call = |token| MemberCall::LeaseRequest(token, request);
-        match self.call(call)?.await? {
-            MemberResponse::Lease(result) => result,
-            other => unreachable!("the response to a lease request is one: {other:?}"),
+        match self.call(ClientRequest::Lease(request))?.await? {
+            ClientResponse::Lease(response) => Ok(response),
+            other => unreachable!("not the response to a lease request: {other:?}"),
         }
     }
 
@@ -132,20 +114,17 @@ impl MemberHandle {
         &self,
         change: MembershipChange,
     ) -> Result<Arc<[MemberInfo]>, RequestError> {
-        let call = |token| MemberCall::ChangeMembership(token, change);
-        match self.call(call)?.await? {
-            MemberResponse::Membership(result) => result,
-            other => unreachable!("the response to a membership change is one: {other:?}"),
+        match self.call(ClientRequest::ChangeMembership(change))?.await? {
+            ClientResponse::Members(members) => Ok(members),
+            other => unreachable!("not the response to a membership change: {other:?}"),
         }
     }
 
     /// Transfers leadership to another member and returns when that one leads.
     pub(crate) async fn transfer_leader(&self, to: u64) -> Result<(), RequestError> {
-        let call = |token| MemberCall::TransferLeader(token, to);
-        match self.call(call)?.await? {
-            MemberResponse::Transfer(result) => result,
-            other => unreachable!("the response to a leader transfer is one: {other:?}"),
-        }
+        self.call(ClientRequest::TransferLeader(to))?
+            .await
+            .map(drop)
     }
 
     /// The newest published view.
@@ -158,9 +137,10 @@ impl MemberHandle {
         self.queue.receive_count()
     }
 
-    fn call(&self, call: impl FnOnce(Token) -> MemberCall) -> Result<PendingCall, RequestError> {
+    fn call(&self, request: ClientRequest) -> Result<PendingCall, RequestError> {
         let pending = PendingCall::new();
-        match self.queue.try_send(call(pending.token())) {
+        let call = MemberCall::Request(pending.token(), request);
+        match self.queue.try_send(call) {
             Ok(()) => Ok(pending),
             Err(error) => {
                 pending.cancel();

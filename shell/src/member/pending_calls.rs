@@ -13,26 +13,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use metastore_core::api::error::RequestError;
-use metastore_core::api::lease::LeaseResponse;
-use metastore_core::api::response::{CommandResponse, MemberInfo};
+use metastore_core::api::response::ClientResponse;
 use slab::Slab;
 
 use super::handle::MemberHandle;
 
 /// The response to a call.
-#[derive(Debug)]
-pub(crate) enum MemberResponse {
-    /// To a proposal.
-    Proposed(Result<CommandResponse, RequestError>),
-    /// To a read index.
-    ReadIndex(Result<(), RequestError>),
-    /// To a lease request.
-    Lease(Result<LeaseResponse, RequestError>),
-    /// To a membership change.
-    Membership(Result<Arc<[MemberInfo]>, RequestError>),
-    /// To a leader transfer.
-    Transfer(Result<(), RequestError>),
-}
+pub(crate) type MemberResponse = Result<ClientResponse, RequestError>;
 
 /// Names the handler that a response is for: its connection thread and its slot there, packed for the core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -252,7 +239,7 @@ impl PendingCall {
 }
 
 impl Future for PendingCall {
-    type Output = Result<MemberResponse, RequestError>;
+    type Output = MemberResponse;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         PENDING.with_borrow_mut(|pending| {
@@ -260,7 +247,7 @@ impl Future for PendingCall {
             match std::mem::replace(state, CallState::Abandoned) {
                 CallState::Responded(response) => {
                     *state = CallState::Finished;
-                    Poll::Ready(Ok(response))
+                    Poll::Ready(response)
                 }
                 CallState::Waiting { since, .. } => {
                     let waker = Some(cx.waker().clone());
@@ -289,7 +276,7 @@ impl Drop for PendingCall {
 mod tests {
     use super::*;
 
-    fn poll(call: &mut PendingCall) -> Poll<Result<MemberResponse, RequestError>> {
+    fn poll(call: &mut PendingCall) -> Poll<MemberResponse> {
         Pin::new(call).poll(&mut Context::from_waker(Waker::noop()))
     }
 
@@ -298,7 +285,7 @@ mod tests {
     }
 
     fn respond(slot: usize) {
-        let response = MemberResponse::ReadIndex(Ok(()));
+        let response = Ok(ClientResponse::ReadIndexReached);
         PENDING.with_borrow_mut(|pending| drop(pending.respond(slot, response)));
     }
 
@@ -308,13 +295,13 @@ mod tests {
         assert!(poll(&mut one).is_pending() && poll(&mut two).is_pending());
         let token = Token::from_raw(two.token().raw());
         PENDING.with_borrow_mut(|pending| {
-            let response = MemberResponse::Proposed(Err(RequestError::TimedOut));
+            let response = Err(RequestError::LeaderChanged);
             pending.respond(token.slot(), response)
         });
         assert!(poll(&mut one).is_pending());
         assert!(matches!(
             poll(&mut two),
-            Poll::Ready(Ok(MemberResponse::Proposed(Err(RequestError::TimedOut))))
+            Poll::Ready(Err(RequestError::LeaderChanged))
         ));
         drop(two);
         assert_eq!(used_slots(), 1);
@@ -368,7 +355,7 @@ mod tests {
         respond(call.token().slot());
         assert!(matches!(
             poll(&mut call),
-            Poll::Ready(Ok(MemberResponse::ReadIndex(Ok(()))))
+            Poll::Ready(Ok(ClientResponse::ReadIndexReached))
         ));
         drop(call);
         assert_eq!(used_slots(), 0);

@@ -206,14 +206,15 @@ impl QueueState {
 #[cfg(test)]
 mod tests {
     use metastore_core::api::command::{MemberAttributes, Request};
+    use metastore_core::api::request::ClientRequest;
 
     use super::super::pending_calls::Token;
     use super::*;
 
     fn proposal() -> MemberCall {
-        MemberCall::Propose(
+        MemberCall::Request(
             Token::from_raw(1),
-            Request::Publish(MemberAttributes::default()).into(),
+            ClientRequest::Propose(Request::Publish(MemberAttributes::default()).into()),
         )
     }
 

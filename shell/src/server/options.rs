@@ -7,13 +7,14 @@ use std::time::Duration;
 use metastore_core::api::command::{Command, MemberAttributes, Request};
 use metastore_core::api::validate::TxnLimits;
 use metastore_core::config::{MemberConfig, MemberLimits};
+use metastore_core::member::admission::{AdmissionLimits, lease_ttl_seconds_min};
 
 use super::connections::ConnectionOptions;
 use crate::cluster::bootstrap::Bootstrap;
 use crate::config::{AutoCompaction, Config, Url};
 use crate::disk::data_dir::MemberIdentity;
 use crate::disk::wal_file::WalOptions;
-use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits, lease_ttl_seconds_min};
+use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits};
 use crate::peers::LocalMember;
 
 /// Bytes of new log after which a checkpoint is written, so that a restart has little to replay.
@@ -104,11 +105,13 @@ pub(super) fn wal_options(config: &Config) -> WalOptions {
 
 pub(super) fn request_limits(config: &Config) -> RequestLimits {
     RequestLimits {
-        request_bytes_max: config.max_request_bytes.into(),
-        shape: TxnLimits {
-            txn_operations_max: config.max_txn_ops as usize,
+        admission: AdmissionLimits {
+            request_bytes_max: config.max_request_bytes.into(),
+            shape: TxnLimits {
+                txn_operations_max: config.max_txn_ops as usize,
+            },
+            quota_bytes: config.quota_backend_bytes,
         },
-        quota_bytes: config.quota_backend_bytes,
         lease_ttl_seconds_min: lease_ttl_seconds_min(
             config.heartbeat_interval,
             config.election_timeout,
@@ -210,9 +213,9 @@ mod tests {
         assert_eq!(settings.checkpoint_entries, Some(77));
 
         let limits = request_limits(&config);
-        assert_eq!(limits.shape.txn_operations_max, 7);
-        assert_eq!(limits.request_bytes_max, 1_000_000);
-        assert_eq!(limits.quota_bytes, Some(12_345));
+        assert_eq!(limits.admission.shape.txn_operations_max, 7);
+        assert_eq!(limits.admission.request_bytes_max, 1_000_000);
+        assert_eq!(limits.admission.quota_bytes, Some(12_345));
         assert_eq!(limits.election_timeout, time(250));
         assert!(limits.auto_promote_learners);
 

@@ -6,11 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use metastore_core::storage::codec;
 use metastore_core::member::Recovered;
 use metastore_core::raft::{RecoveredLog, position_of};
+use metastore_core::storage::codec;
 use metastore_core::storage::snapshot;
-use metastore_core::storage::wal::{Chain, Encoder, Expected, LogIdentity, Record, RecordRef, Replay, Replayed, SEGMENT_END_BYTES, SegmentHeader, UnfinishedEnd, decode_segment, segment_end};
+use metastore_core::storage::wal::{
+    Chain, Encoder, Expected, LogIdentity, Record, RecordRef, Replay, Replayed, SEGMENT_END_BYTES,
+    SegmentHeader, UnfinishedEnd, decode_segment, segment_end,
+};
 
 use crate::faults::schedule::DiskError;
 use crate::runner::rng::Rng;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metastore_core::api::error::RequestError;
 use metastore_core::api::lease::LeaseResponse;
-use metastore_core::api::response::CommandResponse;
+use metastore_core::api::response::{ClientResponse, CommandResponse};
 use metastore_core::member::Input;
 use metastore_core::member::Member;
 use metastore_core::member::Output;
@@ -17,7 +17,7 @@ use metastore_core::storage::wal::Record;
 use crate::cluster::channel::Channel;
 use crate::cluster::requests::{inputs, read};
 use crate::cluster::storage::{LogOp, vote};
-use crate::cluster::{Cluster, Process};
+use crate::cluster::{Cluster, PendingRequest, Process};
 use crate::faults::effects::corrupt_response;
 use crate::faults::injected::InjectedFault;
 use crate::faults::targeted;
@@ -144,24 +144,8 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
                 cluster.send(process.id, to, message);
             }
             Output::Publish(published) => publish(cluster, process, member, published),
-            Output::Answer { token, answer } => {
-                respond(cluster, process, token, answer.map(Ending::Wrote));
-            }
+            Output::Response { token, result } => respond(cluster, process, token, result),
             Output::Compacted { .. } => {}
-            Output::LeaseResponse { token, answer } => {
-                lease_answered(cluster, process, token, answer);
-            }
-            Output::MembershipAnswer { token, answer } => {
-                respond(cluster, process, token, answer.map(Ending::Changed));
-            }
-            Output::TransferAnswer { token, answer } => {
-                respond(
-                    cluster,
-                    process,
-                    token,
-                    answer.map(|()| Ending::Transferred),
-                );
-            }
             Output::Removed => removed = true,
             Output::Diverged { leader, index } => {
                 let id = process.id;
@@ -173,11 +157,6 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
                 panic!("m{} has another state at {index}", process.id)
             }
             Output::CorruptionCleared => unreachable!("no member was corrupt"),
-            Output::ReadIndexReached { tokens, result } => {
-                for token in tokens {
-                    read_index_reached(cluster, process, token, &result);
-                }
-            }
         }
     }
     removed
@@ -299,25 +278,22 @@ fn observe_membership(cluster: &Cluster, process: &Process, member: &Member) {
     }
 }
 
-fn lease_answered(
-    cluster: &Cluster,
-    process: &Process,
-    token: u64,
-    answer: Result<LeaseResponse, RequestError>,
-) {
-    let answer = answer.map(|answer| match answer {
-        LeaseResponse::Renewed { ttl_seconds } => Ending::Renewed { ttl_seconds },
-        LeaseResponse::TimeToLive(status) => Ending::TimeToLive(status),
-        LeaseResponse::List(ids) => {
-            let pending = process.pending.borrow();
-            let shown = pending
-                .get(&token)
-                .map_or(0, |pending| pending.last_published);
-            let ids = ids.to_vec();
-            Ending::Leases { ids, shown }
+/// How the request of a client ends with this response of the member.
+fn ending(process: &Process, pending: &PendingRequest, response: ClientResponse) -> Ending {
+    match response {
+        ClientResponse::Applied(response) => Ending::Wrote(response),
+        ClientResponse::ReadIndexReached => read(process, &pending.op),
+        ClientResponse::Lease(LeaseResponse::Renewed { ttl_seconds }) => {
+            Ending::Renewed { ttl_seconds }
         }
-    });
-    respond(cluster, process, token, answer);
+        ClientResponse::Lease(LeaseResponse::TimeToLive(status)) => Ending::TimeToLive(status),
+        ClientResponse::Lease(LeaseResponse::List(ids)) => Ending::Leases {
+            ids: ids.to_vec(),
+            shown: pending.last_published,
+        },
+        ClientResponse::Members(members) => Ending::Changed(members),
+        ClientResponse::LeaderTransferred => Ending::Transferred,
+    }
 }
 
 /// The response that the client gets. Some injected faults change it.
@@ -350,22 +326,12 @@ fn altered(cluster: &Cluster, mut ending: Ending) -> Ending {
     ending
 }
 
-fn read_index_reached(
+fn respond(
     cluster: &Cluster,
     process: &Process,
     token: u64,
-    result: &Result<(), RequestError>,
+    result: Result<ClientResponse, RequestError>,
 ) {
-    let answer = result.clone().map(|()| {
-        let pending = process.pending.borrow();
-        let pending = pending.get(&token);
-        let pending = pending.expect("a read index is confirmed once, for a pending read");
-        read(process, &pending.op)
-    });
-    respond(cluster, process, token, answer);
-}
-
-fn respond(cluster: &Cluster, process: &Process, token: u64, answer: Result<Ending, RequestError>) {
     let pending = process.pending.borrow_mut().remove(&token);
     let pending = pending.expect("one response per token, and only for a pending request");
     if cluster.world.injected_fault == Some(InjectedFault::DropsResponses)
@@ -373,7 +339,8 @@ fn respond(cluster: &Cluster, process: &Process, token: u64, answer: Result<Endi
     {
         return;
     }
-    let ending = altered(cluster, answer.unwrap_or_else(Ending::Refused));
+    let result = result.map(|response| ending(process, &pending, response));
+    let ending = altered(cluster, result.unwrap_or_else(Ending::Refused));
     let ending = {
         let published = process.published.borrow();
         corrupt_response(

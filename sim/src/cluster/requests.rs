@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use metastore_core::api::command::Request;
-use metastore_core::member::Member;
-use metastore_core::member::{Admission, Input, InputBatch};
-use metastore_core::state::quota;
+use metastore_core::api::request::ClientRequest;
+use metastore_core::api::validate::TxnLimits;
+use metastore_core::member::admission::{
+    self, Admission, AdmissionError, AdmissionLimits, Operation,
+};
+use metastore_core::member::{Input, InputBatch, Member};
 use metastore_proto::etcdserverpb::RangeRequest;
 
 use super::driver::{Call, StateSummary};
@@ -57,7 +60,7 @@ pub(super) fn inputs(
                 let token = *next_token;
                 let pending = PendingRequest::new(process, Op::Transfer { to: process.id }, answer);
                 process.pending.borrow_mut().insert(token, pending);
-                batch.push(Input::StepDown { token });
+                batch.request(token, ClientRequest::StepDown);
             }
             Call::Summarize(answer) => {
                 member.validate();
@@ -79,20 +82,28 @@ fn enqueue(
 ) {
     let op = &pending.op;
     if let Some(request) = op.request() {
-        if is_full(cluster, process, &request) {
+        if admit(
+            cluster,
+            process,
+            Operation::Command(&request.clone().into()),
+        )
+        .is_none()
+        {
             bump(&cluster.counts.full);
             return pending.answer.push(Ending::NoSpace);
         }
         let command = with_injected_fault(cluster, process, request).into();
         match op {
             // Lock keys. Their clients have to know the outcome, as on a server.
-            Op::Campaign { .. } => batch.propose_to_the_end(token, command),
-            _ => batch.propose(token, command),
+            Op::Campaign { .. } => {
+                batch.request(token, ClientRequest::ProposeWithoutTimeout(command))
+            }
+            _ => batch.request(token, ClientRequest::Propose(command)),
         }
     } else if let Some(question) = op.lease_query() {
-        batch.request_lease(token, question);
-    } else if let Some(input) = other_input(op, token) {
-        batch.push(input);
+        batch.request(token, ClientRequest::Lease(question));
+    } else if let Some(request) = cluster_request(op) {
+        batch.request(token, request);
         respond_to_change_early(cluster, process, &pending);
     } else if let Some(refusal) = process.published.borrow().refusal.clone() {
         return pending.answer.push(Ending::Refused(refusal));
@@ -107,19 +118,28 @@ fn enqueue(
         coverage::listed_at_once(cluster, process, op);
         return pending.answer.push(ending);
     } else {
-        batch.read(token);
+        batch.request(token, ClientRequest::ReadIndex);
     }
     process.pending.borrow_mut().insert(token, pending);
 }
 
-/// Whether the quota leaves no space for a request, as the server checks it.
-fn is_full(cluster: &Cluster, process: &Process, request: &Request) -> bool {
+/// What an operation needs; `None` if the quota leaves no space for it.
+fn admit(cluster: &Cluster, process: &Process, operation: Operation<'_>) -> Option<Admission> {
     let injected = cluster.world.injected_fault == Some(InjectedFault::QuotaHalved);
     let quota_bytes = cluster.world.quota_bytes.map(|bytes| match injected {
         true => bytes / 2,
         false => bytes,
     });
-    quota::check(&process.published.borrow(), request, quota_bytes, 0).is_err()
+    let limits = AdmissionLimits {
+        request_bytes_max: u64::MAX,
+        shape: TxnLimits::default(),
+        quota_bytes,
+    };
+    match admission::admit(operation, &process.published.borrow(), &limits, 0) {
+        Ok(admission) => Some(admission),
+        Err(AdmissionError::NoSpace(_)) => None,
+        Err(error) => panic!("a valid request is rejected: {operation:?}: {error:?}"),
+    }
 }
 
 fn with_injected_fault(cluster: &Cluster, process: &Process, request: Request) -> Request {
@@ -143,11 +163,15 @@ fn skips_read_index(cluster: &Cluster, process: &Process, op: &Op) -> bool {
         Some(InjectedFault::StaleLeaderRead) => published.leader == Some(process.id),
         _ => false,
     };
-    let admission = match op.read_txn() {
-        Some(read_txn) => Admission::txn(&published, &read_txn),
-        None => Admission::read(&published, op.is_serializable()),
+    let (txn, range) = (op.read_txn().map(|it| Request::Txn(it).into()), op.range());
+    let operation = match (&txn, &range) {
+        (Some(command), _) => Operation::Command(command),
+        (_, Some(range)) => Operation::Range(range),
+        _ => Operation::Read {
+            serializable: op.is_serializable(),
+        },
     };
-    injected || admission == Admission::View
+    injected || admit(cluster, process, operation) == Some(Admission::View)
 }
 
 /// An injected fault: responds to a change before it is made. The real response is dropped.
@@ -160,14 +184,11 @@ fn respond_to_change_early(cluster: &Cluster, process: &Process, pending: &Pendi
     }
 }
 
-/// Inputs for membership changes and leader transfers.
-fn other_input(op: &Op, token: u64) -> Option<Input> {
+/// The request for a membership change or a leader transfer.
+fn cluster_request(op: &Op) -> Option<ClientRequest> {
     match op {
-        Op::Change(change) => Some(Input::ChangeMembership {
-            token,
-            change: change.clone(),
-        }),
-        Op::Transfer { to } => Some(Input::TransferLeader { token, to: *to }),
+        Op::Change(change) => Some(ClientRequest::ChangeMembership(change.clone())),
+        Op::Transfer { to } => Some(ClientRequest::TransferLeader(*to)),
         _ => None,
     }
 }

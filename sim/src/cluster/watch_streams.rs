@@ -9,9 +9,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use madsim::time::sleep;
-use metastore_core::state::published::Published;
 use metastore_core::failpoint::Failpoints;
-use metastore_core::watch::{self, ViewQueue, StreamsEnded, Response, HubConfig, ViewSource, StreamKey};
+use metastore_core::state::published::Published;
+use metastore_core::watch::{
+    self, HubConfig, Response, StreamKey, StreamsEnded, ViewQueue, ViewSource,
+};
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 
 use crate::cluster::{Cluster, Process};
@@ -72,7 +74,11 @@ pub(crate) struct WatchStreams(RefCell<watch::WatchStreams<PublishedViews>>);
 
 impl WatchStreams {
     /// Of a process that has just started.
-    pub(crate) fn new(views: PublishedViews, fragment_bytes: usize, failpoints: Failpoints) -> Self {
+    pub(crate) fn new(
+        views: PublishedViews,
+        fragment_bytes: usize,
+        failpoints: Failpoints,
+    ) -> Self {
         let settings = settings(fragment_bytes, failpoints);
         Self(RefCell::new(watch::WatchStreams::new(views, settings)))
     }

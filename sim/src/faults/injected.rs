@@ -2,7 +2,7 @@
 //! core are behind its feature `failpoints`, which does not compile in release builds. A checker is never told which fault
 //! is injected.
 
-use metastore_core::failpoint::{Failpoints, Failpoint as CoreFault};
+use metastore_core::failpoint::{Failpoint as CoreFault, Failpoints};
 
 /// An injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
 use metastore_core::api::command::Request;
+use metastore_core::api::request::ClientRequest;
 use metastore_core::config::AutoCompaction;
+use metastore_core::config::{MemberConfig, MemberLimits};
+use metastore_core::failpoint::Failpoints;
+use metastore_core::member::Output;
 use metastore_core::member::{Input, InputBatch};
 use metastore_core::member::{Member, Recovered};
-use metastore_core::config::{MemberConfig, MemberLimits};
-use metastore_core::raft::disk_op::DiskOp;
-use metastore_core::member::Output;
-use metastore_core::failpoint::Failpoints;
 use metastore_core::raft::PeerMessage;
+use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::storage::wal::Record;
 use metastore_proto::etcdserverpb::PutRequest;
 
@@ -294,12 +295,7 @@ impl Cluster {
     fn perform(&mut self, id: u64, ready: Duration, output: Output) {
         match output {
             Output::Send { to, message } => self.send(id, to, ready, message),
-            Output::Answer { token, answer } => self.answer(id, token, ready, answer.is_ok()),
-            Output::ReadIndexReached { tokens, result } => {
-                for token in tokens {
-                    self.answer(id, token, ready, result.is_ok());
-                }
-            }
+            Output::Response { token, result } => self.answer(id, token, ready, result.is_ok()),
             Output::Disk(DiskOp::Write {
                 ticket,
                 records,
@@ -390,16 +386,17 @@ fn inputs(node: &mut Node, calls: Vec<Call>, puts: &mut u64) -> Vec<Input> {
                 result: Ok(1),
             }),
             Call::Peer(from, message) => batch.push(Input::Peer { from, message }),
-            Call::Transfer(to) => batch.push(Input::TransferLeader { token: 0, to }),
+            Call::Transfer(to) => batch.request(0, ClientRequest::TransferLeader(to)),
             Call::Tick => {}
             Call::Client(client, ask) => {
                 node.next_token += 1;
                 node.pending.insert(node.next_token, client);
                 match ask {
-                    Ask::Read => batch.read(node.next_token),
+                    Ask::Read => batch.request(node.next_token, ClientRequest::ReadIndex),
                     Ask::Put => {
                         *puts += 1;
-                        batch.propose(node.next_token, Request::Put(put(*puts)).into());
+                        let command = Request::Put(put(*puts)).into();
+                        batch.request(node.next_token, ClientRequest::Propose(command));
                     }
                 }
             }

@@ -19,7 +19,7 @@ impl Cluster {
         };
         let command = Request::Put(put).into();
         let proposals = vec![Proposal { token, command }];
-        self.handle(at, Input::ProposeToTheEnd(proposals));
+        self.handle(at, client::propose_without_timeout(proposals));
     }
 
     fn claims(&self, at: u64) -> i64 {

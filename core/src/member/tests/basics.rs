@@ -47,7 +47,7 @@ fn a_proposal_is_answered_only_after_the_disk_has_confirmed_its_entry() {
     let now = cluster.now;
     member.handle(
         now,
-        Input::Propose(vec![Proposal {
+        client::propose(vec![Proposal {
             token: 1,
             command: Request::Put(put).into(),
         }]),
@@ -60,7 +60,7 @@ fn a_proposal_is_answered_only_after_the_disk_has_confirmed_its_entry() {
                 sync: true,
                 ..
             }) => ticket = Some(t),
-            Output::Answer { .. } => panic!("an answer before its write was durable"),
+            Output::Response { .. } => panic!("an answer before its write was durable"),
             _ => {}
         }
     }
@@ -81,7 +81,7 @@ fn a_proposal_is_answered_only_after_the_disk_has_confirmed_its_entry() {
         .expect("a view is published");
     let answer = outputs
         .iter()
-        .position(|o| matches!(o, Output::Answer { token: 1, .. }))
+        .position(|o| matches!(o, Output::Response { token: 1, .. }))
         .expect("an answer");
     assert!(
         publish < answer,
@@ -197,7 +197,7 @@ fn the_log_in_memory_is_bounded_in_bytes() {
             ..PutRequest::default()
         };
         let command = Request::Put(put).into();
-        cluster.handle(1, Input::Propose(vec![Proposal { token, command }]));
+        cluster.handle(1, client::propose(vec![Proposal { token, command }]));
         assert!(
             cluster.members[&1].log_bytes() < 12 << 20,
             "after {token} megabytes"

@@ -81,7 +81,7 @@ fn requests_to_a_member_without_a_leader_continue_once_there_is_one() {
     cluster.pass(Duration::from_secs(2));
     cluster.put(follower, 1, "a");
     let tokens = vec![2];
-    cluster.handle(follower, Input::ReadIndex { tokens });
+    cluster.handle(follower, client::read(tokens));
     cluster.pass(Duration::from_secs(2));
     assert_eq!(cluster.answers.get(&1), None);
     assert_eq!(cluster.reads.get(&2), None);

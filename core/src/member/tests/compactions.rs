@@ -5,7 +5,7 @@ use super::*;
 impl Cluster {
     fn compact(&mut self, at: u64, token: u64, request: CompactionRequest) {
         let command = Request::Compact(request).into();
-        self.handle(at, Input::Propose(vec![Proposal { token, command }]));
+        self.handle(at, client::propose(vec![Proposal { token, command }]));
     }
 
     /// Whether a member has removed all compacted records.

@@ -13,7 +13,7 @@ impl Cluster {
                 command: put_of(*token),
             };
             let proposals = tokens.iter().map(proposal).collect();
-            self.handle(at, Input::Propose(proposals));
+            self.handle(at, client::propose(proposals));
             self.pass(Duration::from_millis(1));
         }
     }
@@ -51,7 +51,7 @@ impl Cluster {
     fn assert_rejects_requests(&mut self, at: u64) {
         self.put(at, 2_000, "k");
         assert_eq!(self.answers.get(&2_000), Some(&Err(RequestError::Corrupt)));
-        self.handle(at, Input::ReadIndex { tokens: vec![1] });
+        self.handle(at, client::read(vec![1]));
         assert_eq!(self.reads.get(&1), Some(&Err(RequestError::Corrupt)));
     }
 }

@@ -55,7 +55,7 @@ fn a_member_stops_if_its_leader_lacks_applied_entries() {
         let (mut cluster, old) = restart_after_lost_entries(lost, written);
         cluster.pass(Duration::from_millis(1500));
         assert_eq!(cluster.diverged, [old], "{lost} lost, {written} written");
-        cluster.handle(old, Input::ReadIndex { tokens: vec![1] });
+        cluster.handle(old, client::read(vec![1]));
         assert_eq!(cluster.reads.get(&1), Some(&Err(RequestError::Stopped)));
         let new = cluster.leader().expect("the others go on");
         assert_ne!(new, old);

@@ -30,7 +30,7 @@ impl Cluster {
     fn forward_change(&mut self, at: u64, token: u64, change: MembershipChange) -> PeerMessage {
         let now = self.now;
         let member = self.members.get_mut(&at).expect("it runs");
-        member.handle(now, Input::ChangeMembership { token, change });
+        member.handle(now, client::change(token, change));
         self.drain(at);
         let (_, _, message) = self.wire.pop_back().expect("a request to the leader");
         assert!(self.wire.is_empty());
@@ -147,7 +147,7 @@ fn a_change_sent_to_a_former_leader_is_made_by_the_next_one() {
     let (mut cluster, leader, follower) = led();
     let message = cluster.forward_change(follower, 1, learner(4));
     let to = follower;
-    cluster.handle(leader, Input::TransferLeader { token: 9, to });
+    cluster.handle(leader, client::transfer(9, to));
     cluster.pass(Duration::from_secs(1));
     assert_eq!(cluster.leader(), Some(follower));
     // The follower does not know yet what became of its request.
@@ -272,7 +272,7 @@ fn a_linearizable_member_list_shows_every_earlier_change() {
     cluster.cut_off.clear();
     for (token, id) in [(2, third), (3, leader), (4, follower)] {
         let tokens = vec![token];
-        cluster.handle(id, Input::ReadIndex { tokens });
+        cluster.handle(id, client::read(tokens));
         while !cluster.reads.contains_key(&token) {
             cluster.pass(Duration::from_millis(1));
         }
@@ -285,7 +285,7 @@ fn a_linearizable_member_list_shows_every_earlier_change() {
 fn only_the_leader_accepts_transfers() {
     let (mut cluster, leader, follower) = led();
     let to = follower;
-    cluster.handle(follower, Input::TransferLeader { token: 1, to });
+    cluster.handle(follower, client::transfer(1, to));
     let refused = cluster.transfer_answers[&1]
         .clone()
         .map_err(|it| it.to_string());

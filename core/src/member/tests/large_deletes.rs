@@ -43,7 +43,7 @@ impl Cluster {
             prev_kv: true,
         };
         let command = Request::DeleteRange(delete).into();
-        self.handle(at, Input::Propose(vec![Proposal { token, command }]));
+        self.handle(at, client::propose(vec![Proposal { token, command }]));
     }
 
     fn deleted(&self, token: u64) -> Option<i64> {
@@ -147,7 +147,7 @@ fn background_compaction_pauses_during_a_large_delete() {
         token: 500,
         command,
     };
-    cluster.handle(leader, Input::Propose(vec![proposal]));
+    cluster.handle(leader, client::propose(vec![proposal]));
     cluster.delete_all(leader, 1000);
     cluster.pass(Duration::from_secs(5));
     assert_eq!(cluster.deleted(1000), Some(KEYS));
@@ -189,7 +189,7 @@ fn a_transaction_of_many_ranges_skips_compacted_records() {
         token,
         command: request.into(),
     });
-    cluster.handle(leader, Input::Propose(proposals.collect()));
+    cluster.handle(leader, client::propose(proposals.collect()));
     let is_answered = |cluster: &Cluster| cluster.answers.contains_key(&501);
     for _ in 0..10_000 {
         if is_answered(&cluster) {

@@ -29,7 +29,7 @@ fn an_idle_leader_with_high_latency_stays_and_serves() {
         cluster.pass(2 * latency + Duration::from_millis(1));
         assert!(matches!(cluster.answers.get(&1), Some(Ok(_))));
         cluster.pass(Duration::from_secs(30));
-        cluster.handle(leader, Input::ReadIndex { tokens: vec![2] });
+        cluster.handle(leader, client::read(vec![2]));
         cluster.pass(2 * latency + Duration::from_millis(1));
         assert_eq!(cluster.reads.get(&2), Some(&Ok(())), "{millis} ms away");
     }

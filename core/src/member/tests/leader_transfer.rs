@@ -5,7 +5,7 @@ use crate::api::error::TransferError;
 
 impl Cluster {
     fn transfer(&mut self, at: u64, token: u64, to: u64) {
-        self.handle(at, Input::TransferLeader { token, to });
+        self.handle(at, client::transfer(token, to));
     }
 }
 
@@ -33,12 +33,12 @@ fn a_transfer_is_answered_when_the_target_leads() {
 #[test]
 fn a_stopping_leader_transfers_leadership_to_an_active_member() {
     let (mut cluster, leader, other) = three();
-    cluster.handle(other, Input::StepDown { token: 1 });
+    cluster.handle(other, client::step_down(1));
     assert_eq!(cluster.transfer_answers.get(&1), Some(&Ok(())));
     assert_eq!(cluster.leader(), Some(leader));
     cluster.cut_off = vec![other];
     cluster.pass(Duration::from_secs(2));
-    cluster.handle(leader, Input::StepDown { token: 2 });
+    cluster.handle(leader, client::step_down(2));
     cluster.pass(Duration::from_millis(300));
     assert_eq!(cluster.transfer_answers.get(&2), Some(&Ok(())));
     let third = 6 - leader - other;
@@ -46,7 +46,7 @@ fn a_stopping_leader_transfers_leadership_to_an_active_member() {
 
     let mut alone = Cluster::new(1);
     alone.pass(Duration::from_secs(1));
-    alone.handle(1, Input::StepDown { token: 1 });
+    alone.handle(1, client::step_down(1));
     assert_eq!(alone.transfer_answers.get(&1), Some(&Ok(())));
     assert_eq!(alone.leader(), Some(1));
 }
@@ -129,7 +129,7 @@ fn a_transfer_waits_while_the_target_lacks_many_bytes() {
             ..PutRequest::default()
         };
         let command = Request::Put(put).into();
-        cluster.handle(leader, Input::Propose(vec![Proposal { token, command }]));
+        cluster.handle(leader, client::propose(vec![Proposal { token, command }]));
     }
     // It is active and lacks ten entries.
     cluster.transfer(leader, 1, other);
@@ -152,7 +152,7 @@ fn a_large_entry_that_the_target_holds_does_not_delay_a_transfer() {
     let command = Request::Put(put).into();
     cluster.handle(
         leader,
-        Input::Propose(vec![Proposal { token: 10, command }]),
+        client::propose(vec![Proposal { token: 10, command }]),
     );
     cluster.pass(Duration::from_millis(500));
     cluster.transfer(leader, 1, other);

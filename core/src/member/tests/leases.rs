@@ -10,7 +10,7 @@ use crate::member::publish::LEASE_BYTES;
 impl Cluster {
     fn propose(&mut self, at: u64, token: u64, request: Request) {
         let command = request.into();
-        self.handle(at, Input::Propose(vec![Proposal { token, command }]));
+        self.handle(at, client::propose(vec![Proposal { token, command }]));
     }
 
     fn grant(&mut self, at: u64, token: u64, id: i64, ttl: i64) {
@@ -31,10 +31,7 @@ impl Cluster {
     }
 
     fn ask(&mut self, at: u64, token: u64, question: LeaseRequestKind) {
-        self.handle(
-            at,
-            Input::LeaseRequests(vec![LeaseRequest { token, question }]),
-        );
+        self.handle(at, client::lease(vec![LeaseRequest { token, question }]));
     }
 
     /// Seconds left, as the lessor says.
@@ -297,7 +294,7 @@ fn a_renewal_that_is_committed_late_is_not_confirmed_by_who_led_before() {
     }
     asleep.handle(asleep_since + Duration::from_millis(1), Input::Tick);
     while let Some(output) = asleep.poll_output() {
-        if let Output::LeaseResponse { answer, .. } = output {
+        if let Output::Response { result: answer, .. } = output {
             panic!("a lease that is over was answered {answer:?}");
         }
     }
@@ -317,7 +314,7 @@ fn a_renewal_at_a_leader_that_hands_over_is_answered_by_the_next() {
     cluster.ask(first, 3, LeaseRequestKind::Renew(7));
     cluster.pass(Duration::from_millis(10));
     let to = second;
-    cluster.handle(first, Input::TransferLeader { token: 4, to });
+    cluster.handle(first, client::transfer(4, to));
     cluster.pass(Duration::from_millis(300));
     assert_eq!(cluster.leader(), Some(second));
     assert_eq!(cluster.lease_answers.get(&3).cloned(), renewed(100));
@@ -353,7 +350,7 @@ fn leases_are_listed_once_for_all_who_ask_together() {
         token,
         question: LeaseRequestKind::List,
     };
-    cluster.handle(1, Input::LeaseRequests(vec![ask(4), ask(5)]));
+    cluster.handle(1, client::lease(vec![ask(4), ask(5)]));
     let lists = [4, 5].map(|token| match cluster.lease_answers.get(&token) {
         Some(Ok(LeaseResponse::List(ids))) => Arc::clone(ids),
         other => panic!("{other:?}"),
@@ -450,10 +447,10 @@ fn where_nothing_changed_nothing_is_published_though_leases_live() {
         question: LeaseRequestKind::Renew(7),
     };
     let mut answered = 0;
-    for input in [Input::Tick, Input::LeaseRequests(vec![renew])] {
+    for input in [Input::Tick, client::lease(vec![renew])] {
         member.handle(now, input);
         while let Some(output) = member.poll_output() {
-            answered += usize::from(matches!(output, Output::LeaseResponse { .. }));
+            answered += usize::from(matches!(output, Output::Response { .. }));
             assert!(!matches!(output, Output::Publish(_)));
         }
     }
@@ -500,7 +497,7 @@ fn responses_about_leases_with_many_keys_do_not_delay_heartbeats() {
             .collect()
     };
     cluster.lease_responses.clear();
-    cluster.handle(follower, Input::LeaseRequests(ask(true)));
+    cluster.handle(follower, client::lease(ask(true)));
     cluster.pass(Duration::from_millis(200));
     let messages = std::mem::take(&mut cluster.lease_responses);
     assert!(messages.len() >= 7, "{} messages", messages.len());
@@ -512,7 +509,7 @@ fn responses_about_leases_with_many_keys_do_not_delay_heartbeats() {
         );
         assert!(message.is_bulk());
     }
-    cluster.handle(follower, Input::LeaseRequests(ask(false)));
+    cluster.handle(follower, client::lease(ask(false)));
     cluster.pass(Duration::from_millis(200));
     let messages = std::mem::take(&mut cluster.lease_responses);
     assert_eq!(messages.len(), 1);

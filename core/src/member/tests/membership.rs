@@ -8,7 +8,7 @@ use crate::raft::metrics;
 
 impl Cluster {
     pub(super) fn change(&mut self, at: u64, token: u64, change: MembershipChange) {
-        self.handle(at, Input::ChangeMembership { token, change });
+        self.handle(at, client::change(token, change));
     }
 
     pub(super) fn add(&mut self, token: u64, id: u64, learner: bool) {
@@ -39,7 +39,7 @@ impl Cluster {
             ..MemberAttributes::default()
         });
         let command = command.into();
-        self.handle(leader, Input::Propose(vec![Proposal { token, command }]));
+        self.handle(leader, client::propose(vec![Proposal { token, command }]));
     }
 
     /// Adds a voter, starts it, and lets it catch up while clients write.
@@ -375,7 +375,7 @@ fn simultaneous_changes_are_made_one_after_another() {
             learner: true,
         };
         let member = cluster.members.get_mut(&leader).expect("it leads");
-        member.handle(cluster.now, Input::ChangeMembership { token, change });
+        member.handle(cluster.now, client::change(token, change));
     }
     cluster.settle();
     cluster.pass(Duration::from_secs(1));

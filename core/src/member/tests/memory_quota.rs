@@ -16,7 +16,7 @@ impl Cluster {
             ..MemberAttributes::default()
         });
         let command = command.into();
-        self.handle(leader, Input::Propose(vec![Proposal { token, command }]));
+        self.handle(leader, client::propose(vec![Proposal { token, command }]));
         self.pass(Duration::from_secs(1));
     }
 

@@ -29,7 +29,7 @@ impl Cluster {
         };
         let now = self.now;
         let member = self.members.get_mut(&at).expect("it runs");
-        member.handle(now, Input::Propose(vec![proposal]));
+        member.handle(now, client::propose(vec![proposal]));
         self.drain(at);
     }
 
@@ -188,7 +188,7 @@ fn the_proposals_of_one_step_share_a_request() {
     });
     let now = cluster.now;
     let member = cluster.members.get_mut(&follower).expect("it runs");
-    member.handle(now, Input::Propose(proposals.collect()));
+    member.handle(now, client::propose(proposals.collect()));
     cluster.drain(follower);
     assert_eq!(cluster.wire.len(), 1);
     cluster.pass(Duration::from_secs(1));
@@ -205,7 +205,7 @@ fn a_follower_returns_the_errors_of_the_state_machine() {
     };
     let command = Request::Compact(compact).into();
     let proposal = Proposal { token: 1, command };
-    cluster.handle(follower, Input::Propose(vec![proposal]));
+    cluster.handle(follower, client::propose(vec![proposal]));
     cluster.pass(Duration::from_millis(500));
     assert!(matches!(
         cluster.answers.get(&1),
@@ -227,7 +227,7 @@ fn a_physical_compaction_through_a_follower_waits_for_its_own_background_compact
         token: 900,
         command,
     };
-    cluster.handle(follower, Input::Propose(vec![proposal]));
+    cluster.handle(follower, client::propose(vec![proposal]));
     cluster.pass(Duration::from_secs(1));
     assert!(cluster.is_answered(900), "{:?}", cluster.answers.get(&900));
     cluster.put(leader, 901, "k");
@@ -282,7 +282,7 @@ fn a_write_whose_entry_came_in_a_snapshot_has_an_unknown_result() {
     cluster.cut_off = vec![follower];
     cluster.pass(Duration::from_secs(1));
     let token = 50;
-    cluster.handle(leader, Input::TransferLeader { token, to: third });
+    cluster.handle(leader, client::transfer(token, third));
     cluster.pass(Duration::from_secs(1));
     assert_eq!(cluster.members[&third].published().leader, Some(third));
     (100..1_100).for_each(|token| cluster.put(third, token, "b"));
@@ -307,7 +307,7 @@ fn a_leader_transfer_neither_loses_nor_duplicates_forwarded_writes() {
             let to = (1..=3).find(|id| ![leader, follower].contains(id));
             let to = to.unwrap_or(follower);
             let token = 1_000 + token;
-            cluster.handle(leader, Input::TransferLeader { token, to });
+            cluster.handle(leader, client::transfer(token, to));
         }
         cluster.put(follower, token, "a");
         cluster.pass(Duration::from_millis(1));

@@ -5,14 +5,14 @@ use super::*;
 impl Cluster {
     fn read(&mut self, at: u64, token: u64) {
         let tokens = vec![token];
-        self.handle(at, Input::ReadIndex { tokens });
+        self.handle(at, client::read(tokens));
     }
 
     /// Gives reads to a member without delivering any message.
     fn read_without_delivery(&mut self, at: u64, tokens: Vec<u64>) {
         let now = self.now;
         let member = self.members.get_mut(&at).expect("it runs");
-        member.handle(now, Input::ReadIndex { tokens });
+        member.handle(now, client::read(tokens));
         self.drain(at);
     }
 

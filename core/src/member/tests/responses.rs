@@ -12,7 +12,7 @@ impl Cluster {
     fn transact(&mut self, at: u64, token: u64, txn: TxnRequest) {
         let command = Request::Txn(txn).into();
         let proposals = vec![Proposal { token, command }];
-        self.handle(at, Input::Propose(proposals));
+        self.handle(at, client::propose(proposals));
     }
 }
 
@@ -35,7 +35,7 @@ fn a_response_never_crosses_the_network_whatever_its_size_and_depth() {
         token: 1,
         command: large,
     }];
-    cluster.handle(leader, Input::Propose(proposals));
+    cluster.handle(leader, client::propose(proposals));
     // The request has the maximum depth of a decoder, so the response is deeper.
     let mut deep = TxnRequest {
         success: vec![op(Op::RequestPut(put))],
@@ -86,7 +86,7 @@ fn an_error_of_the_state_machine_is_returned_by_the_receiving_member() {
     };
     let command = Request::Put(unknown).into();
     let proposals = vec![Proposal { token: 1, command }];
-    cluster.handle(follower, Input::Propose(proposals));
+    cluster.handle(follower, client::propose(proposals));
     cluster.pass(Duration::from_millis(500));
     let refused = Some(&Err(RequestError::Kv(KvError::LeaseNotFound)));
     assert_eq!(cluster.answers.get(&1), refused);
@@ -188,7 +188,7 @@ fn only_the_receiving_member_executes_the_reads_of_a_transaction() {
     let read = READ.get();
     for (token, asked) in [(1, leader), (2, follower)] {
         let command = Request::Txn(txn.clone()).into();
-        cluster.handle(asked, Input::Propose(vec![Proposal { token, command }]));
+        cluster.handle(asked, client::propose(vec![Proposal { token, command }]));
         cluster.pass(Duration::from_millis(200));
         let Some(Ok(CommandResponse::Txn(answer))) = cluster.answers.get(&token) else {
             panic!("{:?}", cluster.answers.get(&token));

@@ -12,7 +12,7 @@ impl Cluster {
                 token: *token,
                 command: put_of(*token),
             });
-            self.handle(at, Input::Propose(proposals.collect()));
+            self.handle(at, client::propose(proposals.collect()));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::mpsc::Sender;
 
+use metastore_core::api::request::ClientRequest;
 use metastore_core::member::{Input, InputBatch};
 
 use super::STEP_DOWN_TOKEN;
@@ -23,26 +24,10 @@ impl CallBatch {
     pub(super) fn add(&mut self, call: MemberCall) {
         let inputs = &mut self.inputs;
         match call {
-            MemberCall::Propose(token, command) => inputs.propose(token.raw(), command),
-            MemberCall::ProposeWithoutTimeout(token, command) => {
-                inputs.propose_to_the_end(token.raw(), command);
-            }
-            MemberCall::ReadIndex(token) => inputs.read(token.raw()),
-            MemberCall::LeaseRequest(token, question) => {
-                inputs.request_lease(token.raw(), question);
-            }
-            MemberCall::ChangeMembership(token, change) => {
-                let token = token.raw();
-                inputs.push(Input::ChangeMembership { token, change });
-            }
-            MemberCall::TransferLeader(token, to) => {
-                let token = token.raw();
-                inputs.push(Input::TransferLeader { token, to });
-            }
+            MemberCall::Request(token, request) => inputs.request(token.raw(), request),
             MemberCall::StepDown(done) => {
                 self.stepping_down = Some(done);
-                let token = STEP_DOWN_TOKEN;
-                inputs.push(Input::StepDown { token });
+                inputs.request(STEP_DOWN_TOKEN, ClientRequest::StepDown);
             }
             MemberCall::Messages { from, messages } => {
                 for message in messages {

@@ -8,11 +8,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use metastore_core::api::command::Request;
-use metastore_core::api::lease::{LeaseRequest, LeaseRequestKind};
+use metastore_core::api::lease::LeaseRequestKind;
+use metastore_core::api::request::ClientRequest;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::{MemberConfig, MemberLimits};
+use metastore_core::member::Input;
 use metastore_core::member::Output;
-use metastore_core::member::{Input, Proposal};
 use metastore_core::member::{Member, Recovered};
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::storage::snapshot::Encoder;
@@ -124,17 +125,14 @@ fn outputs(seed: u64) -> String {
             2 if workload.below(4) == 0 => {
                 token += 1;
                 let question = LeaseRequestKind::Renew(workload.lease());
-                Input::LeaseRequests(vec![LeaseRequest { token, question }])
+                Input::Requests(vec![(token, ClientRequest::Lease(question))])
             }
             _ => {
                 let proposals = (0..workload.below(5)).map(|_| {
                     token += 1;
-                    Proposal {
-                        token,
-                        command: workload.request().into(),
-                    }
+                    (token, ClientRequest::Propose(workload.request().into()))
                 });
-                Input::Propose(proposals.collect())
+                Input::Requests(proposals.collect())
             }
         };
         member.handle(now, input);
@@ -200,22 +198,12 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
                 published.leader,
                 published.bytes_in_use
             ),
-            Output::Answer { token, answer } => writeln!(text, "answer {token} {answer:?}"),
+            Output::Response { token, result } => writeln!(text, "answer {token} {result:?}"),
             Output::Compacted { revision } => writeln!(text, "compacted {revision}"),
-            Output::LeaseResponse { token, answer } => writeln!(text, "lease {token} {answer:?}"),
-            Output::MembershipAnswer { token, answer } => {
-                writeln!(text, "members {token} {answer:?}")
-            }
-            Output::TransferAnswer { token, answer } => {
-                writeln!(text, "transfer {token} {answer:?}")
-            }
             Output::Removed => writeln!(text, "removed"),
             Output::Corrupt { index, .. } => writeln!(text, "corrupt {index}"),
             Output::Diverged { index, .. } => writeln!(text, "diverged {index}"),
             Output::CorruptionCleared => writeln!(text, "corruption cleared"),
-            Output::ReadIndexReached { tokens, result } => {
-                writeln!(text, "read index {tokens:?} {result:?}")
-            }
         }
         .expect("a string takes it");
     }

@@ -1,0 +1,26 @@
+//! What a client can ask of a member. Each request has exactly one response.
+
+use crate::api::command::Command;
+use crate::api::lease::LeaseRequestKind;
+use crate::api::membership::MembershipChange;
+
+/// A request that the published view alone cannot answer.
+#[derive(Debug, Clone)]
+pub enum ClientRequest {
+    /// Proposes a command.
+    Propose(Command),
+    /// The same for a client that must know the result. If it is unknown at the deadline, the client waits until it is
+    /// known, or until no member can know it any more.
+    ProposeWithoutTimeout(Command),
+    /// A request to the lessor.
+    Lease(LeaseRequestKind),
+    /// Prepares a linearizable read.
+    ReadIndex,
+    /// Changes the membership. The leader makes one change at a time.
+    ChangeMembership(MembershipChange),
+    /// Transfers leadership to the member with this id.
+    TransferLeader(u64),
+    /// This member is about to stop. If it leads, it transfers leadership to the most up-to-date voter. Otherwise the
+    /// request succeeds at once.
+    StepDown,
+}

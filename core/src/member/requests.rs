@@ -1,0 +1,58 @@
+//! Requests of clients: which protocol takes a request, and when it is rejected instead.
+//!
+//! Each request gets its deadline from `Context::request_deadline` and its one response through `Context::respond`. In
+//! between, its protocol holds it. Only that protocol knows whether an expired request may still take effect, and the
+//! error has to say so.
+
+use super::Member;
+use crate::api::error::RequestError;
+use crate::api::request::ClientRequest;
+
+impl Member {
+    /// Gives each request to its protocol. Returns false if all of them were rejected.
+    pub(super) fn handle_requests(&mut self, requests: Vec<(u64, ClientRequest)>) -> bool {
+        let mut reads = Vec::new();
+        let mut accepted = requests.is_empty();
+        for (token, request) in requests {
+            if let Some(error) = self.rejection(&request) {
+                self.cx.respond(token, Err(error));
+                continue;
+            }
+            accepted = true;
+            let cx = &mut self.cx;
+            match request {
+                ClientRequest::Propose(command) => {
+                    self.proposals.handle_request(cx, token, command, false)
+                }
+                ClientRequest::ProposeWithoutTimeout(command) => {
+                    self.proposals.handle_request(cx, token, command, true)
+                }
+                ClientRequest::Lease(kind) => self.lease_requests.handle_request(cx, token, kind),
+                ClientRequest::ReadIndex => reads.push(token),
+                ClientRequest::ChangeMembership(change) => {
+                    self.membership_changes.handle_request(cx, token, change)
+                }
+                ClientRequest::TransferLeader(to) => {
+                    self.leader_transfer.handle_transfer(cx, token, to)
+                }
+                ClientRequest::StepDown => self.leader_transfer.handle_step_down(cx, token),
+            }
+        }
+        self.confirm_lease_requests();
+        if !reads.is_empty() {
+            self.read_index.handle_reads(&mut self.cx, reads);
+        }
+        accepted
+    }
+
+    /// A stopped member rejects everything. A corrupt one still takes lease requests, changes of the membership and
+    /// transfers: the leader decides about them.
+    fn rejection(&self, request: &ClientRequest) -> Option<RequestError> {
+        use ClientRequest::{Propose, ProposeWithoutTimeout, ReadIndex};
+        if self.is_stopped {
+            return Some(RequestError::Stopped);
+        }
+        let needs_state = matches!(request, Propose(_) | ProposeWithoutTimeout(_) | ReadIndex);
+        (needs_state && self.corruption_check.is_corrupt()).then_some(RequestError::Corrupt)
+    }
+}
