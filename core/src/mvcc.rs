@@ -13,17 +13,18 @@
 mod bulk_delete;
 pub mod changes;
 pub(crate) mod encoding;
-pub mod entries;
 pub mod event_log;
 pub mod events;
 mod hash;
 pub mod history;
 pub mod keyspace;
+mod lazy_message;
 pub mod leases;
 pub(crate) mod range;
 pub mod range_stream;
 pub mod record;
 mod retained;
+mod selection;
 pub mod store;
 mod sweep;
 pub mod txn;
@@ -31,15 +32,17 @@ mod validate;
 pub mod view;
 pub mod work;
 pub(crate) mod write;
+mod write_cost;
 
 pub(crate) use bulk_delete::{BulkDelete, BulkDeleteResponse};
 pub use changes::{Change, Changes};
-pub use entries::Entries;
 pub use events::{Events, RevisionEvents};
 pub use hash::Compaction;
+pub use lazy_message::LazyMessage;
 pub use range::is_in_key_order;
 pub use range_stream::RangeStream;
 pub use record::Record;
+pub use selection::{RangeSelection, TxnSelection};
 pub use store::{COMPACTIONS_MAX, CompactionProgress, Store};
 pub use view::View;
 

@@ -114,6 +114,8 @@ pub struct Config {
     pub max_request_bytes: u32,
     /// The largest number of streams of a connection.
     pub max_concurrent_streams: u32,
+    /// The limits of all clients together.
+    pub overload: OverloadConfig,
     /// Pings on client connections.
     pub grpc_keepalive: KeepaliveConfig,
     /// Options of all listening sockets.
@@ -158,6 +160,19 @@ pub enum ClusterState {
     New,
     /// The member was added to a running cluster.
     Existing,
+}
+
+/// The limits of all clients together. `None` leaves a limit to the server, which chooses it by its memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OverloadConfig {
+    /// Unary calls in progress.
+    pub calls: Option<u64>,
+    /// Streams and calls that wait for locks.
+    pub streams: Option<u64>,
+    /// Bytes of requests in progress.
+    pub request_bytes: Option<u64>,
+    /// Bytes of memory for responses that are not sent yet.
+    pub response_bytes: Option<u64>,
 }
 
 /// Pings on client connections.

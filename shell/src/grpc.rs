@@ -12,14 +12,15 @@ mod election;
 mod health;
 mod key_cleanup;
 mod kv;
+mod large_response;
 mod lease;
 mod lock;
 mod maintenance;
 mod quota;
-mod range_body;
 mod range_chunks;
-mod read_cost;
+mod request_body;
 mod require_leader;
+mod response_body;
 pub(crate) mod status;
 mod status_encoding;
 mod until_stopped;
@@ -47,7 +48,10 @@ use tower_service::Service;
 
 pub(crate) use context::{Context, HeaderIds, RequestLimits};
 pub(crate) use key_cleanup::KeyCleanup;
-pub(crate) use status_encoding::ResponseBody;
+pub(crate) use response_body::ResponseBody;
+
+use self::request_body::RequestBody;
+use crate::overload::{Call, CallKind, ConnectionLoad, Overloaded};
 
 /// Calls whose response goes on for as long as the client likes.
 const ENDLESS_STREAMS: [&str; 4] = [
@@ -74,6 +78,7 @@ struct ServiceTable {
     lock: LockServer<lock::LockService>,
     election: ElectionServer<election::ElectionService>,
     watch: watch::WatchService,
+    message_max: usize,
     context: Context,
 }
 
@@ -93,6 +98,37 @@ fn compress_like_request(headers: &mut HeaderMap) {
 /// Whether the response to a request is compressed.
 fn is_response_compressed<T>(request: &tonic::Request<T>) -> bool {
     request.metadata().contains_key(ACCEPTED_ENCODINGS.as_str())
+}
+
+/// Counts a call of gRPC or plain HTTP whose headers have arrived.
+pub(crate) fn admit_call<B>(
+    connection: &Arc<ConnectionLoad>,
+    request: &Request<B>,
+) -> Result<Arc<Call>, Overloaded> {
+    /// The memory of a header beside its text, in bytes.
+    const HEADER_OVERHEAD_BYTES: usize = 128;
+    let (uri, headers) = (request.uri(), request.headers());
+    let kind = match uri.path() {
+        "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive" => {
+            CallKind::Bidirectional
+        }
+        "/etcdserverpb.KV/RangeStream"
+        | "/v3lockpb.Lock/Lock"
+        | "/v3electionpb.Election/Campaign"
+        | "/v3electionpb.Election/Observe"
+        | "/grpc.health.v1.Health/Watch" => CallKind::LongLived,
+        _ => CallKind::Unary,
+    };
+    let fields = headers
+        .iter()
+        .map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
+    let target = uri.path_and_query().map_or(0, |it| it.as_str().len());
+    Call::admit(
+        connection,
+        kind,
+        target + fields.sum::<usize>(),
+        deadline::client_timeout(headers),
+    )
 }
 
 impl Services {
@@ -127,20 +163,27 @@ impl Services {
             lock: configure!(LockServer, lock::LockService::new(own())),
             election: configure!(ElectionServer, election::ElectionService::new(own())),
             watch: watch::WatchService::new(own(), message_max),
+            message_max,
             context: own(),
         }))
     }
 
     /// Serves one call.
-    pub(crate) async fn call(&self, request: Request<Incoming>) -> Response<ResponseBody> {
+    pub(crate) async fn call(
+        &self,
+        call: &Arc<Call>,
+        request: Request<Incoming>,
+    ) -> Response<Body> {
+        let request =
+            request.map(|body| RequestBody::new(body, Arc::clone(call), self.0.message_max));
         let timeout = deadline::requested_timeout(request.uri().path(), request.headers());
-        let served = deadline::with_timeout(timeout, self.serve(request)).await;
-        let mut response = served.unwrap_or_else(Status::into_http);
-        status_encoding::encode_status(response.headers_mut());
-        response.map(ResponseBody)
+        // Pinned here, so that the futures around it hold a pointer and not copies of it.
+        let serving = std::pin::pin!(self.serve(request));
+        let served = call.scope(deadline::with_timeout(timeout, serving)).await;
+        served.unwrap_or_else(Status::into_http)
     }
 
-    async fn serve(&self, request: Request<Incoming>) -> Response<Body> {
+    async fn serve(&self, request: Request<RequestBody>) -> Response<Body> {
         let path = request.uri().path();
         let context = &self.0.context;
         let requires_leader = require_leader::is_required(request.headers());
@@ -148,22 +191,25 @@ impl Services {
             return status.into_http();
         }
         match requires_leader && ENDLESS_STREAMS.contains(&path) {
-            true => require_leader::end_without_leader(self.route(request), context).await,
+            true => {
+                Box::pin(require_leader::end_without_leader(
+                    self.route(request),
+                    context,
+                ))
+                .await
+            }
             false => self.route(request).await,
         }
     }
 
     /// Gives the call to its service.
-    async fn route(&self, mut request: Request<Incoming>) -> Response<Body> {
+    async fn route(&self, mut request: Request<RequestBody>) -> Response<Body> {
         let uri = request.uri().clone();
         let path = uri.path().get(1..).unwrap_or_default();
         let (service, method) = path.split_once('/').unwrap_or((path, ""));
         compress_like_request(request.headers_mut());
         let response = match service {
-            "etcdserverpb.KV" => {
-                let response = self.0.kv.clone().call(request).await;
-                response.map(range_body::insert)
-            }
+            "etcdserverpb.KV" => self.0.kv.clone().call(request).await,
             "etcdserverpb.Lease" => self.0.lease.clone().call(request).await,
             "etcdserverpb.Cluster" => self.0.cluster.clone().call(request).await,
             "etcdserverpb.Maintenance" => self.0.maintenance.clone().call(request).await,

@@ -220,9 +220,12 @@ mod tests {
             }),
             ..Published::at_start(Store::new().view(), 10)
         });
-        let put = metastore_core::api::command::Request::Put(PutRequest::default());
-        let reserved = context.quota.reserve(&context.published(), &put, None);
-        assert!(reserved.is_none(), "there is no room");
+        let put = metastore_core::api::command::Request::Put(PutRequest {
+            key: b"k".to_vec(),
+            ..PutRequest::default()
+        });
+        let proposed = context.propose(put.into()).now_or_never();
+        assert!(matches!(proposed, Some(Err(_))), "there is no room");
         let response = read(serve(&context, &request(Method::GET, "/health")));
         let reason = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n";
         assert_eq!(response, plain(503, reason));

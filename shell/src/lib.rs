@@ -3,10 +3,11 @@
 //! | folder | what is in it | may use |
 //! |---|---|---|
 //! | `server` | start and stop, the threads, the connections of clients | all |
-//! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member` |
+//! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member`, `overload` |
 //! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
 //! | `peers` | the connections from and to other members | `member`, `transport` |
-//! | `member` | the thread of the core, and the queues to and from it | `disk` |
+//! | `member` | the thread of the core, and the queues to and from it | `disk`, `overload` |
+//! | `overload` | the shares of each connection and call | |
 //! | `disk` | the data directory, the log, checkpoints | |
 //! | `transport` | sockets and their limits | |
 //! | `memory` | how much memory the process may use | |
@@ -28,4 +29,5 @@ mod grpc;
 mod http;
 mod member;
 mod memory;
+mod overload;
 mod peers;

@@ -180,7 +180,7 @@ impl Server {
             limits,
             queues,
             &context,
-            &options::connection_options(config),
+            &options::connection_options(config, memory),
             options::watch_settings(config),
         )?;
         signals_end_at_once.store(false, Ordering::Relaxed);

@@ -1,6 +1,7 @@
 //! Sockets: listeners, options, buffering, and how many connections there may be.
 
 pub mod connection_limits;
+mod frames;
 pub mod listeners;
 pub(crate) mod preface;
 pub(crate) mod socket;

@@ -1,38 +1,100 @@
 //! Encodes records as `mvccpb.KeyValue` without building the message first.
 
-use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64, key_len};
+use metastore_proto::etcdserverpb::RangeRequest;
+use metastore_proto::etcdserverpb::range_request::SortTarget;
+use metastore_proto::mvccpb::KeyValue;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int64};
 
 use super::record::Record;
 
-/// Appends a record as a `KeyValue` field of another message.
-pub(crate) fn encode_record(tag: u32, record: &Record, bytes: &mut Vec<u8>) {
-    encode_key(tag, WireType::LengthDelimited, bytes);
-    encode_varint(record_len(record) as u64, bytes);
-    encode_bytes(TAG_KEY, record.key(), bytes);
-    for (tag, number) in numbers(record) {
-        if number != 0 {
-            int64::encode(tag, &number, bytes);
+/// The fields of a record that a response has, beside the key and its revisions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fields {
+    value: bool,
+    lease: bool,
+}
+
+impl Fields {
+    const ALL: Self = Self {
+        value: true,
+        lease: true,
+    };
+
+    /// With `keys_only`, etcd returns the lease only if the range is sorted by value.
+    pub(crate) fn of(request: &RangeRequest) -> Self {
+        Self {
+            value: !request.keys_only,
+            lease: !request.keys_only || request.sort_target == SortTarget::Value as i32,
         }
     }
-    encode_bytes(TAG_VALUE, record.value(), bytes);
-    if record.lease() != 0 {
-        int64::encode(TAG_LEASE, &record.lease(), bytes);
+
+    pub(crate) fn key_value(self, record: &Record) -> KeyValue {
+        KeyValue {
+            value: self.value(record).to_vec(),
+            lease: self.lease(record),
+            ..record.to_key_only()
+        }
+    }
+
+    /// Appends a record as a `KeyValue` field of another message. `append` gets the key, and then the value.
+    pub(crate) fn encode(
+        self,
+        tag: u32,
+        record: &Record,
+        bytes: &mut Vec<u8>,
+        mut append: impl FnMut(&[u8], &mut Vec<u8>),
+    ) {
+        let mut field = |tag, content: &[u8], bytes: &mut Vec<u8>| {
+            if !content.is_empty() {
+                encode_field_head(tag, content.len(), bytes);
+                append(content, bytes);
+            }
+        };
+        encode_field_head(tag, self.len(record), bytes);
+        field(TAG_KEY, record.key(), bytes);
+        for (tag, number) in numbers(record) {
+            if number != 0 {
+                int64::encode(tag, &number, bytes);
+            }
+        }
+        field(TAG_VALUE, self.value(record), bytes);
+        if self.lease(record) != 0 {
+            int64::encode(TAG_LEASE, &record.lease(), bytes);
+        }
+    }
+
+    /// The size of the `KeyValue`, in bytes.
+    pub(crate) fn len(self, record: &Record) -> usize {
+        let numbers = numbers(record)
+            .into_iter()
+            .chain([(TAG_LEASE, self.lease(record))])
+            .filter(|(_, number)| *number != 0)
+            .map(|(tag, number)| int64::encoded_len(tag, &number));
+        bytes_len(record.key()) + numbers.sum::<usize>() + bytes_len(self.value(record))
+    }
+
+    fn value(self, record: &Record) -> &[u8] {
+        if self.value { record.value() } else { &[] }
+    }
+
+    fn lease(self, record: &Record) -> i64 {
+        if self.lease { record.lease() } else { 0 }
     }
 }
 
-/// The size of what [`encode_record`] appends, in bytes.
-pub(crate) fn entry_len(tag: u32, record: &Record) -> usize {
-    let len = record_len(record);
-    key_len(tag) + encoded_len_varint(len as u64) + len
+/// Appends a whole record as a `KeyValue` field of another message.
+pub(crate) fn encode_record(tag: u32, record: &Record, bytes: &mut Vec<u8>) {
+    Fields::ALL.encode(tag, record, bytes, |it, bytes| bytes.extend_from_slice(it));
 }
 
 pub(crate) fn record_len(record: &Record) -> usize {
-    let numbers = numbers(record)
-        .into_iter()
-        .chain([(TAG_LEASE, record.lease())])
-        .filter(|(_, number)| *number != 0)
-        .map(|(tag, number)| int64::encoded_len(tag, &number));
-    bytes_len(record.key()) + numbers.sum::<usize>() + bytes_len(record.value())
+    Fields::ALL.len(record)
+}
+
+/// Appends what comes before the `len` bytes of a field.
+pub(crate) fn encode_field_head(tag: u32, len: usize, bytes: &mut Vec<u8>) {
+    encode_key(tag, WireType::LengthDelimited, bytes);
+    encode_varint(len as u64, bytes);
 }
 
 fn numbers(record: &Record) -> [(u32, i64); 3] {
@@ -41,14 +103,6 @@ fn numbers(record: &Record) -> [(u32, i64); 3] {
         (TAG_MOD_REVISION, record.mod_revision()),
         (TAG_VERSION, record.version()),
     ]
-}
-
-fn encode_bytes(tag: u32, content: &[u8], bytes: &mut Vec<u8>) {
-    if !content.is_empty() {
-        encode_key(tag, WireType::LengthDelimited, bytes);
-        encode_varint(content.len() as u64, bytes);
-        bytes.extend_from_slice(content);
-    }
 }
 
 fn bytes_len(content: &[u8]) -> usize {

@@ -440,6 +440,11 @@ impl<'a> Run<'a> {
             .is_some_and(|leaf| leaf.live == 0 && leaf.mod_revision_max < compact)
     }
 
+    /// Whether [`Run::live_at`] knows its result without looking at the keys.
+    pub fn has_count_at(&self, at: i64) -> bool {
+        self.whole.is_some_and(|leaf| leaf.mod_revision_max <= at)
+    }
+
     /// Number of keys in the run that exist at revision `at`.
     pub fn live_at(&self, at: i64) -> usize {
         match self.whole {

@@ -7,6 +7,7 @@ use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_proto::mvccpb::KeyValue;
 
 use super::View;
+use super::encoding::Fields;
 use super::keyspace::Keyspace;
 use super::record::Record;
 use crate::api::error::KvError;
@@ -22,7 +23,7 @@ pub(crate) fn read(keyspace: &Keyspace, at: i64, request: &RangeRequest) -> Rang
             ..RangeResponse::default()
         };
     }
-    let found = find(keyspace, at, request);
+    let found = find(keyspace, at, request, None);
     let kvs = found.records.into_iter();
     RangeResponse {
         header: None,
@@ -41,11 +42,13 @@ pub(crate) struct RangeResult<'a> {
     pub(crate) count: usize,
 }
 
-/// Finds the records for [`read`]. Not for requests with `count_only`.
+/// Finds the records for [`read`]. Not for requests with `count_only`. `count` is the number of keys in the range, if
+/// it is known.
 pub(crate) fn find<'a>(
     keyspace: &'a Keyspace,
     at: i64,
     request: &'a RangeRequest,
+    count: Option<usize>,
 ) -> RangeResult<'a> {
     let range = KeyRange::new(&request.key, &request.range_end);
     let limit = limit(request);
@@ -60,7 +63,14 @@ pub(crate) fn find<'a>(
         } if !has_filters(request) => limit.map(|limit| limit + 1),
         Order::Sorted { .. } => None,
     };
-    let (mut records, count) = collect(keyspace, range, at, request, take.unwrap_or(usize::MAX));
+    let (mut records, count) = collect(
+        keyspace,
+        range,
+        at,
+        request,
+        take.unwrap_or(usize::MAX),
+        count,
+    );
     order.sort(&mut records);
     let more = limit.is_some_and(|limit| records.len() > limit);
     records.truncate(limit.unwrap_or(usize::MAX));
@@ -69,6 +79,45 @@ pub(crate) fn find<'a>(
         more,
         count,
     }
+}
+
+/// Counts the keys in the range, and adds to `work` what that and [`find`] cost on this member. Unlike [`count_work`],
+/// it is no part of the replicated state, and values cost nothing unless they are compared.
+///
+/// # Errors
+/// If the total exceeds the limit.
+pub(crate) fn count_keys(
+    keyspace: &Keyspace,
+    at: i64,
+    request: &RangeRequest,
+    work: &mut Work,
+) -> Result<usize, KvError> {
+    /// The summaries of so many leaves are read in the time of one look at a key.
+    const LEAVES_PER_UNIT: usize = 8;
+    let range = KeyRange::new(&request.key, &request.range_end);
+    let wanted = match limit(request) {
+        _ if request.count_only => 0,
+        Some(limit) if is_in_key_order(request) => limit + 1,
+        _ => usize::MAX,
+    };
+    let mut count = 0;
+    for (index, run) in keyspace.runs(range).enumerate() {
+        if count < wanted || !run.has_count_at(at) {
+            work.add(Work::SCAN * run.iter().count() as u64)?;
+        } else if index % LEAVES_PER_UNIT == 0 {
+            work.add(Work::SCAN)?;
+        }
+        count += run.live_at(at);
+    }
+    if let (Order::Sorted { target, .. }, false) = (Order::of(request), request.count_only) {
+        work.add(Work::SORT * count as u64)?;
+        if target == SortTarget::Value {
+            for record in keyspace.histories(range).filter_map(|it| it.live_at(at)) {
+                work.add(Work::for_bytes(record.size()))?;
+            }
+        }
+    }
+    Ok(count)
 }
 
 /// Adds the cost of `request` to `work`, whether or not the response will be sent.
@@ -144,19 +193,7 @@ pub fn is_in_key_order(request: &RangeRequest) -> bool {
 
 /// The message for a record, without the fields that the request excludes.
 pub(crate) fn key_value(record: &Record, request: &RangeRequest) -> KeyValue {
-    if !request.keys_only {
-        return record.to_key_value();
-    }
-    // With `keys_only`, etcd returns the lease only if sorted by value.
-    let lease = if request.sort_target == SortTarget::Value as i32 {
-        record.lease()
-    } else {
-        0
-    };
-    KeyValue {
-        lease,
-        ..record.to_key_only()
-    }
+    Fields::of(request).key_value(record)
 }
 
 /// Converts a number of keys to the type in messages.
@@ -171,11 +208,15 @@ fn collect<'a>(
     at: i64,
     request: &RangeRequest,
     take: usize,
+    known_count: Option<usize>,
 ) -> (Vec<&'a Record>, usize) {
     let filtered = has_filters(request);
     let (mut found, mut count) = (Vec::new(), 0);
     for run in keyspace.runs(range) {
         if found.len() == take {
+            if let Some(count) = known_count {
+                return (found, count);
+            }
             count += run.live_at(at);
             continue;
         }

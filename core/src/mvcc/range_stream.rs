@@ -4,7 +4,9 @@ use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
 
 use super::range::{self, key_count, key_value, limit};
+use super::work::Work;
 use super::{View, header};
+use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 
 /// Returns the chunks of one range response. There is at least one. Only the last one has a header, `more` and `count`.
@@ -20,6 +22,8 @@ pub struct RangeStream {
     next_key: Vec<u8>,
     /// Number of entries that the limit still allows.
     left: usize,
+    /// Number of keys in the whole range, if they were counted in advance.
+    count: Option<usize>,
     done: bool,
 }
 
@@ -33,8 +37,27 @@ impl RangeStream {
             next_key: request.key.clone(),
             left,
             request,
+            count: None,
             done: false,
         }
+    }
+
+    /// Counts the keys now, so that the last chunk costs no more than the others.
+    ///
+    /// # Errors
+    /// [`KvError::TooManyOperations`] if that exceeds the limit of `work`.
+    pub fn counted(mut self, work: &mut Work) -> Result<Self, KvError> {
+        let request = RangeRequest {
+            count_only: true,
+            ..self.request.clone()
+        };
+        self.count = Some(range::count_keys(
+            &self.view.keyspace,
+            self.at,
+            &request,
+            work,
+        )?);
+        Ok(self)
     }
 
     /// The revision that the stream reads.
@@ -98,7 +121,8 @@ impl Iterator for RangeStream {
                 let all = KeyRange::new(&self.request.key, &self.request.range_end);
                 chunk.header = header(self.view.revision);
                 chunk.more = next_key.is_some();
-                chunk.count = key_count(self.view.keyspace.count(all, self.at));
+                let count = || self.view.keyspace.count(all, self.at);
+                chunk.count = key_count(self.count.unwrap_or_else(count));
             }
         }
         Some(chunk)

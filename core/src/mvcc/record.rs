@@ -105,6 +105,11 @@ impl Record {
         &self.0
     }
 
+    /// The packed bytes, without a copy.
+    pub(crate) fn share(&self) -> bytes::Bytes {
+        bytes::Bytes::from_owner(Arc::clone(&self.0))
+    }
+
     /// Restores a record from packed bytes. `None` if no store could have written them.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Record> {
         if bytes.len() < HEADER

@@ -111,34 +111,28 @@ impl Store {
 impl View {
     /// Runs a transaction that [`is_read_only`].
     pub fn txn_read_only(&self, request: &TxnRequest) -> Result<TxnResponse, KvError> {
+        let selection = self.select_txn(request, &mut Work::unbounded(), usize::MAX)?;
+        Ok(selection.expect("there is no limit").into_response())
+    }
+
+    /// Whether the compares of a transaction that [`is_read_only`] are true, and the ranges of that branch.
+    pub(super) fn chosen_ranges<'a>(
+        &self,
+        request: &'a TxnRequest,
+        work: &mut Work,
+    ) -> Result<(bool, Vec<&'a RangeRequest>), KvError> {
         assert!(is_read_only(request), "the transaction only reads");
-        let branch = Branch::choose(self, request, &mut Work::unbounded())?;
+        let branch = Branch::choose(self, request, work)?;
         branch.check(self, &|_| {
             unreachable!("a read-only transaction has no put")
         })?;
-        let responses = branch.operations.iter().map(|operation| {
-            let Operation::Range(request) = operation else {
-                unreachable!("only ranges are read-only")
-            };
-            let at_newest = RangeRequest {
-                revision: request.revision.max(0),
-                ..(*request).clone()
-            };
-            let response = self.range(&at_newest).expect("the revision was checked");
-            ResponseOp {
-                response: Some(Response::ResponseRange(response)),
-            }
+        let ranges = branch.operations.iter().map(|operation| match operation {
+            Operation::Range(request) => *request,
+            _ => unreachable!("only ranges are read-only"),
         });
-        let responses = responses.collect();
-        Ok(TxnResponse {
-            header: header(self.revision()),
-            succeeded: branch.succeeded,
-            responses,
-        })
+        Ok((branch.succeeded, ranges.collect()))
     }
-}
 
-impl View {
     /// Whether a transaction certainly costs more than `work_max` on this state. This rejects transactions above
     /// [`Work::ENTRY_MAX`] before they are in the log, where every member would have to run them.
     ///

@@ -2,12 +2,11 @@
 
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
-use super::entries::Entries;
 use super::event_log::EventLog;
 use super::events::Events;
 use super::keyspace::Keyspace;
 use super::range_stream::RangeStream;
-use super::{header, range};
+use super::work::Work;
 use crate::api::error::KvError;
 
 /// An immutable state. Creating and cloning one is O(1). It never sees later writes or compactions.
@@ -47,38 +46,9 @@ impl View {
     /// The header has the revision of the view, not the requested one. The request must have passed
     /// [`crate::api::validate::range`].
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, KvError> {
-        let at = self.readable(request.revision)?;
-        let response = range::read(&self.keyspace, at, request);
-        Ok(RangeResponse {
-            header: header(self.revision),
-            ..response
-        })
-    }
-
-    /// Reads a range with values. Returns the response without its entries, and the entries in pieces of about
-    /// `piece_bytes`. The entries keep only their own records alive, not this view.
-    ///
-    /// The two parts, encoded and joined in any order, are the response of [`View::range`]. The same rules apply to the
-    /// request.
-    pub fn range_in_pieces(
-        &self,
-        request: &RangeRequest,
-        piece_bytes: usize,
-    ) -> Result<(RangeResponse, Entries), KvError> {
-        assert!(
-            !request.keys_only && !request.count_only,
-            "pieces are only for requests with values"
-        );
-        let at = self.readable(request.revision)?;
-        let found = range::find(&self.keyspace, at, request);
-        let response = RangeResponse {
-            header: header(self.revision),
-            kvs: Vec::new(),
-            more: found.more,
-            count: range::key_count(found.count),
-        };
-        let records = found.records.into_iter().cloned().collect();
-        Ok((response, Entries::new(records, piece_bytes)))
+        Ok(self
+            .select_range(request, &mut Work::unbounded())?
+            .into_response())
     }
 
     /// Reads a range in chunks of about `chunk_bytes`. All chunks read this view.

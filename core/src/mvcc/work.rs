@@ -7,6 +7,9 @@
 //! So the cost may depend only on replicated state. Existing keys and keys deleted since the last compaction count.
 //! Compacted records that are not removed yet do not.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use crate::api::error::KvError;
 
 /// Adds up costs and limits the total.
@@ -14,6 +17,8 @@ use crate::api::error::KvError;
 pub struct Work {
     done: u64,
     max: u64,
+    /// Only reads have it. Log entries are never cancelled.
+    cancelled: Option<Arc<AtomicBool>>,
 }
 
 impl Work {
@@ -43,12 +48,25 @@ impl Work {
         Self::at_most(u64::MAX)
     }
 
-    pub(crate) fn at_most(max: u64) -> Self {
-        Self { done: 0, max }
+    /// A count with this limit.
+    pub fn at_most(max: u64) -> Self {
+        Self {
+            done: 0,
+            max,
+            cancelled: None,
+        }
+    }
+
+    /// A count for a read. Its limit is also exceeded once `cancelled` is set.
+    pub fn cancellable(max: u64, cancelled: Arc<AtomicBool>) -> Self {
+        Self {
+            cancelled: Some(cancelled),
+            ..Self::at_most(max)
+        }
     }
 
     /// The total so far.
-    pub(crate) fn done(&self) -> u64 {
+    pub fn done(&self) -> u64 {
         self.done
     }
 
@@ -56,9 +74,10 @@ impl Work {
     ///
     /// # Errors
     /// If the total exceeds the limit. Then the operation must not run.
-    pub(crate) fn add(&mut self, units: u64) -> Result<(), KvError> {
+    pub fn add(&mut self, units: u64) -> Result<(), KvError> {
         self.done = self.done.saturating_add(units);
-        match self.done <= self.max {
+        let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+        match self.done <= self.max && !self.cancelled.as_deref().is_some_and(is_set) {
             true => Ok(()),
             false => Err(KvError::TooManyOperations),
         }
@@ -71,7 +90,7 @@ impl Work {
 }
 
 /// Number of bytes that cost one unit.
-const BYTES_PER_UNIT: u64 = 32;
+pub const BYTES_PER_UNIT: u64 = 32;
 
 #[cfg(test)]
 mod tests;

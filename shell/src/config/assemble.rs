@@ -56,6 +56,7 @@ pub(super) fn assemble(
         max_txn_ops: settings.unsigned_32("max-txn-ops"),
         max_request_bytes: max_request_bytes(settings, warnings)?,
         max_concurrent_streams: settings.unsigned_32("max-concurrent-streams"),
+        overload: overload(settings),
         grpc_keepalive: keepalive(settings),
         socket_options: SocketOptions {
             reuse_port: settings.bool("socket-reuse-port"),
@@ -337,6 +338,16 @@ fn peer_tls(settings: &FlagValues) -> TlsConfig {
         allowed_cns: settings.list("peer-cert-allowed-cn"),
         allowed_hostnames: settings.list("peer-cert-allowed-hostname"),
         skip_client_san_verification: settings.bool("peer-skip-client-san-verification"),
+    }
+}
+
+fn overload(settings: &FlagValues) -> super::OverloadConfig {
+    let limit = |name| Some(settings.unsigned(name)).filter(|it| *it > 0);
+    super::OverloadConfig {
+        calls: limit("max-inflight-calls"),
+        streams: limit("max-open-streams"),
+        request_bytes: limit("max-inflight-request-bytes"),
+        response_bytes: limit("max-inflight-response-bytes"),
     }
 }
 

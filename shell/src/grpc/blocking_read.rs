@@ -1,48 +1,82 @@
-//! Runs expensive reads away from the connection threads, a few at a time.
+//! Runs a read where it holds up the fewest others: a multilevel feedback queue.
+//!
+//! A read is tried on the connection thread, with a low limit of work. If it exceeds that, it is tried on other threads
+//! in each of the [`READ_CLASSES`] in turn. Reads count before they collect, so a failed try costs little. Within a
+//! class the connections take turns, because each has only a few reads in the queue.
 
-use std::sync::LazyLock;
-use std::thread;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use metastore_core::api::error::KvError;
 use metastore_core::mvcc::View;
+use metastore_core::mvcc::work::Work;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tonic::Status;
 
-use super::read_cost::ReadCost;
-use super::{Context, status};
+use super::{Context, deadline, status};
+use crate::overload::{Call, READ_CLASSES, parallel_reads};
 
-/// Permits for reads of each cost, so that a limited read does not wait for unlimited ones. More reads at a time would
-/// only take the processors from each other. A read that has begun cannot be cancelled, so reads of clients that have
-/// given up must not pile up: a read that waits for a permit ends with its client.
-static PERMITS: LazyLock<[Semaphore; 2]> = LazyLock::new(|| {
-    let processors = thread::available_parallelism().map_or(1, usize::from);
-    [0, 1].map(|_| Semaphore::new(2 * processors))
-});
+/// The work that a connection thread does itself, in a fraction of a millisecond.
+pub(super) const WORK_HERE_MAX: u64 = 2048;
 
-fn permits(cost: ReadCost) -> &'static Semaphore {
-    match cost {
-        ReadCost::Limited => &PERMITS[0],
-        ReadCost::Unlimited => &PERMITS[1],
+/// The class of reads that cannot count their work in advance.
+pub(super) const LAST_CLASS: usize = READ_CLASSES.len() - 1;
+
+static PERMITS: LazyLock<[Semaphore; READ_CLASSES.len()]> =
+    LazyLock::new(|| READ_CLASSES.map(|_| Semaphore::new(parallel_reads())));
+
+/// Reads from the published view. `read` returns [`KvError::TooManyOperations`] if it exceeds the limit of its work.
+pub(super) async fn run<T: Send + 'static>(
+    context: &Context,
+    read: impl Fn(&View, &mut Work) -> Result<T, KvError> + Send + Sync + 'static,
+) -> Result<T, Status> {
+    let result = read(&context.published().view, &mut Work::at_most(WORK_HERE_MAX));
+    match result {
+        Err(KvError::TooManyOperations) => Box::pin(run_from(context, 0, read)).await,
+        result => result.map_err(|error| status::from_kv(&error)),
     }
 }
 
-/// Waits for a permit, and reads from the view that is published then.
-pub(super) async fn run<T: Send + 'static>(
+/// The same from this class on. The read ends when its client cancels the call, or at the client's deadline.
+pub(super) async fn run_from<T: Send + 'static>(
     context: &Context,
-    cost: ReadCost,
-    read: impl FnOnce(&View) -> Result<T, KvError> + Send + 'static,
+    first_class: usize,
+    read: impl Fn(&View, &mut Work) -> Result<T, KvError> + Send + Sync + 'static,
 ) -> Result<T, Status> {
-    let internal = |error: &dyn std::error::Error| Status::internal(error.to_string());
-    let permit = permits(cost).acquire().await;
-    let permit = permit.map_err(|error| internal(&error))?;
-    let view = context.published().view.clone();
-    let result = tokio::task::spawn_blocking(move || {
-        let result = read(&view);
-        drop(permit);
-        result
-    });
-    let result = result.await.map_err(|error| internal(&error))?;
-    result.map_err(|error| status::from_kv(&error))
+    let (call, read) = (Call::current(), Arc::new(read));
+    let cancelled = SetOnDrop::default();
+    let tries = async {
+        for class in first_class..=LAST_CLASS {
+            call.wait_for_read_turn(class).await;
+            let permit = PERMITS[class].acquire().await.expect("it is never closed");
+            let (view, read) = (context.published().view.clone(), Arc::clone(&read));
+            let mut work = Work::cancellable(READ_CLASSES[class], Arc::clone(&cancelled.0));
+            let result = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                read(&view, &mut work)
+            });
+            match result
+                .await
+                .map_err(|it| Status::internal(it.to_string()))?
+            {
+                Err(KvError::TooManyOperations) => {}
+                result => return result.map_err(|error| status::from_kv(&error)),
+            }
+        }
+        unreachable!("the last class has no limit")
+    };
+    let timeout = call.client_deadline().map(|at| at - Instant::now());
+    deadline::with_timeout(timeout, tries).await?
+}
+
+#[derive(Default)]
+struct SetOnDrop(Arc<AtomicBool>);
+
+impl Drop for SetOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 #[cfg(test)]
@@ -59,6 +93,28 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test]
+    async fn a_running_read_ends_when_its_client_gives_up() {
+        let published = Published::at_start(Store::new().view(), 0);
+        let (context, _calls) =
+            Context::with_published(&Arc::new(ArcSwap::from_pointee(published)));
+        let (report, reports) = channel();
+        let read = run_from(&context, 1, move |_, work| {
+            report.send("running").expect("the test waits");
+            let start = Instant::now();
+            while start.elapsed().as_secs() < 20 {
+                work.add(0)
+                    .inspect_err(|_| report.send("cancelled").expect("the test waits"))?;
+            }
+            Ok(())
+        });
+        let mut read = Box::pin(Call::alone().scope(read));
+        assert!(poll!(&mut read).is_pending());
+        assert_eq!(reports.recv(), Ok("running"));
+        drop(read);
+        assert_eq!(reports.recv(), Ok("cancelled"));
+    }
+
     #[test]
     fn reads_wait_for_a_permit_and_cancelled_ones_do_not_begin() {
         let published = Published::at_start(Store::new().view(), 0);
@@ -69,15 +125,15 @@ mod tests {
         let begun = Arc::new(AtomicUsize::new(0));
         let read = || {
             let (until, begun) = (Arc::clone(&until), Arc::clone(&begun));
-            run(&context, ReadCost::Unlimited, move |_| {
+            Call::alone().scope(run_from(&context, LAST_CLASS, move |_, _| {
                 begun.fetch_add(1, Ordering::SeqCst);
                 let _ended = until.lock().expect("nobody panics").recv();
                 Ok(())
-            })
+            }))
         };
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         runtime.expect("a runtime").block_on(async {
-            let count = permits(ReadCost::Unlimited).available_permits();
+            let count = PERMITS[LAST_CLASS].available_permits();
             let mut all = Vec::new();
             for _ in 0..count {
                 let mut reading = Box::pin(read());
@@ -89,13 +145,15 @@ mod tests {
             drop(cancelled);
             let mut waiting = Box::pin(read());
             assert!(poll!(&mut waiting).is_pending());
-            let limited = run(&context, ReadCost::Limited, |view| Ok(view.revision()));
+            let limited = Call::alone().scope(run(&context, |view, work| {
+                work.add(10_000).map(|()| view.revision())
+            }));
             assert_eq!(limited.await.expect("it has permits of its own"), 1);
             all.push(waiting);
             drop(end);
             assert!(join_all(all).await.iter().all(Result::is_ok));
             assert_eq!(begun.load(Ordering::SeqCst), count + 1);
-            assert_eq!(permits(ReadCost::Unlimited).available_permits(), count);
+            assert_eq!(PERMITS[LAST_CLASS].available_permits(), count);
         });
     }
 }

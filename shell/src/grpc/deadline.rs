@@ -22,6 +22,11 @@ pub(super) fn requested_timeout(path: &str, headers: &HeaderMap) -> Option<Durat
     if !BLOCKING_CALLS.contains(&path) {
         return None;
     }
+    client_timeout(headers)
+}
+
+/// The `grpc-timeout` of any call.
+pub(super) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     parse(text)
 }

@@ -18,13 +18,14 @@ use metastore_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use prost::Message as _;
+use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::admission::LINEARIZABLE;
 use super::concurrency::{HeldKey, Ownership, delete_key, update_value};
 use super::watch_streams::WatchStream;
 use super::{Context, status};
+use crate::overload::Call;
 
 pub(crate) struct ElectionService {
     context: Context,
@@ -110,7 +111,9 @@ impl Election for ElectionService {
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
         let leader = self.find_leader(&request.into_inner().name).await;
-        leader.map(Response::new).map_err(status::as_unknown)
+        let leader = leader.map_err(status::as_unknown)?;
+        Call::current().reserve_response(leader.encoded_len())?;
+        Ok(Response::new(leader))
     }
 
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;

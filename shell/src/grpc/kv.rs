@@ -2,25 +2,27 @@
 
 use std::pin::Pin;
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt, stream};
 use metastore_core::api::command::{Command, Request as ReplicatedRequest};
 use metastore_core::api::error::KvError;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::member::admission::{Admission, Operation};
-use metastore_core::mvcc::View;
+use metastore_core::mvcc::work::Work;
+use metastore_core::mvcc::{RangeSelection, View, is_in_key_order};
 use metastore_proto::etcdserverpb::kv_server::Kv;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+    request_op, response_op,
 };
 use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::admission::txn_of;
 use super::range_chunks::RangeChunks;
-use super::read_cost::{self, ReadCost};
 use super::yielding_stream::YieldingStream;
-use super::{Context, blocking_read, is_response_compressed, range_body, status};
+use super::{Context, blocking_read, is_response_compressed, large_response, status};
+use crate::overload::Call;
 
 pub(crate) struct KvService {
     context: Context,
@@ -30,44 +32,44 @@ pub(crate) struct KvService {
 /// other requests.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The largest response that is compressed, in bytes. That takes some milliseconds.
-const COMPRESSED_BYTES_MAX: usize = 256 << 10;
+/// The field number of `range_response` in `RangeStreamResponse`.
+const TAG_RANGE_RESPONSE: u32 = 1;
 
 impl KvService {
     pub(crate) fn new(context: Context) -> Self {
         Self { context }
     }
 
-    async fn propose(&self, request: ReplicatedRequest) -> Result<CommandResponse, Status> {
-        self.context.propose(Command::from(request)).await
+    async fn write(&self, request: ReplicatedRequest) -> Result<CommandResponse, Status> {
+        let command = Command::from(request);
+        let _reservation = self.context.admit(Operation::Command(&command))?;
+        self.context.wait_for_write_turn(&command).await?;
+        self.context.propose_admitted(command).await
     }
 
-    /// Reads from the published view: on this thread if the read is cheap, else on another one.
-    async fn read<T: Send + 'static>(
+    async fn select(&self, request: RangeRequest) -> Result<RangeSelection, Status> {
+        let select = move |view: &View, work: &mut Work| view.select_range(&request, work);
+        let mut selection = blocking_read::run(&self.context, select).await?;
+        self.context.complete(&mut selection.header);
+        Ok(selection)
+    }
+
+    async fn read_txn(
         &self,
-        cost: Option<ReadCost>,
-        read: impl FnOnce(&View) -> Result<T, KvError> + Send + 'static,
-    ) -> Result<T, Status> {
-        match cost {
-            None => read(&self.context.published().view).map_err(|e| status::from_kv(&e)),
-            Some(cost) => blocking_read::run(&self.context, cost, read).await,
+        command: Command,
+        compressed: bool,
+    ) -> Result<Response<TxnResponse>, Status> {
+        let memory_max = Call::current().response_bytes_max();
+        let select =
+            move |view: &View, work: &mut Work| view.select_txn(txn_of(&command), work, memory_max);
+        let selection = blocking_read::run(&self.context, select).await?;
+        let mut selection =
+            selection.ok_or_else(|| status::from_kv(&KvError::TooManyOperations))?;
+        self.context.complete(&mut selection.header);
+        match large_response::is_small(selection.kvs_bytes(), compressed) {
+            true => Ok(Response::new(selection.into_response())),
+            false => large_response::of_read(selection.into_message()),
         }
-    }
-
-    /// Responds to an expensive range whose values may be large.
-    async fn large_range(
-        &self,
-        cost: ReadCost,
-        request: RangeRequest,
-    ) -> Result<Response<RangeResponse>, Status> {
-        let find = move |view: &View| {
-            let (message, entries) = view.range_in_pieces(&request, range_body::PIECE_BYTES)?;
-            Ok((message, entries.encoded_len(), entries))
-        };
-        let found = blocking_read::run(&self.context, cost, find).await?;
-        let (mut message, entries_bytes, entries) = found;
-        self.context.complete(&mut message.header);
-        range_body::respond(&message, entries, entries_bytes)
     }
 }
 
@@ -80,16 +82,11 @@ impl Kv for KvService {
         let compressed = is_response_compressed(&request);
         let request = request.into_inner();
         self.context.admit_read(Operation::Range(&request)).await?;
-        let cost = read_cost::of_range(&request);
-        if let Some(cost) = cost
-            && !request.keys_only
-            && !request.count_only
-        {
-            return self.large_range(cost, request).await;
+        let selection = self.select(request).await?;
+        match large_response::is_small(selection.kvs_bytes(), compressed) {
+            true => Ok(Response::new(selection.into_response())),
+            false => large_response::of_read(selection.into_message()),
         }
-        let mut response = self.read(cost, move |view| view.range(&request)).await?;
-        self.context.complete(&mut response.header);
-        Ok(respond(response, compressed))
     }
 
     type RangeStreamStream =
@@ -103,10 +100,19 @@ impl Kv for KvService {
         self.context
             .admit_read(Operation::RangeStream(&request))
             .await?;
-        let view = self.context.published().view.clone();
-        let chunks = view
-            .range_stream(&request, CHUNK_BYTES)
-            .map_err(|e| status::from_kv(&e))?;
+        if request.count_only || !is_in_key_order(&request) {
+            // Such a stream has one chunk.
+            let message = self.select(request).await?.into_message();
+            Call::current().end_turn();
+            let response = large_response::of_read(message.nested(TAG_RANGE_RESPONSE))?;
+            return Ok(response.map(|empty| stream::iter([Ok(empty)]).boxed()));
+        }
+        let open = move |view: &View, work: &mut Work| {
+            view.range_stream(&request, CHUNK_BYTES)?.counted(work)
+        };
+        let chunks = blocking_read::run(&self.context, open).await?;
+        // A client may pause a stream while it makes other calls.
+        Call::current().end_turn();
         let responses = stream::iter(RangeChunks::new(chunks, self.context.clone()));
         let responses = YieldingStream::new(responses, chunk_bytes);
         Ok(Response::new(Box::pin(responses)))
@@ -114,10 +120,10 @@ impl Kv for KvService {
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let request = request.into_inner();
-        match self.propose(ReplicatedRequest::Put(request)).await? {
+        match self.write(ReplicatedRequest::Put(request)).await? {
             CommandResponse::Put(mut response) => {
                 self.context.complete(&mut response.header);
-                Ok(Response::new(response))
+                large_response::of_write(response, 1).await
             }
             _ => Err(status::unexpected_outcome("a put")),
         }
@@ -128,13 +134,11 @@ impl Kv for KvService {
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         let request = request.into_inner();
-        match self
-            .propose(ReplicatedRequest::DeleteRange(request))
-            .await?
-        {
+        match self.write(ReplicatedRequest::DeleteRange(request)).await? {
             CommandResponse::DeleteRange(mut response) => {
                 self.context.complete(&mut response.header);
-                Ok(Response::new(response))
+                let entries = response.prev_kvs.len();
+                large_response::of_write(response, entries).await
             }
             _ => Err(status::unexpected_outcome("a delete")),
         }
@@ -144,19 +148,17 @@ impl Kv for KvService {
         let compressed = is_response_compressed(&request);
         let command = Command::from(ReplicatedRequest::Txn(request.into_inner()));
         let (admission, _reservation) = self.context.admit(Operation::Command(&command))?;
+        Call::current().reserve_request(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
         if admission != Admission::Propose {
             self.context.prepare_read(admission).await?;
-            let cost = read_cost::of_txn(txn_of(&command));
-            let read = move |view: &View| view.txn_read_only(txn_of(&command));
-            let mut response = self.read(cost, read).await?;
-            self.context.complete(&mut response.header);
-            return Ok(respond(response, compressed));
+            return self.read_txn(command, compressed).await;
         }
-        self.context.reject_expensive_txn(&command).await?;
+        self.context.wait_for_write_turn(&command).await?;
         match self.context.propose_admitted(command).await? {
             CommandResponse::Txn(mut response) => {
                 self.context.complete(&mut response.header);
-                Ok(respond(response, compressed))
+                let entries = entries(&response);
+                large_response::of_write(response, entries).await
             }
             CommandResponse::TxnWithoutResponse { .. } => Err(status::response_too_large()),
             _ => Err(status::unexpected_outcome("a transaction")),
@@ -168,7 +170,7 @@ impl Kv for KvService {
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
         let request = ReplicatedRequest::Compact(request.into_inner());
-        match self.propose(request).await? {
+        match self.context.propose(request.into()).await? {
             CommandResponse::Compact { mut response, .. } => {
                 self.context.complete(&mut response.header);
                 Ok(Response::new(response))
@@ -178,14 +180,27 @@ impl Kv for KvService {
     }
 }
 
-/// A response to send. A large one is not compressed, because that would hold up all other clients of the thread.
-fn respond<T: Message>(response: T, compressed: bool) -> Response<T> {
-    let too_large = compressed && response.encoded_len() > COMPRESSED_BYTES_MAX;
-    let mut response = Response::new(response);
-    if too_large {
-        response.disable_compression();
-    }
-    response
+/// The memory of a decoded transaction beyond its bytes. An operation of a few bytes takes more than a hundred.
+fn decoded_bytes(request: &TxnRequest) -> usize {
+    let operations = request.success.iter().chain(&request.failure);
+    let operations = operations.map(|operation| match &operation.request {
+        Some(request_op::Request::RequestTxn(nested)) => {
+            size_of_val(operation) + decoded_bytes(nested)
+        }
+        _ => size_of_val(operation),
+    });
+    size_of_val(request.compare.as_slice()) + operations.sum::<usize>()
+}
+
+/// The number of records that the ranges and deletes of a transaction return.
+fn entries(response: &TxnResponse) -> usize {
+    let entries = response.responses.iter().map(|it| match &it.response {
+        Some(response_op::Response::ResponseRange(range)) => range.kvs.len(),
+        Some(response_op::Response::ResponseDeleteRange(delete)) => delete.prev_kvs.len(),
+        Some(response_op::Response::ResponseTxn(nested)) => entries(nested),
+        _ => 1,
+    });
+    entries.sum()
 }
 
 fn chunk_bytes(chunk: &Result<RangeStreamResponse, Status>) -> usize {

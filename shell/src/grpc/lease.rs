@@ -7,16 +7,19 @@ use futures_util::{Stream, StreamExt};
 use metastore_core::api::command::{Command, Request as ReplicatedRequest};
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
 use metastore_core::api::response::CommandResponse;
+use metastore_core::mvcc::work::BYTES_PER_UNIT;
 use metastore_proto::etcdserverpb::lease_server::Lease;
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use prost::Message;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::until_stopped::until_stopped;
-use super::{Context, status};
+use super::{Context, blocking_read, large_response, status};
+use crate::overload::Call;
 
 pub(crate) struct LeaseService {
     context: Context,
@@ -88,38 +91,47 @@ impl Lease for LeaseService {
         let LeaseResponse::TimeToLive(status) = lease_request(&self.context, query).await? else {
             return Err(status::unexpected_outcome("a time-to-live request"));
         };
-        let header = self.context.current_header();
-        let response = status.map_or_else(
-            || LeaseTimeToLiveResponse {
-                ttl: -1,
-                ..LeaseTimeToLiveResponse::default()
-            },
-            |status| LeaseTimeToLiveResponse {
-                ttl: status.remaining_seconds,
-                granted_ttl: status.ttl_seconds,
-                keys: status.keys.iter().map(<[u8]>::to_vec).collect(),
-                ..LeaseTimeToLiveResponse::default()
-            },
-        );
-        Ok(Response::new(LeaseTimeToLiveResponse {
-            header: Some(header),
+        let mut response = LeaseTimeToLiveResponse {
+            header: Some(self.context.current_header()),
             id,
-            ..response
-        }))
+            ttl: -1,
+            ..LeaseTimeToLiveResponse::default()
+        };
+        let Some(status) = status else {
+            return Ok(Response::new(response));
+        };
+        (response.ttl, response.granted_ttl) = (status.remaining_seconds, status.ttl_seconds);
+        if status.keys.is_empty() {
+            return Ok(Response::new(response));
+        }
+        let encoded = blocking_read::run(&self.context, move |_, work| {
+            for key in status.keys.iter() {
+                work.add(1 + key.len() as u64 / BYTES_PER_UNIT)?;
+            }
+            let keys = status.keys.iter().map(<[u8]>::to_vec).collect();
+            Ok(LeaseTimeToLiveResponse { keys, ..response }.encode_to_vec())
+        });
+        large_response::of_read(encoded.await?.into())
     }
 
     async fn lease_leases(
         &self,
         _: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
+        // The member makes the list.
+        Call::current().wait_for_read_turn(0).await;
         let LeaseResponse::List(ids) = lease_request(&self.context, LeaseRequestKind::List).await?
         else {
             return Err(status::unexpected_outcome("a list of leases"));
         };
-        Ok(Response::new(LeaseLeasesResponse {
-            header: Some(self.context.current_header()),
-            leases: ids.iter().map(|id| LeaseStatus { id: *id }).collect(),
-        }))
+        Call::current().reserve_response(size_of_val(&*ids))?;
+        let header = Some(self.context.current_header());
+        let encoded = blocking_read::run(&self.context, move |_, work| {
+            work.add(ids.len() as u64)?;
+            let leases = ids.iter().map(|id| LeaseStatus { id: *id }).collect();
+            Ok(LeaseLeasesResponse { header, leases }.encode_to_vec())
+        });
+        large_response::of_read(encoded.await?.into())
     }
 }
 

@@ -15,7 +15,6 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::read_cost::ReadCost;
 use super::{Context, blocking_read, status};
 use crate::config;
 
@@ -127,7 +126,7 @@ impl Maintenance for MaintenanceService {
         let revision = request.into_inner().revision;
         let hashes = self.context.compaction_hashes.clone();
         // It reads the whole store. The hashes of a compaction are recorded before its view can be read.
-        let hash = move |view: &View| match hashes.get(revision) {
+        let hash = move |view: &View, _: &mut _| match hashes.get(revision) {
             None => view.hash_kv(revision),
             Some(recorded) => Ok(HashKvResponse {
                 header: Some(ResponseHeader {
@@ -137,7 +136,7 @@ impl Maintenance for MaintenanceService {
                 ..recorded
             }),
         };
-        let hashed = blocking_read::run(&self.context, ReadCost::Unlimited, hash);
+        let hashed = blocking_read::run_from(&self.context, blocking_read::LAST_CLASS, hash);
         let mut response = hashed.await?;
         self.context.complete(&mut response.header);
         Ok(Response::new(response))

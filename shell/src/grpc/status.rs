@@ -7,6 +7,22 @@ use metastore_core::api::error::RequestError;
 use metastore_core::api::error::TransferError;
 use tonic::{Code, Status};
 
+use crate::overload::Overloaded;
+
+impl From<Overloaded> for Status {
+    fn from(_: Overloaded) -> Self {
+        from_request_error(&RequestError::TooManyRequests)
+    }
+}
+
+/// The response is longer than etcd lets a gRPC message be.
+pub(crate) fn message_too_large(bytes: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "grpc: trying to send message larger than max ({bytes} vs. {})",
+        i32::MAX
+    ))
+}
+
 /// The request that would be proposed exceeds `--max-request-bytes`.
 pub(crate) fn request_too_large() -> Status {
     Status::invalid_argument("etcdserver: request is too large")

@@ -2,13 +2,7 @@
 //! and more. It gives a success an empty text, while tonic leaves the text out. The protocol allows both, but some
 //! clients compare the text without decoding it, or wait for both headers.
 
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
-
 use http::header::{HeaderMap, HeaderName, HeaderValue};
-use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
-use tonic::Status;
-use tonic::body::Body;
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
@@ -64,38 +58,10 @@ fn is_plain(byte: u8) -> bool {
     matches!(byte, b' '..=b'~') && byte != b'%'
 }
 
-/// The body of every response. It encodes the status in the trailers.
-pub(crate) struct ResponseBody(pub(crate) Body);
-
-impl HttpBody for ResponseBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        pin!(&mut self.get_mut().0)
-            .poll_frame(cx)
-            .map_ok(|mut frame| {
-                if let Some(trailers) = frame.trailers_mut() {
-                    encode_status(trailers);
-                }
-                frame
-            })
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tonic::Status;
+
     use super::*;
 
     fn encoded(status: &Status) -> HeaderMap {

@@ -5,7 +5,6 @@ use std::task::{Context as TaskContext, Poll, ready};
 
 use futures_util::Stream;
 use http::Request as HttpRequest;
-use hyper::body::Incoming;
 use metastore_core::watch::{Response as HubResponse, StreamsEnded};
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchRequest};
@@ -16,6 +15,7 @@ use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::request_body::RequestBody;
 use super::watch_streams::WatchStream;
 use super::yielding_stream::YieldingStream;
 use super::{Context, status};
@@ -38,7 +38,7 @@ impl WatchService {
         }
     }
 
-    pub(crate) async fn call(&self, request: HttpRequest<Incoming>) -> http::Response<Body> {
+    pub(crate) async fn call(&self, request: HttpRequest<RequestBody>) -> http::Response<Body> {
         if request.uri().path() != METHOD {
             return Status::unimplemented("").into_http();
         }

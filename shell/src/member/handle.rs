@@ -13,7 +13,7 @@ use metastore_core::api::response::{ClientResponse, CommandResponse, MemberInfo}
 use metastore_core::raft::PeerMessage;
 use metastore_core::state::published::Published;
 
-use super::pending_calls::{PendingCall, Token};
+use super::pending_calls::{MemberResponse, PendingCall, Token};
 use super::queue::{CallQueue, QueueError};
 
 /// A call to the member thread.
@@ -137,11 +137,14 @@ impl MemberHandle {
         self.queue.receive_count()
     }
 
-    fn call(&self, request: ClientRequest) -> Result<PendingCall, RequestError> {
+    fn call(
+        &self,
+        request: ClientRequest,
+    ) -> Result<impl Future<Output = MemberResponse>, RequestError> {
         let pending = PendingCall::new();
         let call = MemberCall::Request(pending.token(), request);
         match self.queue.try_send(call) {
-            Ok(()) => Ok(pending),
+            Ok(()) => Ok(pending.response()),
             Err(error) => {
                 pending.cancel();
                 Err(match error {

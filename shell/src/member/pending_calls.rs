@@ -17,6 +17,7 @@ use metastore_core::api::response::ClientResponse;
 use slab::Slab;
 
 use super::handle::MemberHandle;
+use crate::overload::Call;
 
 /// The response to a call.
 pub(crate) type MemberResponse = Result<ClientResponse, RequestError>;
@@ -102,7 +103,10 @@ enum CallState {
     /// The member thread has stalled, and the handler has not been polled since.
     TimedOut,
     /// The handler was dropped. The slot is kept until the response comes, so that no other call gets that response.
-    Abandoned,
+    /// The client's call counts until then.
+    Abandoned {
+        _call: Option<Arc<Call>>,
+    },
 }
 
 thread_local! {
@@ -194,7 +198,7 @@ impl PendingCalls {
         match std::mem::replace(&mut self.slots[slot], CallState::Responded(response)) {
             CallState::Waiting { waker, .. } => waker,
             CallState::TimedOut => None,
-            CallState::Abandoned => {
+            CallState::Abandoned { .. } => {
                 self.slots.remove(slot);
                 None
             }
@@ -209,6 +213,7 @@ impl PendingCalls {
 pub(crate) struct PendingCall {
     slot: usize,
     token: Token,
+    call: Option<Arc<Call>>,
 }
 
 impl PendingCall {
@@ -223,6 +228,7 @@ impl PendingCall {
             Self {
                 slot,
                 token: Token::new(pending.thread, slot),
+                call: Call::try_current(),
             }
         })
     }
@@ -230,6 +236,15 @@ impl PendingCall {
     /// The token that the response must carry.
     pub(crate) fn token(&self) -> Token {
         self.token
+    }
+
+    /// Waits for the response. The request timeout counts from the arrival of the client's call.
+    pub(crate) async fn response(self) -> MemberResponse {
+        let Some(deadline) = self.call.as_ref().and_then(|it| it.deadline_if_delayed()) else {
+            return self.await;
+        };
+        let response = Box::pin(tokio::time::timeout_at(deadline, self)).await;
+        response.unwrap_or(Err(RequestError::TimedOut))
     }
 
     /// Frees the slot of a call that was never queued.
@@ -244,7 +259,7 @@ impl Future for PendingCall {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         PENDING.with_borrow_mut(|pending| {
             let state = &mut pending.slots[self.slot];
-            match std::mem::replace(state, CallState::Abandoned) {
+            match std::mem::replace(state, CallState::Abandoned { _call: None }) {
                 CallState::Responded(response) => {
                     *state = CallState::Finished;
                     Poll::Ready(response)
@@ -255,7 +270,7 @@ impl Future for PendingCall {
                     Poll::Pending
                 }
                 CallState::TimedOut => Poll::Ready(Err(RequestError::TimedOut)),
-                CallState::Finished | CallState::Abandoned => {
+                CallState::Finished | CallState::Abandoned { .. } => {
                     unreachable!("a call that has ended is not polled")
                 }
             }
@@ -267,7 +282,11 @@ impl Drop for PendingCall {
     fn drop(&mut self) {
         PENDING.with_borrow_mut(|pending| match pending.slots[self.slot] {
             CallState::Responded(_) | CallState::Finished => drop(pending.slots.remove(self.slot)),
-            _ => pending.slots[self.slot] = CallState::Abandoned,
+            _ => {
+                pending.slots[self.slot] = CallState::Abandoned {
+                    _call: self.call.take(),
+                }
+            }
         });
     }
 }

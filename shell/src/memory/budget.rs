@@ -55,7 +55,7 @@ impl MemoryBudget {
         }
     }
 
-    fn unlimited() -> Self {
+    pub(crate) fn unlimited() -> Self {
         Self {
             state_bytes: None,
             log_bytes: LOG_BYTES_MAX,

@@ -8,22 +8,24 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use http::{Request, Response, header};
+use http::{Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
+use tonic::Status;
 use tonic::body::Body;
 
 use crate::cluster::auto_promote;
-use crate::grpc::{Context, ResponseBody, Services, watch_streams};
+use crate::grpc::{Context, ResponseBody, Services, admit_call, watch_streams};
 use crate::http as http_endpoints;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::pending_calls::{self, ResponseQueue};
 use crate::member::view_feed::ViewFeed;
+use crate::overload::{Budgets, Call, ConnectionLoad, Overloaded};
 use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::listeners::{Listener, Protocols};
 use crate::transport::preface::PREFACE_TIMEOUT;
@@ -31,8 +33,11 @@ use crate::transport::socket::{self, DetachedStream};
 use crate::transport::write_buffer::BufferedSocket;
 
 /// The options of each connection.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct ConnectionOptions {
+    pub(super) budgets: Budgets,
+    /// Listeners for the health check have their own, so that they answer while clients overload the server.
+    pub(super) health_budgets: Budgets,
     /// HTTP/2 streams that one connection may have open.
     pub(super) streams_max: u32,
     /// A connection that is silent for so long is pinged.
@@ -71,6 +76,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The flow-control window of a stream, in bytes. The largest request fits, so it never waits for an update.
 const WINDOW_BYTES: u32 = 2 << 20;
+
+/// A stream produces no more messages while so many bytes of it wait to be written.
+const STREAM_BUFFER_BYTES: usize = 128 << 10;
 
 /// How long a client of the health check may take for a request, or between two.
 const HEALTH_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -309,11 +317,22 @@ async fn serve(
         Ok(socket) => BufferedSocket::new(socket),
         Err(error) => return tracing::debug!(error = %error, "a connection ended before it began"),
     };
-    let service = service_fn(move |request| {
-        respond(protocols, services.clone(), Arc::clone(&context), request)
+    let load = ConnectionLoad::new(match protocols {
+        Protocols::HealthOnly => &options.health_budgets,
+        _ => &options.budgets,
+    });
+    let service = service_fn(|request| {
+        let call = admit_call(&load, &request);
+        respond(
+            protocols,
+            services.clone(),
+            Arc::clone(&context),
+            call,
+            request,
+        )
     });
     let builder = http_server(protocols, &options);
-    let connection = builder.serve_connection(socket.clone(), service);
+    let connection = builder.serve_connection(TokioIo::new(socket.clone()), service);
     tokio::pin!(connection);
     let serving = async {
         tokio::select! {
@@ -322,13 +341,17 @@ async fn serve(
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
+            () = load.stalled() => {
+                tracing::warn!("closing a connection whose client does not read its responses");
+                Ok(())
+            }
             () = preface_timed_out(&socket) => {
                 tracing::debug!("closing a connection on which nobody spoke");
                 Ok(())
             }
         }
     };
-    let ended = socket.clone().drive(serving).await;
+    let ended = socket.clone().drive(serving, || load.take_written()).await;
     drop(permit);
     if let Err(error) = ended {
         tracing::debug!(error = %error, "a connection broke");
@@ -344,6 +367,7 @@ fn http_server(protocols: Protocols, options: &ConnectionOptions) -> auto::Build
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES * 4)
         .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
+        .max_send_buf_size(STREAM_BUFFER_BYTES)
         .max_header_list_size(METADATA_BYTES_MAX)
         .keep_alive_interval(options.keepalive_interval)
         .keep_alive_timeout(options.keepalive_timeout);
@@ -372,26 +396,32 @@ async fn respond(
     protocols: Protocols,
     services: Services,
     context: Arc<Context>,
+    call: Result<Arc<Call>, Overloaded>,
     request: Request<Incoming>,
 ) -> Result<Response<ResponseBody>, Infallible> {
     let grpc = request
         .headers()
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    Ok(match (grpc, protocols) {
-        (true, Protocols::All | Protocols::GrpcOnly) => services.call(request).await,
-        (false, Protocols::All | Protocols::HttpOnly) => {
-            let response = http_endpoints::serve(&context, &request).await;
-            response.map(ResponseBody)
+    let response = match (&call, grpc, protocols) {
+        (Err(Overloaded), true, _) => Status::from(Overloaded).into_http(),
+        (Err(Overloaded), false, _) => without_body(StatusCode::TOO_MANY_REQUESTS),
+        (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => {
+            services.call(call, request).await
         }
-        (false, Protocols::HealthOnly) => {
-            let response = http_endpoints::serve_health(&context, &request).await;
-            response.map(ResponseBody)
+        (Ok(_), false, Protocols::All | Protocols::HttpOnly) => {
+            http_endpoints::serve(&context, &request).await
         }
-        _ => {
-            let mut response = Response::new(ResponseBody(Body::empty()));
-            *response.status_mut() = http::StatusCode::NOT_FOUND;
-            response
+        (Ok(_), false, Protocols::HealthOnly) => {
+            http_endpoints::serve_health(&context, &request).await
         }
-    })
+        _ => without_body(StatusCode::NOT_FOUND),
+    };
+    Ok(ResponseBody::wrap(response, call.ok()))
+}
+
+fn without_body(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
 }

@@ -15,6 +15,8 @@ use crate::config::{AutoCompaction, Config, Url};
 use crate::disk::data_dir::MemberIdentity;
 use crate::disk::wal_file::WalOptions;
 use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits};
+use crate::memory::MemoryBudget;
+use crate::overload::{Budgets, LoadLimits};
 use crate::peers::LocalMember;
 
 /// Bytes of new log after which a checkpoint is written, so that a restart has little to replay.
@@ -127,12 +129,33 @@ fn request_timeout(config: &Config) -> Duration {
     REQUEST_TIMEOUT + 2 * config.election_timeout
 }
 
-pub(super) fn connection_options(config: &Config) -> ConnectionOptions {
+pub(super) fn connection_options(config: &Config, memory: MemoryBudget) -> ConnectionOptions {
+    let limits = load_limits(config, memory);
     ConnectionOptions {
+        budgets: Budgets::new(limits),
+        health_budgets: Budgets::new(limits),
         streams_max: config.max_concurrent_streams,
         keepalive_interval: config.grpc_keepalive.interval,
         keepalive_timeout: config.grpc_keepalive.timeout.unwrap_or(FOREVER),
         stall_timeout: request_timeout(config) + Duration::from_secs(1),
+    }
+}
+
+/// What is not set follows the memory: all calls together may take about as much as the state.
+fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
+    const GIB: u64 = 1 << 30;
+    let available = memory.state_bytes.unwrap_or(GIB).clamp(GIB / 16, GIB);
+    let or = |set: Option<u64>, default: u64| set.unwrap_or(default * available / GIB);
+    let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX / 4);
+    let message_max = u64::from(config.max_request_bytes) + MESSAGE_OVERHEAD_BYTES;
+    let set = config.overload;
+    LoadLimits {
+        calls: size(or(set.calls, 8192).max(2)),
+        streams: size(or(set.streams, 32_768).max(2)),
+        // One connection gets half, and the largest request has to fit when it is decoded.
+        request_bytes: size(or(set.request_bytes, 256 << 20).max(4 * message_max)),
+        response_bytes: size(or(set.response_bytes, 256 << 20)),
+        request_timeout: request_timeout(config),
     }
 }
 
@@ -219,7 +242,7 @@ mod tests {
         assert_eq!(limits.election_timeout, time(250));
         assert!(limits.auto_promote_learners);
 
-        let connections = connection_options(&config);
+        let connections = connection_options(&config, MemoryBudget::unlimited());
         assert_eq!(connections.streams_max, 9);
         assert_eq!(connections.stall_timeout, time(5_000 + 2 * 250 + 1_000));
         assert_eq!(connections.keepalive_interval, Some(time(8_000)));
@@ -235,7 +258,7 @@ mod tests {
         let config = config_of(
             "--grpc-keepalive-interval=2562047h --grpc-keepalive-timeout=0 --auto-compaction-retention=5124095576030431",
         );
-        let connections = connection_options(&config);
+        let connections = connection_options(&config, MemoryBudget::unlimited());
         let AutoCompaction::Periodic(kept) = settings(&config, 1).auto_compaction else {
             panic!("the retention is a time");
         };

@@ -7,9 +7,9 @@ use std::time::Duration;
 pub(crate) const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What an HTTP/2 connection begins with, before its first frame.
-const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-const FRAME_HEADER_BYTES: usize = 9;
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
 
 /// Reads the first bytes of a connection: the preface and a frame header of HTTP/2, or the head of an HTTP/1 request.
 #[derive(Debug)]

@@ -3,16 +3,19 @@
 //! The HTTP/2 layer flushes after every response of a few hundred bytes. Each flush costs a system call, a TCP segment
 //! and a wake-up of the client. Here its writes and flushes go to a buffer, and the buffer goes to the socket when the
 //! connection can do no more for now.
+//!
+//! The socket also ends the turn of a connection that has read or written enough, so that the others get theirs.
 
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
-use hyper::rt::{Read, ReadBuf, ReadBufCursor, Write};
-use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::frames::{Flood, FrameCounter};
 use super::preface::PrefaceDetector;
 use super::socket::Stream;
 
@@ -24,34 +27,71 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 pub(crate) struct BufferedSocket(Arc<Mutex<SocketState>>);
 
 struct SocketState {
-    io: TokioIo<Stream>,
+    io: Stream,
     /// Sees what is read, until the preface is complete.
     preface: PrefaceDetector,
+    frames: FrameCounter,
+    turn: Turn,
+    /// Calls that were read since the socket last took bytes.
+    calls_while_blocked: usize,
     buffer: Vec<u8>,
     /// How much of the buffer is written to the socket.
     written: usize,
 }
 
-/// Bytes that are read at once until the preface is complete.
-const PREFACE_READ_BYTES: usize = 1024;
+/// What a connection has done in one poll.
+#[derive(Default)]
+struct Turn {
+    read_bytes: usize,
+    calls: usize,
+    /// It could have done more.
+    is_cut_short: bool,
+    /// It has stopped reading until the client does.
+    waits_for_client: bool,
+}
+
+/// Bytes that are read at once beyond the present frame. A call can be as short as some twenty bytes.
+const READ_BYTES: usize = 4 << 10;
+
+/// A connection reads no more in a turn after so many calls or bytes.
+const TURN_CALLS: usize = 32;
+const TURN_READ_BYTES: usize = 64 << 10;
+
+/// Calls that are read from a client that reads nothing.
+const BLOCKED_CALLS_MAX: usize = 256;
 
 impl BufferedSocket {
     pub(crate) fn new(stream: Stream) -> Self {
         Self(Arc::new(Mutex::new(SocketState {
-            io: TokioIo::new(stream),
+            io: stream,
+            frames: FrameCounter::new(Instant::now()),
+            turn: Turn::default(),
+            calls_while_blocked: 0,
             preface: PrefaceDetector::new(),
             buffer: Vec::new(),
             written: 0,
         })))
     }
 
-    /// Runs a connection that uses this socket, and writes the buffer after each poll.
-    pub(crate) async fn drive<T>(self, connection: impl Future<Output = T>) -> T {
+    /// Runs a connection that uses this socket, and writes the buffer after each poll. `take_written` returns the
+    /// number of pieces of responses that the poll has written.
+    pub(crate) async fn drive<T>(
+        self,
+        connection: impl Future<Output = T>,
+        take_written: impl Fn() -> u32,
+    ) -> T {
         let mut connection = pin!(connection);
         poll_fn(|cx| {
             let result = connection.as_mut().poll(cx);
+            let mut socket = self.lock();
             // An error returns at the next read or write of the connection, which ends it.
-            let _ = self.lock().write_out(cx);
+            let _ = socket.write_out(cx);
+            socket.frames.allow_pings(take_written());
+            let turn = std::mem::take(&mut socket.turn);
+            if turn.is_cut_short || turn.waits_for_client && !socket.is_blocked() {
+                // Unlike a plain wake-up, this lets the runtime look at the other sockets first.
+                let _ = pin!(tokio::task::yield_now()).poll(cx);
+            }
             result
         })
         .await
@@ -72,9 +112,18 @@ impl SocketState {
         self.buffer.len() - self.written
     }
 
+    /// Whether the client sends calls and reads nothing. Even rejections take memory until they are written.
+    fn is_blocked(&self) -> bool {
+        self.unwritten() >= BUFFER_BYTES_MAX && self.calls_while_blocked >= BLOCKED_CALLS_MAX
+    }
+
     /// Writes as much of the buffer as the socket takes.
     fn write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let result = self.write_buffer(cx);
+        if let Poll::Ready(Err(_)) = result {
+            // The next read finds the error, too.
+            self.calls_while_blocked = 0;
+        }
         self.drop_written();
         result
     }
@@ -87,6 +136,7 @@ impl SocketState {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.written += written;
+            self.calls_while_blocked = 0;
         }
         Poll::Ready(Ok(()))
     }
@@ -105,36 +155,53 @@ impl SocketState {
         }
     }
 
-    /// Waits for the socket if the buffer is full.
+    /// Waits for the next turn or for the socket if the buffer is full.
     fn poll_space(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.unwritten() < BUFFER_BYTES_MAX {
             return Poll::Ready(Ok(()));
         }
-        self.write_out(cx)
+        ready!(self.write_out(cx))?;
+        self.turn.is_cut_short = true;
+        Poll::Pending
     }
 }
 
-impl Read for BufferedSocket {
+impl AsyncRead for BufferedSocket {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        mut buf: ReadBufCursor<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut socket = self.lock();
-        if socket.preface.is_complete() {
-            return Pin::new(&mut socket.io).poll_read(cx, buf);
+        if socket.is_blocked() {
+            socket.turn.waits_for_client = true;
+            return Poll::Pending;
         }
-        let mut bytes = [0; PREFACE_READ_BYTES];
-        let room = buf.remaining().min(PREFACE_READ_BYTES);
-        let mut read = ReadBuf::new(&mut bytes[..room]);
-        ready!(Pin::new(&mut socket.io).poll_read(cx, read.unfilled()))?;
-        socket.preface.push(read.filled());
-        buf.put_slice(read.filled());
+        if socket.turn.calls >= TURN_CALLS || socket.turn.read_bytes >= TURN_READ_BYTES {
+            socket.turn.is_cut_short = true;
+            return Poll::Pending;
+        }
+        let room = buf
+            .remaining()
+            .min(socket.frames.payload_left() + READ_BYTES);
+        let mut read = ReadBuf::new(buf.initialize_unfilled_to(room));
+        ready!(Pin::new(&mut socket.io).poll_read(cx, &mut read))?;
+        let (bytes, count) = (read.filled(), read.filled().len());
+        if !socket.preface.is_complete() {
+            socket.preface.push(bytes);
+        }
+        let calls = socket.frames.push(bytes, Instant::now).map_err(|Flood| {
+            io::Error::other("the client sends PING or SETTINGS frames without end")
+        })?;
+        socket.turn.calls += calls;
+        socket.turn.read_bytes += count;
+        socket.calls_while_blocked += calls;
+        buf.advance(count);
         Poll::Ready(Ok(()))
     }
 }
 
-impl Write for BufferedSocket {
+impl AsyncWrite for BufferedSocket {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -215,7 +282,7 @@ mod tests {
         )
         .await;
         assert!(early.is_err());
-        socket.clone().drive(async {}).await;
+        socket.clone().drive(async {}, || 0).await;
         client.read_exact(&mut bytes).await.expect("the bytes");
         assert_eq!(&bytes, b"buffered");
     }
@@ -232,7 +299,7 @@ mod tests {
         });
         socket
             .clone()
-            .drive(async { write(&mut socket, &sent).await })
+            .drive(async { write(&mut socket, &sent).await }, || 0)
             .await;
         poll_fn(|cx| Pin::new(&mut socket).poll_shutdown(cx))
             .await

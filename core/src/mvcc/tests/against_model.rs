@@ -220,21 +220,15 @@ fn merged(chunks: Vec<RangeResponse>) -> RangeResponse {
     }
 }
 
-/// Reads a range as a whole and, if possible, in pieces.
+/// Reads a range as a whole and in pieces.
 fn read_both_ways(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
     let response = view.range(range);
-    if !range.keys_only && !range.count_only {
-        assert_eq!(in_pieces(view, range), response);
-    }
+    assert_eq!(in_pieces(view, range), response);
     response
 }
 
 /// Decodes a range from its pieces, as a client does.
 fn in_pieces(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
-    let (message, entries) = view.range_in_pieces(range, 12)?;
-    let length = message.encoded_len() + entries.encoded_len();
-    let mut bytes = message.encode_to_vec();
-    bytes.extend(entries.flatten());
-    assert_eq!(bytes.len(), length, "the encoded length is correct");
-    Ok(RangeResponse::decode(&*bytes).expect("a message"))
+    let selection = view.select_range(range, &mut crate::mvcc::work::Work::unbounded())?;
+    Ok(RangeResponse::decode(selection.into_message()).expect("a message"))
 }

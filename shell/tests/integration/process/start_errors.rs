@@ -160,7 +160,16 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
     let differing = listed
         .iter()
         .filter(|flag| takes(&etcd, flag) != takes(&metastore, flag));
-    assert_eq!(differing.collect::<Vec<_>>(), ["auto-promote-learners"]);
+    assert_eq!(
+        differing.collect::<Vec<_>>(),
+        [
+            "auto-promote-learners",
+            "max-inflight-calls",
+            "max-inflight-request-bytes",
+            "max-inflight-response-bytes",
+            "max-open-streams"
+        ]
+    );
 }
 
 #[test]

@@ -1,0 +1,147 @@
+//! A protobuf message that is encoded while it is read.
+//!
+//! It points to the records of the store. Small ones are copied a few kilobytes at a time, large keys and values never.
+//! So a response needs 16 bytes for each record, however large the records are and however slowly its client reads.
+
+use std::collections::VecDeque;
+use std::vec;
+
+use bytes::{Buf, Bytes};
+
+use super::encoding::{Fields, encode_field_head};
+use super::record::Record;
+
+/// Bytes that are encoded at a time. Longer keys and values are not copied.
+const PIECE_BYTES: usize = 4 << 10;
+
+/// The field number of `kvs` in `RangeResponse`.
+const TAG_KVS: u32 = 2;
+
+/// The bytes of a message, to be read through [`Buf`].
+#[derive(Clone, Debug, Default)]
+pub struct LazyMessage {
+    /// No part is empty, and the first one is encoded.
+    parts: VecDeque<Part>,
+    remaining: usize,
+}
+
+#[derive(Clone, Debug)]
+enum Part {
+    Encoded(Bytes),
+    Records(vec::IntoIter<Record>, Fields),
+}
+
+impl LazyMessage {
+    /// Puts encoded bytes before the message.
+    pub fn prepend(&mut self, bytes: Vec<u8>) {
+        self.remaining += bytes.len();
+        if !bytes.is_empty() {
+            self.parts.push_front(Part::Encoded(bytes.into()));
+        }
+    }
+
+    /// A message whose only field has this number and holds this message.
+    pub fn nested(mut self, tag: u32) -> Self {
+        let mut head = Vec::new();
+        encode_field_head(tag, self.remaining, &mut head);
+        self.prepend(head);
+        self
+    }
+
+    /// The memory for the unread bytes, without the records themselves.
+    pub fn memory_bytes(&self) -> usize {
+        let bytes = self.parts.iter().map(|part| match part {
+            Part::Encoded(bytes) => bytes.len(),
+            Part::Records(records, _) => size_of_val(records.as_slice()),
+        });
+        bytes.sum::<usize>() + self.parts.len() * size_of::<Part>()
+    }
+
+    /// Appends the fields of another message.
+    pub(super) fn append(&mut self, mut other: Self) {
+        self.remaining += other.remaining;
+        self.parts.append(&mut other.parts);
+    }
+
+    /// Appends the `kvs` of a range, which have `len` bytes when encoded.
+    pub(super) fn append_records(&mut self, records: Vec<Record>, fields: Fields, len: usize) {
+        self.remaining += len;
+        if !records.is_empty() {
+            self.parts
+                .push_back(Part::Records(records.into_iter(), fields));
+            self.encode_first();
+        }
+    }
+
+    /// Encodes the next piece if the first part is not encoded.
+    fn encode_first(&mut self) {
+        let Some(Part::Records(records, fields)) = self.parts.front_mut() else {
+            return;
+        };
+        let mut pieces: Vec<Bytes> = Vec::new();
+        let mut bytes = Vec::with_capacity(self.remaining.min(PIECE_BYTES + PIECE_BYTES / 4));
+        while bytes.len() < PIECE_BYTES
+            && pieces.is_empty()
+            && let Some(record) = records.next()
+        {
+            fields.encode(TAG_KVS, &record, &mut bytes, |content, bytes| {
+                if content.len() <= PIECE_BYTES {
+                    return bytes.extend_from_slice(content);
+                }
+                pieces.push(std::mem::take(bytes).into());
+                pieces.push(record.share().slice_ref(content));
+            });
+        }
+        if records.len() == 0 {
+            self.parts.pop_front();
+        }
+        for piece in pieces.into_iter().chain([bytes.into()]).rev() {
+            if !piece.is_empty() {
+                self.parts.push_front(Part::Encoded(piece));
+            }
+        }
+    }
+}
+
+impl From<Vec<u8>> for LazyMessage {
+    fn from(encoded: Vec<u8>) -> Self {
+        let mut message = Self::default();
+        message.prepend(encoded);
+        message
+    }
+}
+
+impl Buf for LazyMessage {
+    fn remaining(&self) -> usize {
+        self.remaining
+    }
+
+    fn chunk(&self) -> &[u8] {
+        match self.parts.front() {
+            Some(Part::Encoded(bytes)) => bytes,
+            Some(Part::Records(..)) => unreachable!("the first part is encoded"),
+            None => &[],
+        }
+    }
+
+    fn advance(&mut self, mut count: usize) {
+        while count > 0 {
+            let Some(Part::Encoded(bytes)) = self.parts.front_mut() else {
+                panic!("advanced beyond the end of the message");
+            };
+            let step = count.min(bytes.len());
+            bytes.advance(step);
+            count -= step;
+            self.remaining -= step;
+            if bytes.is_empty() {
+                self.parts.pop_front();
+                self.encode_first();
+            }
+        }
+        assert_eq!(
+            self.remaining == 0,
+            self.parts.is_empty(),
+            "the announced length is the real one"
+        );
+    }
+}

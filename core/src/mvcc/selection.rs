@@ -1,0 +1,198 @@
+//! Selection: the records that answer a read, before any of them is copied.
+//!
+//! The cost of a read is counted before its records are collected. So a caller can try a read with a low limit, and
+//! repeat it elsewhere if it is expensive.
+
+use metastore_proto::etcdserverpb::response_op::Response;
+use metastore_proto::etcdserverpb::{
+    RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+};
+use prost::Message;
+
+use super::encoding::{Fields, field_len};
+use super::work::Work;
+use super::{LazyMessage, Record, View, header, range};
+use crate::api::error::KvError;
+
+/// The field numbers of `responses` in `TxnResponse`, and of `response_range` in `ResponseOp`.
+const TAG_RESPONSES: u32 = 3;
+const TAG_RESPONSE_RANGE: u32 = 1;
+
+/// The result of a range. It keeps its records alive, and not the view.
+#[derive(Debug)]
+pub struct RangeSelection {
+    /// The header of the response. Only the revision is set.
+    pub header: Option<ResponseHeader>,
+    records: Vec<Record>,
+    fields: Fields,
+    kvs_bytes: usize,
+    more: bool,
+    count: i64,
+}
+
+/// The result of a read-only transaction.
+#[derive(Debug)]
+pub struct TxnSelection {
+    /// The header of the response. Only the revision is set.
+    pub header: Option<ResponseHeader>,
+    succeeded: bool,
+    ranges: Vec<RangeSelection>,
+}
+
+impl View {
+    /// Selects what [`View::range`] returns.
+    ///
+    /// # Errors
+    /// Those of the range, and [`KvError::TooManyOperations`] if it exceeds the limit of `work`.
+    pub fn select_range(
+        &self,
+        request: &RangeRequest,
+        work: &mut Work,
+    ) -> Result<RangeSelection, KvError> {
+        let count = match request.range_end.is_empty() && !request.count_only {
+            true => None,
+            false => Some(self.count_keys(request, work)?),
+        };
+        self.select(request, count)
+    }
+
+    /// Selects what [`View::txn_read_only`] returns. `None` if several ranges may need more than `memory_max` bytes
+    /// together. A single range has no such limit: it needs a fraction of what its keys take in the store.
+    ///
+    /// # Errors
+    /// Those of the transaction, and [`KvError::TooManyOperations`] if it exceeds the limit of `work`.
+    pub fn select_txn(
+        &self,
+        request: &TxnRequest,
+        work: &mut Work,
+        memory_max: usize,
+    ) -> Result<Option<TxnSelection>, KvError> {
+        let (succeeded, requests) = self.chosen_ranges(request, work)?;
+        let mut counts = Vec::with_capacity(requests.len());
+        let (mut records, mut largest) = (0, 0);
+        for request in &requests {
+            let count = self.count_keys(request, work)?;
+            counts.push(count);
+            if !request.count_only {
+                let listed = count.min(range::limit(request).unwrap_or(count));
+                records += listed;
+                largest = listed.max(largest);
+            }
+            if (records - largest) * size_of::<Record>() > memory_max {
+                return Ok(None);
+            }
+        }
+        let ranges = requests.into_iter().zip(counts).map(|(request, count)| {
+            // The read may have been cancelled.
+            work.add(0)?;
+            self.select(request, Some(count))
+        });
+        Ok(Some(TxnSelection {
+            header: header(self.revision),
+            succeeded,
+            ranges: ranges.collect::<Result<_, _>>()?,
+        }))
+    }
+
+    fn count_keys(&self, request: &RangeRequest, work: &mut Work) -> Result<usize, KvError> {
+        let at = self.readable(request.revision)?;
+        range::count_keys(&self.keyspace, at, request, work)
+    }
+
+    fn select(
+        &self,
+        request: &RangeRequest,
+        count: Option<usize>,
+    ) -> Result<RangeSelection, KvError> {
+        let at = self.readable(request.revision)?;
+        let found = match count {
+            Some(count) if request.count_only => range::RangeResult {
+                records: Vec::new(),
+                more: false,
+                count,
+            },
+            _ => range::find(&self.keyspace, at, request, count),
+        };
+        let (fields, mut kvs_bytes) = (Fields::of(request), 0);
+        let records = found.records.into_iter().map(|record| {
+            kvs_bytes += field_len(fields.len(record));
+            record.clone()
+        });
+        Ok(RangeSelection {
+            header: header(self.revision),
+            records: records.collect(),
+            fields,
+            kvs_bytes,
+            more: found.more,
+            count: range::key_count(found.count),
+        })
+    }
+}
+
+impl RangeSelection {
+    /// The size of the encoded records, in bytes.
+    pub fn kvs_bytes(&self) -> usize {
+        self.kvs_bytes
+    }
+
+    /// The response, with copies of all records.
+    pub fn into_response(self) -> RangeResponse {
+        let kvs = self.records.iter().map(|it| self.fields.key_value(it));
+        RangeResponse {
+            header: self.header,
+            kvs: kvs.collect(),
+            more: self.more,
+            count: self.count,
+        }
+    }
+
+    /// The bytes of the same response.
+    pub fn into_message(self) -> LazyMessage {
+        let before = RangeResponse {
+            header: self.header,
+            ..RangeResponse::default()
+        };
+        let after = RangeResponse {
+            more: self.more,
+            count: self.count,
+            ..RangeResponse::default()
+        };
+        let mut message = LazyMessage::from(before.encode_to_vec());
+        message.append_records(self.records, self.fields, self.kvs_bytes);
+        message.append(after.encode_to_vec().into());
+        message
+    }
+}
+
+impl TxnSelection {
+    /// The size of the encoded records of all ranges, in bytes.
+    pub fn kvs_bytes(&self) -> usize {
+        self.ranges.iter().map(RangeSelection::kvs_bytes).sum()
+    }
+
+    /// The response, with copies of all records.
+    pub fn into_response(self) -> TxnResponse {
+        let responses = self.ranges.into_iter().map(|range| ResponseOp {
+            response: Some(Response::ResponseRange(range.into_response())),
+        });
+        TxnResponse {
+            header: self.header,
+            succeeded: self.succeeded,
+            responses: responses.collect(),
+        }
+    }
+
+    /// The bytes of the same response.
+    pub fn into_message(mut self) -> LazyMessage {
+        let ranges = std::mem::take(&mut self.ranges);
+        let mut message = LazyMessage::from(self.into_response().encode_to_vec());
+        for range in ranges {
+            let operation = range.into_message().nested(TAG_RESPONSE_RANGE);
+            message.append(operation.nested(TAG_RESPONSES));
+        }
+        message
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,64 @@
+//! Responses that the gRPC library must not encode: it would do so at once, on the connection thread.
+//!
+//! Such a message passes the library beside an empty one. [`super::ResponseBody`] sends it in its place, uncompressed.
+
+use bytes::Buf;
+use metastore_core::mvcc::LazyMessage;
+use prost::Message;
+use tonic::{Response, Status};
+
+use super::status;
+use crate::overload::Call;
+
+/// Up to so many bytes, copying the records costs less than pointing to them.
+const COPIED_BYTES_MAX: usize = 2 << 10;
+
+/// The largest response that a connection thread encodes and compresses, in bytes. That takes some milliseconds.
+const ENCODED_HERE_BYTES_MAX: usize = 256 << 10;
+
+/// A response with more entries is not even measured on a connection thread.
+const MEASURED_HERE_MAX: usize = 4096;
+
+/// The flag of a gRPC message that is not compressed.
+const UNCOMPRESSED: u8 = 0;
+
+/// Whether the gRPC library may encode the response to a read of so many bytes.
+pub(super) fn is_small(bytes: usize, compressed: bool) -> bool {
+    bytes <= COPIED_BYTES_MAX
+        || compressed && bytes <= ENCODED_HERE_BYTES_MAX && Call::current().reserve_encoding(bytes)
+}
+
+/// The response to a read.
+///
+/// # Errors
+/// If there is no memory for it now, or if it is longer than a gRPC message may be.
+pub(super) fn of_read<T: Default>(message: LazyMessage) -> Result<Response<T>, Status> {
+    let memory_bytes = message.memory_bytes();
+    let response = beside_empty(message)?;
+    Call::current().reserve_response(memory_bytes)?;
+    Ok(response)
+}
+
+/// The response to a write, with so many entries. The write has happened, so it is sent whatever the load.
+///
+/// # Errors
+/// If it is longer than a gRPC message may be.
+pub(super) async fn of_write<T: Message + Default + 'static>(
+    message: T,
+    entries: usize,
+) -> Result<Response<T>, Status> {
+    if entries <= MEASURED_HERE_MAX && message.encoded_len() <= ENCODED_HERE_BYTES_MAX {
+        return Ok(Response::new(message));
+    }
+    let encoded = tokio::task::spawn_blocking(move || message.encode_to_vec()).await;
+    beside_empty(encoded.map_err(|_| status::server_stopped())?.into())
+}
+
+fn beside_empty<T: Default>(mut message: LazyMessage) -> Result<Response<T>, Status> {
+    let bytes = message.remaining();
+    let length = i32::try_from(bytes).map_err(|_| status::message_too_large(bytes))?;
+    message.prepend([&[UNCOMPRESSED][..], &length.to_be_bytes()].concat());
+    let mut response = Response::new(T::default());
+    response.extensions_mut().insert(message);
+    Ok(response)
+}

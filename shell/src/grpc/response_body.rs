@@ -1,0 +1,156 @@
+//! The body of every response. Its bytes count for their call until the HTTP layer has written them.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Buf;
+use http::Response;
+use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
+use metastore_core::mvcc::LazyMessage;
+use tokio::runtime::Handle;
+use tokio::time::{Sleep, sleep};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::status_encoding::encode_status;
+use crate::overload::{Call, CallKind};
+
+/// A stream whose connection has used up its share looks again after a pause, which doubles up to the second value.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// An unsent message with more memory is dropped on another thread.
+const DROPPED_HERE_BYTES_MAX: usize = 256 << 10;
+
+pub(crate) struct ResponseBody {
+    body: Body,
+    /// `None` for a rejected call. Its response has no data.
+    call: Option<Arc<Call>>,
+    /// Replaces the one message of the body.
+    lazy: Option<LazyMessage>,
+    /// Whether the body produces messages that nothing is reserved for.
+    is_stream: bool,
+    pause: Option<(Duration, Pin<Box<Sleep>>)>,
+}
+
+/// Bytes of a response. The HTTP layer reads them when flow control and the socket let it write them.
+pub(crate) struct Chunk {
+    content: Content,
+    call: Arc<Call>,
+    counted: usize,
+}
+
+enum Content {
+    Encoded(Bytes),
+    Lazy(Box<LazyMessage>),
+}
+
+impl ResponseBody {
+    pub(crate) fn wrap(mut response: Response<Body>, call: Option<Arc<Call>>) -> Response<Self> {
+        encode_status(response.headers_mut());
+        let lazy = response.extensions_mut().remove();
+        let is_stream =
+            lazy.is_none() && call.as_ref().is_some_and(|it| it.kind != CallKind::Unary);
+        response.map(|body| Self {
+            body,
+            call,
+            lazy,
+            is_stream,
+            pause: None,
+        })
+    }
+
+    /// Holds a stream back while the unsent responses of its connection exceed their share.
+    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while self.is_stream && self.call.as_ref().is_some_and(|call| !call.may_produce()) {
+            let mut next = PAUSE_MIN;
+            if let Some((pause, timer)) = &mut self.pause {
+                ready!(timer.as_mut().poll(cx));
+                next = PAUSE_MAX.min(*pause * 2);
+            }
+            self.pause = Some((next, Box::pin(sleep(next))));
+        }
+        self.pause = None;
+        Poll::Ready(())
+    }
+
+    fn chunk(&mut self, data: Bytes) -> Chunk {
+        let call = self.call.clone().expect("only admitted calls get data");
+        let (bytes, content) = match self.lazy.take() {
+            Some(message) => (message.memory_bytes(), Content::Lazy(Box::new(message))),
+            None => (data.len(), Content::Encoded(data)),
+        };
+        let counted = call.chunk_queued(bytes);
+        Chunk {
+            content,
+            call,
+            counted,
+        }
+    }
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Chunk;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Chunk>, Status>>> {
+        let this = self.get_mut();
+        ready!(this.poll_room(cx));
+        Pin::new(&mut this.body).poll_frame(cx).map_ok(|mut frame| {
+            if let Some(trailers) = frame.trailers_mut() {
+                encode_status(trailers);
+            }
+            frame.map_data(|data| this.chunk(data))
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        match &self.content {
+            Content::Encoded(bytes) => bytes.len(),
+            Content::Lazy(message) => message.remaining(),
+        }
+    }
+
+    fn chunk(&self) -> &[u8] {
+        match &self.content {
+            Content::Encoded(bytes) => bytes,
+            Content::Lazy(message) => message.chunk(),
+        }
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.call.chunk_advanced();
+        match &mut self.content {
+            Content::Encoded(bytes) => bytes.advance(count),
+            Content::Lazy(message) => message.advance(count),
+        }
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.call.chunk_dropped(self.counted);
+        if let Content::Lazy(message) = &mut self.content
+            && message.memory_bytes() > DROPPED_HERE_BYTES_MAX
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let message = std::mem::take(message);
+            drop(runtime.spawn_blocking(move || drop(message)));
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Limits that keep one client from slowing or filling the server for others. The README lists them for operators.
+//!
+//! The server has a [`budget::Budget`] for each resource. A [`ConnectionLoad`] is one connection's part of them. A
+//! [`Call`] holds its part from its first header until its last byte is written, and until the member has answered it.
+
+mod budget;
+mod call;
+mod connection;
+
+pub(crate) use budget::{Budgets, LoadLimits, Overloaded};
+pub(crate) use call::{Call, CallKind};
+pub(crate) use connection::{ConnectionLoad, READ_CLASSES, parallel_reads};

@@ -1,0 +1,82 @@
+//! Clients that send without end, ask for everything or read nothing, beside one that behaves.
+
+#![forbid(unsafe_code)]
+
+mod limits;
+mod measure;
+mod raw_client;
+
+use metastore_proto::etcdserverpb::request_op::Request;
+use metastore_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use metastore_test_support::connection::single_threaded_runtime;
+use metastore_test_support::server_process::ServerProcess;
+
+use raw_client::{RawCall, RawClient};
+
+fn put(key: &str, bytes: usize) -> PutRequest {
+    PutRequest {
+        key: key.into(),
+        value: vec![b'v'; bytes],
+        ..PutRequest::default()
+    }
+}
+
+fn range(key: &str, end: &str) -> RangeRequest {
+    RangeRequest {
+        key: key.into(),
+        range_end: end.into(),
+        ..RangeRequest::default()
+    }
+}
+
+fn txn(operations: impl IntoIterator<Item = Request>) -> TxnRequest {
+    let operations = operations
+        .into_iter()
+        .map(|it| RequestOp { request: Some(it) });
+    TxnRequest {
+        success: operations.collect(),
+        ..TxnRequest::default()
+    }
+}
+
+/// A transaction that lists all keys of [`fill`] so many times.
+fn listings(times: usize) -> TxnRequest {
+    txn(vec![Request::RequestRange(range("k", "l")); times])
+}
+
+/// Puts 200 kB under `large`, and so many values of 100 bytes from `k000000` on.
+fn fill(server: &ServerProcess, keys: usize) {
+    single_threaded_runtime().block_on(async {
+        let mut kv = server.connect().await.kv;
+        kv.put(put("large", 200_000)).await.expect("a put");
+        for first in (0..keys).step_by(100) {
+            let puts = (first..first + 100).map(|it| put(&format!("k{it:06}"), 100));
+            kv.txn(txn(puts.map(Request::RequestPut)))
+                .await
+                .expect("puts");
+        }
+    });
+}
+
+/// A client that reads its responses.
+fn reader(server: &ServerProcess) -> RawClient {
+    let mut client = RawClient::connect(server.client_address());
+    client.open_windows();
+    client
+}
+
+fn put_and_get() -> Vec<RawCall> {
+    vec![
+        RawCall::grpc("KV/Put", &put("innocent", 100)),
+        RawCall::grpc("KV/Range", &range("innocent", "")),
+    ]
+}
+
+/// The most resident memory that the server has had, in MiB.
+fn peak_memory(server: &ServerProcess) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid()))
+        .expect("a process on Linux");
+    let mut words = status.split_whitespace().skip_while(|it| *it != "VmHWM:");
+    let kib = words.nth(1).and_then(|it| it.parse::<u64>().ok());
+    kib.expect("a running process") >> 10
+}
