@@ -62,7 +62,4 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
 pub(crate) mod generate;
 #[cfg(test)]
 #[allow(clippy::cast_possible_truncation)]
-pub(crate) mod model;
-#[cfg(test)]
-#[allow(clippy::cast_possible_truncation)]
-mod tests;
+pub(crate) mod tests;

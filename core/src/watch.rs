@@ -9,9 +9,6 @@ pub(crate) mod event;
 mod hub;
 mod index;
 mod intervals;
-#[cfg(test)]
-mod model;
-pub mod promises;
 mod response;
 mod stream;
 mod streams;

@@ -1,4 +1,4 @@
-//! The store against a plain map of every revision: puts, deletes, compactions, background compactions, reads, snapshots.
+//! Compares the store with the model: puts, deletes, compactions, reads and snapshots.
 
 #![no_main]
 

@@ -1,12 +1,12 @@
-//! Consensus values: any bytes are refused or read, never a panic or a huge allocation, and what is read is stable.
+//! Decodes arbitrary bytes as raft values. There is no panic and no huge allocation. Decoded values round-trip.
 
 #![no_main]
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::storage::codec;
 use metastore_core::raft::position_of;
 use metastore_core::raft::types::{Entry, LogId, Peer, SnapshotMeta, StoredMembership, Vote};
+use metastore_core::storage::codec;
 
 #[derive(Arbitrary, Debug)]
 struct Input<'a> {
@@ -22,10 +22,10 @@ enum Kind {
     Peer,
     SnapshotMeta,
     Membership,
-    Description,
+    SnapshotMetadata,
 }
 
-/// Decodes, and encodes and decodes what came out: the second time around nothing changes any more.
+/// Checks that a decoded value round-trips.
 macro_rules! stable {
     ($type:ty, $bytes:expr) => {
         if let Ok(value) = codec::decode::<$type>($bytes) {
@@ -45,6 +45,6 @@ fuzz_target!(|input: Input<'_>| {
         Kind::Peer => stable!(Peer, bytes),
         Kind::SnapshotMeta => stable!(SnapshotMeta, bytes),
         Kind::Membership => stable!(StoredMembership, bytes),
-        Kind::Description => drop(position_of(bytes)),
+        Kind::SnapshotMetadata => drop(position_of(bytes)),
     }
 });

@@ -1,12 +1,12 @@
-//! Commands: any bytes are refused or read, and every command survives its own encoding and its application.
+//! Decodes arbitrary bytes as commands. Every command round-trips, and can be applied.
 
 #![no_main]
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::api::validate::{TxnLimits, self};
 use metastore_core::api::command::{Command, MemberAttributes, Request};
 use metastore_core::api::lease::{LeaseExpiry, RemainingTime, RemainingTimes};
+use metastore_core::api::validate::{self, TxnLimits};
 use metastore_core::state::State;
 use metastore_fuzz::{Delete, Put, Txn};
 use metastore_proto::etcdserverpb::{
@@ -79,12 +79,12 @@ impl Op {
     }
 }
 
-/// The transaction as a server receives it; none if it is nested deeper than a message may be.
+/// The transaction as a server decodes it. `None` if it is nested too deeply.
 fn off_the_wire(request: &TxnRequest) -> Option<TxnRequest> {
     TxnRequest::decode(request.encode_to_vec().as_slice()).ok()
 }
 
-/// Whether the request could have come through the door: only those are ever applied.
+/// Whether the request passes validation. Only such requests are applied.
 fn admitted(command: &Command) -> bool {
     let limits = TxnLimits::default();
     match command.request() {

@@ -1,30 +1,30 @@
-//! Requests as they come off the wire: any bytes, for any method, are refused or read without a panic; what is read is
-//! stable, and goes the way that the server's handlers take: the checks of the door, the log, the state.
+//! Decodes arbitrary bytes as the request of any method, without a panic. A decoded request round-trips. Then it is
+//! validated, encoded for the log and applied, as in the server.
 
 #![no_main]
 
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
-use metastore_core::api::validate::{TxnLimits, self};
 use metastore_core::api::command::{Command, Request};
+use metastore_core::api::validate::{self, TxnLimits};
 use metastore_core::mvcc::Store;
-use metastore_core::state::State;
 use metastore_core::mvcc::txn::{is_read_only, is_serializable};
-use metastore_core::watch::{Hub, Next, HubConfig};
+use metastore_core::state::State;
+use metastore_core::watch::{Hub, HubConfig, Next};
 use metastore_fuzz::{KEYS, LEASE, value};
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::*;
 use metastore_proto::{health, v3electionpb, v3lockpb};
 use prost::Message;
 
-/// Reads a message, and reads again what that is written as.
+/// Decodes a message, and checks that it round-trips.
 fn read<M: Message + Default + PartialEq>(bytes: &[u8]) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     let written = message.encode_to_vec();
     assert_eq!(written.len(), message.encoded_len(), "the announced length");
     let again = M::decode(written.as_slice()).expect("what was just written");
-    assert!(again == message, "what is read is stable");
+    assert!(again == message, "the message round-trips");
     Some(message)
 }
 
@@ -34,7 +34,7 @@ fn state() -> (State, u64) {
     let mut index = 0;
     let mut apply = |request: Request| {
         let outcome = state.apply(index, &Command::from(request));
-        assert!(outcome.is_ok(), "a fair request");
+        assert!(outcome.is_ok(), "a valid request");
         index += 1;
     };
     apply(Request::LeaseGrant(LeaseGrantRequest {
@@ -52,7 +52,7 @@ fn state() -> (State, u64) {
     (state, index)
 }
 
-/// Through the log into the state, twice, and both come to the same.
+/// Applies a command and its decoded copy to two states, and compares them.
 fn replicate(request: Request) {
     let command = Command::from(request);
     let bytes = command.encode();
@@ -109,7 +109,7 @@ fn kv(method: u8, bytes: &[u8]) {
         _ => {
             let compaction = read::<CompactionRequest>(bytes);
             let compaction = compaction.filter(|it| validate::compaction(it, &limits).is_ok());
-            // The server asks for none of these: what lies below any boundary is refused by the state.
+            // Negative revisions are skipped: they are below any compact revision.
             let compaction = compaction.filter(|it| it.revision >= 0);
             compaction
                 .map(Request::Compact)
@@ -124,8 +124,8 @@ fn watch(bytes: &[u8]) {
         return;
     };
     let mut store = Store::new();
-    let settings = HubConfig::new(Duration::from_secs(10), 1 << 10);
-    let mut hub = Hub::new(settings, &store.view());
+    let config = HubConfig::new(Duration::from_secs(10), 1 << 10);
+    let mut hub = Hub::new(config, &store.view());
     let stream = hub.open();
     match request.request_union {
         None => {}
@@ -219,7 +219,7 @@ fn auth(method: u8, bytes: &[u8]) {
     }
 }
 
-/// Methods there are.
+/// The number of methods.
 const METHODS: u8 = 49;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -1,5 +1,4 @@
-//! MessageBatch of other members: any bytes are refused or read, never a panic or a huge allocation, and what is read is
-//! stable.
+//! Decodes arbitrary bytes as peer messages. There is no panic and no huge allocation. Decoded messages round-trip.
 
 #![no_main]
 

@@ -1,14 +1,13 @@
-//! Ranges over keys of any bytes, with every option, at any revision: the same answers as from a plain map, in one piece
-//! and in many; and deletes take exactly what a read of the same range shows.
+//! Compares ranges, range streams and deletes with the model, for keys of any bytes, all options and all revisions.
 
 #![no_main]
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::api::validate::{TxnLimits, self};
+use metastore_core::api::validate::{self, TxnLimits};
 use metastore_core::mvcc::{Changes, Store};
-use metastore_fuzz::model::Model;
 use metastore_fuzz::{Range, compact, everything};
+use metastore_model::{Error, Model};
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use metastore_proto::mvccpb::KeyValue;
 
@@ -51,7 +50,10 @@ fn step(store: &mut Store, model: &mut Model, op: &Op) {
                 ..PutRequest::default()
             };
             if validate::put(&request, &limits).is_ok() {
-                assert_eq!(store.put(&request, &mut changes), model.put(&request));
+                assert_eq!(
+                    store.put(&request, &mut changes).map_err(Error::of),
+                    model.put(&request)
+                );
             }
         }
         Op::Delete(key, end) => {
@@ -74,7 +76,10 @@ fn step(store: &mut Store, model: &mut Model, op: &Op) {
                 ..range.request()
             };
             if validate::range(&request, &limits).is_ok() {
-                assert_eq!(store.view().range(&request), model.range(&request));
+                assert_eq!(
+                    store.view().range(&request).map_err(Error::of),
+                    model.range(&request)
+                );
             }
             if validate::range_stream(&request, &limits).is_ok() {
                 in_pieces(store, model, &request, usize::from(*chunk));
@@ -83,15 +88,15 @@ fn step(store: &mut Store, model: &mut Model, op: &Op) {
     }
 }
 
-/// What comes in pieces is what comes in one.
+/// Checks that a stream equals the range.
 fn in_pieces(store: &Store, model: &Model, request: &RangeRequest, chunk_bytes: usize) {
     let whole = model.range(request);
     let pieces = store.view().range_stream(request, chunk_bytes);
     let Ok(pieces) = pieces else {
-        assert!(whole.is_err(), "only what a range refuses is refused");
+        assert!(whole.is_err(), "a stream fails only if the range does");
         return;
     };
-    let whole = whole.expect("what a stream reads a range reads");
+    let whole = whole.expect("a stream succeeds only if the range does");
     let mut kvs: Vec<KeyValue> = Vec::new();
     let (mut count, mut more) = (0, false);
     for piece in pieces {
@@ -111,7 +116,7 @@ fuzz_target!(|ops: Vec<Op>| {
     }
     store.validate();
     assert_eq!(
-        store.view().range(&everything()),
+        store.view().range(&everything()).map_err(Error::of),
         model.range(&everything())
     );
 });

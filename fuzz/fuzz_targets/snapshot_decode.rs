@@ -1,5 +1,4 @@
-//! Snapshots: any bytes in any pieces are read without a panic, damage never becomes another state, and what comes back
-//! is what was written.
+//! Decodes snapshots. There is no panic, damage is rejected, and an intact snapshot restores its state.
 
 #![no_main]
 

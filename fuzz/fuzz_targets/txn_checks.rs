@@ -1,12 +1,12 @@
-//! Any transaction: the checks and the store never panic, and what is refused has changed nothing.
+//! Runs arbitrary transactions. There is no panic, and a rejected transaction changes nothing.
 
 #![no_main]
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use metastore_core::api::validate::{TxnLimits, self};
-use metastore_core::mvcc::{Changes, Store};
+use metastore_core::api::validate::{self, TxnLimits};
 use metastore_core::mvcc::txn::{is_read_only, is_serializable};
+use metastore_core::mvcc::{Changes, Store};
 use metastore_fuzz::{LEASE, Txn};
 use metastore_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest};
 
@@ -37,7 +37,7 @@ fuzz_target!(|input: Input| {
             assert_eq!(
                 store.state_hash(),
                 before.state_hash(),
-                "a refused transaction changes nothing"
+                "a rejected transaction changes nothing"
             );
             assert!(changes.is_empty());
         } else {
@@ -52,11 +52,11 @@ fuzz_target!(|input: Input| {
             assert_eq!(
                 before.txn_read_only(&request),
                 applied,
-                "two ways to one answer"
+                "both paths give the same response"
             );
             assert_eq!(store.state_hash(), before.state_hash());
         } else {
-            assert!(!serializable, "what may write needs the log");
+            assert!(!serializable, "a write needs the log");
         }
         let compact = CompactionRequest {
             revision: i64::from(input.compact).max(0),

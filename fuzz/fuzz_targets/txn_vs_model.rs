@@ -1,4 +1,4 @@
-//! Transactions of any depth against a plain map of every revision: the same answers, the same refusals, the same keys.
+//! Compares transactions of any depth with the model: responses, errors and keys.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Segments: any bytes are read without a panic, and damage to a log costs at most its last write or is an error.
+//! Decodes log segments. There is no panic. Damage loses at most the last write, or is an error.
 
 #![no_main]
 

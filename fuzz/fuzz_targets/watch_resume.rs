@@ -1,7 +1,7 @@
-//! Watchers that go from member to member, some of them together on one stream: two hubs, one of which lags, under
-//! writes and compactions. A stream is read as the product reads it, when it was said to be ready. Each stretch keeps
-//! every watch promise, and all stretches of a watcher together hold each of its events once, save for those that it was
-//! told to be compacted. Where every view arrives, whoever has everything and room for more hears of no compaction.
+//! Watchers move between two hubs during writes and compactions. One hub gets its views late. Some watchers share a
+//! stream. As in the server, a stream is read only when it is ready. Each session must keep the watch guarantees. Over
+//! all sessions, a watcher must receive each event once, unless it was reported as compacted. On a hub that gets every
+//! view, a compaction must not cancel a synced watcher.
 
 #![no_main]
 
@@ -13,9 +13,10 @@ use libfuzzer_sys::fuzz_target;
 use metastore_checkers::watches::resume_at;
 use metastore_core::api::key::KeyRange;
 use metastore_core::mvcc::{Changes, Store, View};
-use metastore_core::watch::promises::{History, Silence, Watched, self};
-use metastore_core::watch::{Hub, Next, Response, HubConfig, StreamKey};
+use metastore_core::watch::{Hub, HubConfig, Next, Response, StreamKey};
+use metastore_fuzz::world::event;
 use metastore_fuzz::{End, Key, value};
+use metastore_model::watch::guarantees::{self, History, Silence, Watched};
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, ResponseHeader, TxnRequest,
@@ -45,61 +46,61 @@ enum Op {
     Compact(u8),
     RemoveCompacted(u8),
     /// A hub takes the newest view.
-    See(bool),
+    Advance(bool),
     Wait(bool),
     Progress(u8),
     Read(u8, u8),
-    /// A watcher goes on at the other hub.
+    /// A client resumes on the other hub.
     Move(u8),
 }
 
-/// One member's hub, and how far its member is.
+/// The hub and the view of one member.
 struct Member {
     hub: Hub,
     view: View,
 }
 
-/// One stream on its way.
-struct Traveller {
-    /// The hub it is at.
+/// A client with one watch stream.
+struct Client {
+    /// The index of its member.
     at: usize,
     stream: StreamKey,
     created_at: i64,
     responses: Vec<WatchResponse>,
-    /// What was compacted at its member when each of them was read.
-    boundaries: Vec<i64>,
+    /// The compact revision of the member at each response.
+    compact_revisions: Vec<i64>,
     silences: Vec<Silence>,
-    /// Whether its reader looks for more: it has not been told to wait, or was woken since.
+    /// Whether the client reads: the stream was not idle yet, or became ready again.
     awake: bool,
-    /// Whether it has had everything and room for more ever since it was told to wait, where every view arrives, and no
-    /// revision has brought more than is queued.
-    caught_up: bool,
+    /// Whether its watchers must be synced. Its hub gets every view. Since the stream was idle, its queue was never
+    /// full and no revision had too many events.
+    synced: bool,
     watchers: Vec<Watcher>,
 }
 
-/// One watcher of it.
+/// One watcher of a client.
 struct Watcher {
     create: WatchCreateRequest,
-    /// The first revision it wants at all.
+    /// The start revision of its first session.
     first: i64,
     delivered: Vec<Event>,
-    /// Revisions that it was told to be gone, both included.
-    excused: Vec<(i64, i64)>,
+    /// Inclusive ranges of revisions that were reported as compacted.
+    compacted: Vec<(i64, i64)>,
 }
 
 struct World {
     store: Store,
     history: History,
-    /// Views on their way to the member that lags.
     members: [Member; 2],
+    /// The views that the second member has not got yet.
     late: VecDeque<View>,
     /// How many changes each revision has.
     changes: BTreeMap<i64, usize>,
-    travellers: Vec<Traveller>,
+    clients: Vec<Client>,
     now: Duration,
 }
 
-const SETTINGS: HubConfig = HubConfig {
+const CONFIG: HubConfig = HubConfig {
     progress_interval: Duration::from_secs(10),
     fragment_bytes: 120,
     stream_bytes_max: 400,
@@ -111,7 +112,7 @@ impl World {
     fn new(specs: &[Spec]) -> Self {
         let store = Store::new();
         let member = || Member {
-            hub: Hub::new(SETTINGS, &store.view()),
+            hub: Hub::new(CONFIG, &store.view()),
             view: store.view(),
         };
         let mut world = Self {
@@ -119,7 +120,7 @@ impl World {
             history: History::new(),
             late: VecDeque::new(),
             changes: BTreeMap::new(),
-            travellers: Vec::new(),
+            clients: Vec::new(),
             now: Duration::ZERO,
             store,
         };
@@ -135,7 +136,7 @@ impl World {
                 first: create.start_revision.max(1),
                 create,
                 delivered: Vec::new(),
-                excused: Vec::new(),
+                compacted: Vec::new(),
             };
             match streams.last_mut() {
                 Some(stream) if spec.shares_a_stream() => stream.push(watcher),
@@ -143,29 +144,29 @@ impl World {
             }
         }
         for watchers in streams {
-            let traveller = world.open(watchers, 0);
-            world.travellers.push(traveller);
+            let client = world.open(watchers, 0);
+            world.clients.push(client);
         }
-        world.notice();
+        world.poll_streams();
         world
     }
 
-    fn open(&mut self, watchers: Vec<Watcher>, at: usize) -> Traveller {
+    fn open(&mut self, watchers: Vec<Watcher>, at: usize) -> Client {
         let Member { hub, view } = &mut self.members[at];
         let stream = hub.open();
         for watcher in &watchers {
             hub.create(view, self.now, stream, &watcher.create);
         }
-        Traveller {
+        Client {
             created_at: view.revision(),
             at,
             stream,
             responses: Vec::new(),
-            boundaries: Vec::new(),
+            compact_revisions: Vec::new(),
             silences: Vec::new(),
-            // Nobody is woken for the first look.
+            // The first read needs no wake-up.
             awake: true,
-            caught_up: false,
+            synced: false,
             watchers,
         }
     }
@@ -174,55 +175,57 @@ impl World {
         match op {
             Op::Write(operations) => self.write(operations),
             Op::Compact(part) => self.compact(*part),
-            Op::RemoveCompacted(changes) => drop(self.store.remove_compacted(usize::from(*changes) + 1)),
-            Op::See(late) => self.see(usize::from(*late)),
+            Op::RemoveCompacted(changes) => {
+                self.store.remove_compacted(usize::from(*changes) + 1);
+            }
+            Op::Advance(late) => self.advance(usize::from(*late)),
             Op::Wait(late) => {
                 self.now += Duration::from_secs(12);
                 let Member { hub, view } = &mut self.members[usize::from(*late)];
                 hub.handle_timeout(view, self.now);
             }
             Op::Progress(which) => {
-                if let Some(place) = self.place(*which) {
-                    let traveller = &self.travellers[place];
-                    let Member { hub, view } = &mut self.members[traveller.at];
-                    hub.request_progress(view, traveller.stream);
+                if let Some(index) = self.index(*which) {
+                    let client = &self.clients[index];
+                    let Member { hub, view } = &mut self.members[client.at];
+                    hub.request_progress(view, client.stream);
                 }
             }
             Op::Read(which, count) => {
-                if let Some(place) = self.place(*which) {
-                    self.read(place, usize::from(*count));
+                if let Some(index) = self.index(*which) {
+                    self.read(index, usize::from(*count));
                 }
             }
             Op::Move(which) => {
-                if let Some(place) = self.place(*which) {
-                    self.go_on(place, 1 - self.travellers[place].at);
+                if let Some(index) = self.index(*which) {
+                    self.resume(index, 1 - self.clients[index].at);
                 }
             }
         }
-        self.notice();
+        self.poll_streams();
     }
 
-    /// Wakes the readers of streams that are ready, and sees for which there was no room.
-    fn notice(&mut self) {
+    /// Wakes the clients of ready streams, and notes full queues.
+    fn poll_streams(&mut self) {
         for (at, member) in self.members.iter_mut().enumerate() {
             let ready: Vec<StreamKey> = member.hub.take_ready().collect();
-            for traveller in self.travellers.iter_mut().filter(|it| it.at == at) {
-                traveller.awake |= ready.contains(&traveller.stream);
-                let waiting = member.hub.waiting_bytes(traveller.stream);
-                traveller.caught_up &= waiting < SETTINGS.stream_bytes_max;
+            for client in self.clients.iter_mut().filter(|it| it.at == at) {
+                client.awake |= ready.contains(&client.stream);
+                let waiting = member.hub.waiting_bytes(client.stream);
+                client.synced &= waiting < CONFIG.stream_bytes_max;
             }
         }
     }
 
-    fn place(&self, which: u8) -> Option<usize> {
-        usize::from(which).checked_rem(self.travellers.len())
+    fn index(&self, which: u8) -> Option<usize> {
+        usize::from(which).checked_rem(self.clients.len())
     }
 
     fn write(&mut self, operations: &[(Key, u8, bool)]) {
         let mut success: Vec<RequestOp> = Vec::new();
         let mut used = Vec::new();
         for (key, number, delete) in operations.iter().take(8) {
-            let key = key.legal();
+            let key = key.valid();
             let again = used.contains(&key);
             if again && !delete {
                 continue;
@@ -231,7 +234,7 @@ impl World {
             let request = match delete {
                 true => Request::RequestDeleteRange(DeleteRangeRequest {
                     key,
-                    // What was put may go in the same transaction with all behind it, not alone.
+                    // A transaction may delete a key that it put only with an open range end.
                     range_end: if again { vec![0] } else { Vec::new() },
                     ..DeleteRangeRequest::default()
                 }),
@@ -251,9 +254,10 @@ impl World {
         };
         let mut changes = Changes::new();
         let written = self.store.txn(&request, &mut changes);
-        assert!(written.is_ok(), "a fair write");
+        assert!(written.is_ok(), "a valid write");
         if !changes.is_empty() {
-            self.history.commit_changes(changes.as_slice());
+            let events: Vec<Event> = changes.iter().map(event).collect();
+            self.history.commit(&events);
             let count = changes.as_slice().len();
             self.changes.insert(self.store.revision(), count);
             self.late.push_back(self.store.view());
@@ -272,8 +276,8 @@ impl World {
         }
     }
 
-    /// The first member has the newest state; the other takes one step of what it has not seen.
-    fn see(&mut self, which: usize) {
+    /// Gives a member a view. The first member gets the newest, the other one its next.
+    fn advance(&mut self, which: usize) {
         let newest = self.store.view();
         let view = match which {
             0 => Some(newest),
@@ -283,124 +287,131 @@ impl World {
             let before = self.members[which].view.revision();
             self.members[which].hub.advance(&view);
             self.members[which].view = view;
-            self.sees_large(which, before);
+            self.note_large_revisions(which, before);
         }
-        self.notice();
+        self.poll_streams();
     }
 
-    /// What may be more than a revision is to bring to all watchers of a hub together, they read from the history.
-    fn sees_large(&mut self, which: usize, before: i64) {
-        let here = |it: &&mut Traveller| it.at == which;
-        let watchers = self.travellers.iter_mut().filter(here);
+    /// A revision with too many events for the watchers of a hub may make them unsynced.
+    fn note_large_revisions(&mut self, which: usize, before: i64) {
+        let here = |it: &&mut Client| it.at == which;
+        let watchers = self.clients.iter_mut().filter(here);
         let watchers: usize = watchers.map(|it| it.watchers.len()).sum();
         let newest = self.members[which].view.revision();
         let mut seen = self.changes.range(before + 1..newest + 1);
-        if seen.any(|(_, count)| count * watchers > SETTINGS.events_per_revision_max) {
-            let all = self.travellers.iter_mut().filter(here);
-            all.for_each(|it| it.caught_up = false);
+        if seen.any(|(_, count)| count * watchers > CONFIG.events_per_revision_max) {
+            let all = self.clients.iter_mut().filter(here);
+            all.for_each(|it| it.synced = false);
         }
     }
 
-    /// Reads so many responses, or all there are, if its reader looks for any.
-    fn read(&mut self, place: usize, count: usize) {
+    /// Reads `count` responses if the client is awake. 0 means all.
+    fn read(&mut self, index: usize, count: usize) {
         let mut left = if count == 0 { usize::MAX } else { count };
-        while left > 0 && self.travellers[place].awake {
-            let traveller = &mut self.travellers[place];
-            let Member { hub, view } = &mut self.members[traveller.at];
-            match hub.next(view, traveller.stream) {
+        while left > 0 && self.clients[index].awake {
+            let client = &mut self.clients[index];
+            let Member { hub, view } = &mut self.members[client.at];
+            match hub.next(view, client.stream) {
                 Next::Response(response) => {
                     let response = decoded(&response);
                     let ended = response.canceled;
-                    let needless = response.compact_revision > 0 && traveller.caught_up;
+                    let needless = response.compact_revision > 0 && client.synced;
                     assert!(!needless, "it was caught up and had room: {response:?}");
-                    traveller.responses.push(response);
-                    traveller.boundaries.push(view.compact_revision());
+                    client.responses.push(response);
+                    client.compact_revisions.push(view.compact_revision());
                     if ended {
-                        let at = traveller.at;
-                        return self.go_on(place, at);
+                        let at = client.at;
+                        return self.resume(index, at);
                     }
                     left -= 1;
                 }
                 Next::Again => {}
                 Next::Idle => {
-                    traveller.awake = false;
-                    traveller.caught_up = traveller.at == EVERY_VIEW;
-                    traveller.silences.push(Silence {
-                        after: traveller.responses.len(),
+                    client.awake = false;
+                    client.synced = client.at == EVERY_VIEW;
+                    client.silences.push(Silence {
+                        after: client.responses.len(),
                         revision: view.revision(),
                     });
                 }
             }
-            self.notice();
+            self.poll_streams();
         }
     }
 
-    /// Ends a stretch and begins the next.
-    fn go_on(&mut self, place: usize, at: usize) {
-        self.end(place, None);
-        let watchers = std::mem::take(&mut self.travellers[place].watchers);
+    /// Ends a session and begins the next.
+    fn resume(&mut self, index: usize, at: usize) {
+        self.end(index, None);
+        let watchers = std::mem::take(&mut self.clients[index].watchers);
         let opened = self.open(watchers, at);
-        self.travellers[place] = opened;
+        self.clients[index] = opened;
     }
 
-    /// Closes a session, checks it, and has each watcher ask for what comes next.
-    fn end(&mut self, place: usize, complete_to: Option<i64>) {
-        let traveller = &mut self.travellers[place];
-        self.members[traveller.at].hub.close(traveller.stream);
-        let told = promises::places_by_watcher(&traveller.responses);
-        let told = told.unwrap_or_else(|broken| panic!("{broken}"));
-        assert!(told.len() <= traveller.watchers.len(), "all were asked for");
-        let mut told = told.into_iter();
-        for watcher in &mut traveller.watchers {
-            let places = told.next().unwrap_or_default();
-            let of = |at: &usize| traveller.responses[*at].clone();
-            let responses: Vec<WatchResponse> = places.iter().map(of).collect();
-            let boundaries: Vec<i64> = places.iter().map(|at| traveller.boundaries[*at]).collect();
+    /// Closes a session, checks it, and sets the next start revision of each watcher.
+    fn end(&mut self, index: usize, complete_to: Option<i64>) {
+        let client = &mut self.clients[index];
+        self.members[client.at].hub.close(client.stream);
+        let by_watcher = guarantees::positions_by_watcher(&client.responses);
+        let by_watcher = by_watcher.unwrap_or_else(|violation| panic!("{violation}"));
+        assert!(
+            by_watcher.len() <= client.watchers.len(),
+            "all were asked for"
+        );
+        let mut by_watcher = by_watcher.into_iter();
+        for watcher in &mut client.watchers {
+            let positions = by_watcher.next().unwrap_or_default();
+            let of = |at: &usize| client.responses[*at].clone();
+            let responses: Vec<WatchResponse> = positions.iter().map(of).collect();
+            let compact_revisions: Vec<i64> = positions
+                .iter()
+                .map(|at| client.compact_revisions[*at])
+                .collect();
             let watched = Watched {
-                revision_at_creation: Some(traveller.created_at),
-                boundaries: &boundaries,
-                silences: &promises::silences_of(&places, &traveller.silences),
+                revision_at_creation: Some(client.created_at),
+                compact_revisions: &compact_revisions,
+                silences: &guarantees::silences_of(&positions, &client.silences),
                 complete_to,
                 ..Watched::of(&watcher.create, &responses)
             };
-            if let Err(broken) = promises::check_watcher(&self.history, &watched) {
-                panic!("{broken}\n{:?}\n{responses:?}", watcher.create);
+            if let Err(violation) = guarantees::check_watcher(&self.history, &watched) {
+                panic!("{violation}\n{:?}\n{responses:?}", watcher.create);
             }
             watcher.take(&responses);
         }
     }
 
-    /// Everything arrives, and each watcher has had what it was to have.
+    /// Delivers everything, and checks that each watcher has all its events.
     fn finish(mut self) {
         while !self.late.is_empty() {
-            self.see(EVERY_VIEW);
+            self.advance(EVERY_VIEW);
         }
-        self.see(0);
-        while let Some(last) = self.travellers.len().checked_sub(1) {
-            while self.travellers[last].awake {
+        self.advance(0);
+        while let Some(last) = self.clients.len().checked_sub(1) {
+            while self.clients[last].awake {
                 self.read(last, 0);
             }
             let newest = self.history.revision();
             self.end(last, Some(newest));
-            let arrived = self.travellers.pop();
+            let arrived = self.clients.pop();
             let watchers = arrived.iter().flat_map(|it| &it.watchers);
             watchers.for_each(|watcher| self.complete(watcher));
         }
         let watchers = self.members.iter().map(|member| member.hub.watchers());
-        assert_eq!(watchers.bank::<usize>(), 0);
+        assert_eq!(watchers.sum::<usize>(), 0);
     }
 
     fn complete(&self, watcher: &Watcher) {
-        let (create, excused) = (&watcher.create, &watcher.excused);
+        let (create, compacted) = (&watcher.create, &watcher.compacted);
         let range = KeyRange::new(&create.key, &create.range_end);
         let wanted = |event: &Event| {
             let kv = event.kv.as_ref().expect("an event has a record");
             range.contains(&kv.key) && !create.filters.contains(&event.r#type)
         };
-        let excused = |revision: i64| excused.iter().any(|(a, b)| (*a..=*b).contains(&revision));
+        let compacted =
+            |revision: i64| compacted.iter().any(|(a, b)| (*a..=*b).contains(&revision));
         let revisions = watcher.first..=self.history.revision();
         let expected: Vec<(i64, Vec<u8>)> = revisions
-            .filter(|revision| !excused(*revision))
+            .filter(|revision| !compacted(*revision))
             .flat_map(|revision| self.history.events(revision))
             .filter(|event| wanted(event))
             .map(name_of)
@@ -411,23 +422,23 @@ impl World {
 }
 
 impl Watcher {
-    /// Takes what a stretch brought, and asks for what comes next.
+    /// Records the events of a session, and sets the next start revision.
     fn take(&mut self, responses: &[WatchResponse]) {
         let next = resume_at(&self.create, responses);
         for response in responses {
             self.delivered.extend(response.events.iter().cloned());
             if response.compact_revision > 0 {
                 let last = resume_at(&self.create, &before_the_end(responses));
-                self.excused.push((last, response.compact_revision - 1));
+                self.compacted.push((last, response.compact_revision - 1));
             }
         }
-        // Of a revision that was cut off the rest is still to come, and then it comes again as a whole.
+        // An incomplete revision is sent again as a whole.
         self.delivered.retain(|event| revision_of(event) < next);
         self.create.start_revision = next.max(1);
     }
 }
 
-/// All responses but the one that tells of the compaction.
+/// All responses except the cancellation.
 fn before_the_end(responses: &[WatchResponse]) -> Vec<WatchResponse> {
     let living = responses.iter().filter(|response| !response.canceled);
     living.cloned().collect()
@@ -457,9 +468,9 @@ impl Spec {
     fn create(&self) -> WatchCreateRequest {
         let flag = |bit: u8| self.flags & (1 << bit) != 0;
         WatchCreateRequest {
-            key: self.key.legal(),
+            key: self.key.valid(),
             range_end: self.end.bytes(),
-            // A start of its own, so that it is known what the watcher has to hear.
+            // An explicit start revision, so that the expected events are known.
             start_revision: i64::from(self.start % 16) + 1,
             filters: match self.filters {
                 0..=9 => vec![0],

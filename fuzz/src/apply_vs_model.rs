@@ -1,4 +1,4 @@
-//! Puts, deletes, reads, compactions, background compactions and reloads, each small in the input, so that much happens in one.
+//! Puts, deletes, reads, compactions and reloads. Each takes few bytes, so that one input has many.
 
 use arbitrary::Arbitrary;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
@@ -6,18 +6,18 @@ use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest
 use crate::world::World;
 use crate::{End, Key, around, value};
 
-/// What happens to the store.
+/// An operation on the store.
 #[derive(Arbitrary, Debug, Clone)]
 pub enum Op {
     /// A put.
     Put { key: Key, value: u8 },
     /// A put of neighbouring keys, each by itself.
     Fill { first: Key, keys: u8, value: u8 },
-    /// So many puts of one key.
+    /// Repeated puts of one key.
     Again { key: Key, times: u8 },
     /// A delete.
     Delete { key: Key, end: End },
-    /// A read, in one piece and in many.
+    /// A read, as one response and as a stream.
     Read {
         key: Key,
         end: End,
@@ -25,19 +25,19 @@ pub enum Op {
         limit: u8,
         chunk_bytes: u8,
     },
-    /// A compaction at a revision told from the newest.
+    /// A compaction at a revision relative to the newest.
     Compact { revision: u8 },
-    /// The background compaction goes on.
+    /// A step of background compaction.
     RemoveCompacted { changes: u8 },
-    /// Into a snapshot and back.
+    /// Restores the store from its snapshot.
     Reload,
 }
 
 fn step(world: &mut World, op: &Op) {
-    let setting = world.setting();
+    let domain = world.domain();
     match *op {
         Op::Put { key, value: number } => world.put(&PutRequest {
-            key: key.legal_in(setting),
+            key: key.valid_in(domain),
             value: value(number),
             prev_kv: true,
             ..PutRequest::default()
@@ -45,8 +45,8 @@ fn step(world: &mut World, op: &Op) {
         Op::Fill { first, keys, value } => world.fill(first, keys, value, false),
         Op::Again { key, times } => world.again(key, times),
         Op::Delete { key, end } => world.delete_range(&DeleteRangeRequest {
-            key: key.legal_in(setting),
-            range_end: end.bytes_in(setting),
+            key: key.valid_in(domain),
+            range_end: end.bytes_in(domain),
             prev_kv: true,
         }),
         Op::Read {
@@ -57,8 +57,8 @@ fn step(world: &mut World, op: &Op) {
             chunk_bytes,
         } => {
             let request = RangeRequest {
-                key: key.legal_in(setting),
-                range_end: end.bytes_in(setting),
+                key: key.valid_in(domain),
+                range_end: end.bytes_in(domain),
                 revision: around(world.model().revision(), revision),
                 limit: i64::from(limit % 24),
                 ..RangeRequest::default()
@@ -83,7 +83,7 @@ pub fn world(ops: &[Op]) -> World {
     world
 }
 
-/// One input.
+/// Runs one input.
 pub fn run(ops: &[Op]) {
     world(ops).validate();
 }

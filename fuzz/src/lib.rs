@@ -1,10 +1,8 @@
-//! The operations that fuzz inputs consist of: typed, over few keys, so that inputs meet in interesting places.
+//! The operations in fuzz inputs. They are typed and use few keys, so that they often affect each other.
 
 #![forbid(unsafe_code)]
 
 pub mod apply_vs_model;
-pub mod door;
-pub mod model;
 #[cfg(test)]
 mod seeds;
 pub mod snapshot_decode;
@@ -14,45 +12,44 @@ pub mod world;
 
 use arbitrary::Arbitrary;
 use metastore_core::mvcc::Store;
+use metastore_model::{Error, Model};
 use metastore_proto::etcdserverpb::compare::TargetUnion;
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use model::Model;
-
-/// What the numbers of an input stand for.
+/// Maps the numbers of an input to keys and revisions.
 #[derive(Debug, Clone, Copy)]
-pub struct Setting {
-    /// The illegal one last.
+pub struct Domain {
+    /// The last key is invalid.
     keys: &'static [&'static [u8]],
-    /// Revisions are told from here; without it they are the numbers themselves.
+    /// Revisions are relative to this one. If `None`, they are absolute.
     newest: Option<i64>,
 }
 
-impl Setting {
-    /// Ten keys, and revisions as they stand.
-    pub const FEW: Setting = Setting {
+impl Domain {
+    /// Ten keys, and absolute revisions.
+    pub const FEW: Domain = Domain {
         keys: &KEYS,
         newest: None,
     };
 
     /// More keys than two leaves hold, and revisions around the newest one.
-    pub fn many(newest: i64) -> Setting {
-        Setting {
+    pub fn many(newest: i64) -> Domain {
+        Domain {
             keys: &MANY_KEYS,
             newest: Some(newest),
         }
     }
 
-    /// Puts of so many neighbours from this key on, around the end if need be.
+    /// Puts of consecutive keys from `first` on. Wraps around after the last key.
     pub fn neighbours(self, first: Key, keys: u8, number: u8) -> impl Iterator<Item = PutRequest> {
-        let legal = self.keys.len() - 1;
+        let valid = self.keys.len() - 1;
         (usize::from(first.0)..)
-            .take(usize::from(keys).min(legal))
+            .take(usize::from(keys).min(valid))
             .map(move |place| PutRequest {
-                key: self.keys[place % legal].to_vec(),
+                key: self.keys[place % valid].to_vec(),
                 value: value(number),
                 ..PutRequest::default()
             })
@@ -64,7 +61,7 @@ impl Setting {
     }
 }
 
-/// A revision told from the newest one: two that are still to come, the newest, those before it, and a few oddities.
+/// A revision relative to the newest: up to two after it, or any before it. Three numbers mean 0, -1 and 1.
 pub fn around(newest: i64, number: u8) -> i64 {
     match number {
         0 => 0,
@@ -74,29 +71,29 @@ pub fn around(newest: i64, number: u8) -> i64 {
     }
 }
 
-/// A key out of few, neighbours and prefixes of each other among them; one of them is empty, hence illegal.
+/// One of a few keys. Some are neighbours or prefixes of each other. One is empty, and so invalid.
 #[derive(Arbitrary, Debug, Clone, Copy)]
 pub struct Key(u8);
 
 impl Key {
     /// The key's bytes.
     pub fn bytes(self) -> Vec<u8> {
-        self.bytes_in(Setting::FEW)
+        self.bytes_in(Domain::FEW)
     }
 
-    /// The key's bytes in this setting.
-    pub fn bytes_in(self, setting: Setting) -> Vec<u8> {
-        setting.keys[usize::from(self.0) % setting.keys.len()].to_vec()
+    /// The key's bytes in this domain.
+    pub fn bytes_in(self, domain: Domain) -> Vec<u8> {
+        domain.keys[usize::from(self.0) % domain.keys.len()].to_vec()
     }
 
     /// The key's bytes, never empty.
-    pub fn legal(self) -> Vec<u8> {
-        self.legal_in(Setting::FEW)
+    pub fn valid(self) -> Vec<u8> {
+        self.valid_in(Domain::FEW)
     }
 
-    /// The key's bytes in this setting, never empty.
-    pub fn legal_in(self, setting: Setting) -> Vec<u8> {
-        setting.keys[usize::from(self.0) % (setting.keys.len() - 1)].to_vec()
+    /// The key's bytes in this domain, never empty.
+    pub fn valid_in(self, domain: Domain) -> Vec<u8> {
+        domain.keys[usize::from(self.0) % (domain.keys.len() - 1)].to_vec()
     }
 }
 
@@ -114,15 +111,15 @@ pub enum End {
 impl End {
     /// The request's `range_end`.
     pub fn bytes(self) -> Vec<u8> {
-        self.bytes_in(Setting::FEW)
+        self.bytes_in(Domain::FEW)
     }
 
-    /// The request's `range_end` in this setting.
-    pub fn bytes_in(self, setting: Setting) -> Vec<u8> {
+    /// The request's `range_end` in this domain.
+    pub fn bytes_in(self, domain: Domain) -> Vec<u8> {
         match self {
             End::OneKey => Vec::new(),
             End::Open => vec![0],
-            End::Before(key) => key.legal_in(setting),
+            End::Before(key) => key.valid_in(domain),
         }
     }
 }
@@ -134,9 +131,9 @@ pub struct Put {
     pub key: Key,
     /// The value, short or a run of one byte.
     pub value: u8,
-    /// Asks for the record before.
+    /// Requests the previous record.
     pub prev_kv: bool,
-    /// Keeps the value; legal only with an empty one.
+    /// Keeps the value; valid only with an empty one.
     pub ignore_value: bool,
     /// Names a lease: none, one that exists, one that does not.
     pub lease: u8,
@@ -145,14 +142,14 @@ pub struct Put {
 impl Put {
     /// As a request.
     pub fn request(&self) -> PutRequest {
-        self.request_in(Setting::FEW)
+        self.request_in(Domain::FEW)
     }
 
-    /// As a request in this setting.
-    pub fn request_in(&self, setting: Setting) -> PutRequest {
+    /// As a request in this domain.
+    pub fn request_in(&self, domain: Domain) -> PutRequest {
         let ignore_value = self.ignore_value && self.value.is_multiple_of(4);
         PutRequest {
-            key: self.key.bytes_in(setting),
+            key: self.key.bytes_in(domain),
             value: if ignore_value {
                 Vec::new()
             } else {
@@ -180,14 +177,14 @@ pub struct Delete {
 impl Delete {
     /// As a request.
     pub fn request(&self) -> DeleteRangeRequest {
-        self.request_in(Setting::FEW)
+        self.request_in(Domain::FEW)
     }
 
-    /// As a request in this setting.
-    pub fn request_in(&self, setting: Setting) -> DeleteRangeRequest {
+    /// As a request in this domain.
+    pub fn request_in(&self, domain: Domain) -> DeleteRangeRequest {
         DeleteRangeRequest {
-            key: self.key.bytes_in(setting),
-            range_end: self.end.bytes_in(setting),
+            key: self.key.bytes_in(domain),
+            range_end: self.end.bytes_in(domain),
             prev_kv: self.prev_kv,
         }
     }
@@ -200,35 +197,35 @@ pub struct Range {
     pub key: Key,
     /// The end.
     pub end: End,
-    /// How many records at most.
+    /// The most records to return.
     pub limit: i8,
     /// The revision to read at.
     pub revision: i8,
     /// Bounds on the modification and creation revisions.
     pub bounds: [u8; 4],
-    /// The order's number, known or not.
+    /// The sort order. May be invalid.
     pub sort_order: i8,
-    /// The order's subject, known or not.
+    /// The sort target. May be invalid.
     pub sort_target: i8,
     /// Leaves values out.
     pub keys_only: bool,
-    /// Leaves all but the number out.
+    /// Returns only the count.
     pub count_only: bool,
 }
 
 impl Range {
     /// As a request.
     pub fn request(&self) -> RangeRequest {
-        self.request_in(Setting::FEW)
+        self.request_in(Domain::FEW)
     }
 
-    /// As a request in this setting.
-    pub fn request_in(&self, setting: Setting) -> RangeRequest {
+    /// As a request in this domain.
+    pub fn request_in(&self, domain: Domain) -> RangeRequest {
         RangeRequest {
-            key: self.key.bytes_in(setting),
-            range_end: self.end.bytes_in(setting),
+            key: self.key.bytes_in(domain),
+            range_end: self.end.bytes_in(domain),
             limit: self.limit.into(),
-            revision: match setting.newest {
+            revision: match domain.newest {
                 None => self.revision.into(),
                 Some(newest) => around(newest, self.revision.cast_unsigned()),
             },
@@ -237,10 +234,10 @@ impl Range {
             serializable: false,
             keys_only: self.keys_only,
             count_only: self.count_only,
-            min_mod_revision: setting.revision(self.bounds[0]),
-            max_mod_revision: setting.revision(self.bounds[1]),
-            min_create_revision: setting.revision(self.bounds[2]),
-            max_create_revision: setting.revision(self.bounds[3]),
+            min_mod_revision: domain.revision(self.bounds[0]),
+            max_mod_revision: domain.revision(self.bounds[1]),
+            min_create_revision: domain.revision(self.bounds[2]),
+            max_create_revision: domain.revision(self.bounds[3]),
         }
     }
 }
@@ -266,20 +263,20 @@ enum Given {
 }
 
 impl Condition {
-    fn request_in(&self, setting: Setting) -> Compare {
+    fn request_in(&self, domain: Domain) -> Compare {
         let target_union = match self.given {
             Given::Nothing => None,
             Given::Version(number) => Some(TargetUnion::Version(number.into())),
-            Given::Create(number) => Some(TargetUnion::CreateRevision(setting.revision(number))),
-            Given::Mod(number) => Some(TargetUnion::ModRevision(setting.revision(number))),
+            Given::Create(number) => Some(TargetUnion::CreateRevision(domain.revision(number))),
+            Given::Mod(number) => Some(TargetUnion::ModRevision(domain.revision(number))),
             Given::Value(number) => Some(TargetUnion::Value(value(number))),
             Given::Lease(number) => Some(TargetUnion::Lease(lease(number))),
         };
         Compare {
             result: self.result.into(),
             target: self.target.into(),
-            key: self.key.bytes_in(setting),
-            range_end: self.end.bytes_in(setting),
+            key: self.key.bytes_in(domain),
+            range_end: self.end.bytes_in(domain),
             target_union,
         }
     }
@@ -305,48 +302,48 @@ enum Step {
 impl Txn {
     /// As a request.
     pub fn request(&self) -> TxnRequest {
-        self.request_in(Setting::FEW)
+        self.request_in(Domain::FEW)
     }
 
-    /// As a request in this setting.
-    pub fn request_in(&self, setting: Setting) -> TxnRequest {
+    /// As a request in this domain.
+    pub fn request_in(&self, domain: Domain) -> TxnRequest {
         TxnRequest {
             compare: self
                 .compare
                 .iter()
-                .map(|it| it.request_in(setting))
+                .map(|it| it.request_in(domain))
                 .collect(),
             success: self
                 .success
                 .iter()
-                .map(|it| it.request_in(setting))
+                .map(|it| it.request_in(domain))
                 .collect(),
             failure: self
                 .failure
                 .iter()
-                .map(|it| it.request_in(setting))
+                .map(|it| it.request_in(domain))
                 .collect(),
         }
     }
 }
 
 impl Step {
-    fn request_in(&self, setting: Setting) -> RequestOp {
+    fn request_in(&self, domain: Domain) -> RequestOp {
         RequestOp {
             request: match self {
-                Step::Put(put) => Some(Request::RequestPut(put.request_in(setting))),
+                Step::Put(put) => Some(Request::RequestPut(put.request_in(domain))),
                 Step::Delete(delete) => {
-                    Some(Request::RequestDeleteRange(delete.request_in(setting)))
+                    Some(Request::RequestDeleteRange(delete.request_in(domain)))
                 }
-                Step::Range(range) => Some(Request::RequestRange(range.request_in(setting))),
-                Step::Txn(txn) => Some(Request::RequestTxn(txn.request_in(setting))),
+                Step::Range(range) => Some(Request::RequestRange(range.request_in(domain))),
+                Step::Txn(txn) => Some(Request::RequestTxn(txn.request_in(domain))),
                 Step::Unset => None,
             },
         }
     }
 }
 
-/// Bytes that stand for a value: empty, short, or longer than any short form.
+/// A value: empty, short or long.
 pub fn value(number: u8) -> Vec<u8> {
     match number {
         0 => Vec::new(),
@@ -363,17 +360,17 @@ fn lease(number: u8) -> i64 {
     }
 }
 
-/// Compacts the store and the model; both say the same.
+/// Compacts the store and the model, and compares the responses.
 pub fn compact(store: &mut Store, model: &mut Model, revision: i8) {
     let request = CompactionRequest {
         revision: i64::from(revision).max(0),
         physical: false,
     };
-    let compacted = store.compact(&request).map(|_| ());
-    assert_eq!(compacted, model.compact(&request));
+    let compacted = store.compact(&request).map_err(Error::of);
+    assert_eq!(compacted, model.compact(request.revision));
 }
 
-/// A read of all keys there are.
+/// A read of all keys.
 pub fn everything() -> RangeRequest {
     RangeRequest {
         key: vec![0],
@@ -385,12 +382,12 @@ pub fn everything() -> RangeRequest {
 /// The one lease that targets grant.
 pub const LEASE: i64 = 7;
 
-/// A few keys, the illegal one last: they fit into one leaf.
+/// Keys that fit into one leaf. The last is invalid.
 pub const KEYS: [&[u8]; 11] = [
     b"a", b"aa", b"ab", b"b", b"b\0", b"c", b"d", b"\x7f", b"\x80", b"\xff", b"",
 ];
 
-/// More keys than two leaves of the store hold, the illegal one last.
+/// More keys than two leaves hold. The last is invalid.
 pub const MANY_KEYS: [&[u8]; 35] = [
     b"a",
     b"a\0",

@@ -1,7 +1,7 @@
-//! The seeds that are written rather than found: operations that provably lead into the situations they are named for.
+//! The written seeds. A test proves that each reaches the situation in its name.
 //!
-//! Each is kept as `corpus/TARGET/seed-NAME`. A test reads it back and runs it; with `WRITE_SEEDS=1` it is written anew,
-//! which is due after every change of the inputs' types.
+//! Each is kept as `corpus/TARGET/seed-NAME`. Its test reads and runs it. After a change of the input types,
+//! `WRITE_SEEDS=1` writes the files again.
 
 mod apply_vs_model;
 mod encode;
@@ -16,7 +16,7 @@ use arbitrary::{Arbitrary, Unstructured};
 
 use encode::{Encode, encoded};
 
-/// Holds the seed on the disk to this input, which has to be what a target reads from it, and hands it to the target.
+/// Checks that the seed file decodes to this input, and runs the target with it.
 fn check<'i, I>(target: &str, name: &str, input: &I, bytes: &'i mut Vec<u8>, run: impl Fn(&I))
 where
     I: Encode + Arbitrary<'i> + Debug,
@@ -30,7 +30,7 @@ where
     let kept = std::fs::read(&path).unwrap_or_default();
     assert!(
         kept == *bytes,
-        "{} is not as it should be: WRITE_SEEDS=1 writes it",
+        "{} is out of date: WRITE_SEEDS=1 writes it",
         path.display()
     );
     let read = I::arbitrary_take_rest(Unstructured::new(bytes)).expect("nothing is missing");

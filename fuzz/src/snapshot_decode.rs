@@ -1,15 +1,15 @@
-//! Snapshots of stores that saw everything: written, damaged, forged with checksums that hold, and read in any pieces.
+//! Decodes intact, damaged and forged snapshots, in pieces of any size. Forged ones have valid checksums.
 
 mod forgery;
 
 use arbitrary::Arbitrary;
-use metastore_core::mvcc::{Store, CompactionProgress};
-use metastore_core::storage::snapshot::{Decoder, Encoder, self};
+use metastore_core::mvcc::{CompactionProgress, Store};
+use metastore_core::storage::snapshot::{self, Decoder, Encoder};
 use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
 
 pub use forgery::{Edit, Forgery};
 
-use crate::world::{Turn, World};
+use crate::world::{ChangeOrder, World};
 use crate::{Delete, Key, LEASE, Put, everything};
 
 /// An input.
@@ -17,37 +17,40 @@ use crate::{Delete, Key, LEASE, Put, everything};
 pub struct Input<'a> {
     /// How the bytes are cut before they reach the decoder.
     pub piece_bytes: u16,
-    /// What comes to it.
+    /// The bytes to decode.
     pub shape: Shape<'a>,
 }
 
-/// What comes to the decoder.
+/// The bytes to decode.
 #[derive(Arbitrary, Debug, Clone)]
 pub enum Shape<'a> {
-    /// What a store wrote, read again and gone on with.
-    Written(Story),
-    /// The same, damaged where the checksums see it.
+    /// An intact snapshot. The restored store runs more operations.
+    Written(Workload),
+    /// A snapshot with damage that the checksums detect.
     Damaged {
-        story: Story,
+        workload: Workload,
         flips: Vec<(u32, u8)>,
         cut: Option<u32>,
     },
-    /// The same, damaged before the checksums were taken.
-    Forged { story: Story, forgery: Forgery },
-    /// Whatever is there.
+    /// A snapshot that was changed before the checksums were computed.
+    Forged {
+        workload: Workload,
+        forgery: Forgery,
+    },
+    /// Arbitrary bytes.
     Raw(&'a [u8]),
 }
 
-/// How the store came to be what it is.
+/// The operations that build the store.
 #[derive(Arbitrary, Debug, Clone)]
-pub struct Story {
-    /// The length of the caller's own bytes, small or of more than one frame.
+pub struct Workload {
+    /// The length of the extra data: small, or more than one frame.
     pub extra: u8,
-    /// What happened to the store.
+    /// The operations.
     pub ops: Vec<Op>,
 }
 
-/// What happens to the store.
+/// An operation on the store.
 #[derive(Arbitrary, Debug, Clone)]
 pub enum Op {
     /// A put with every option.
@@ -61,23 +64,23 @@ pub enum Op {
         value: u8,
         together: bool,
     },
-    /// So many puts of one key.
+    /// Repeated puts of one key.
     Again { key: Key, times: u8 },
     /// A key changes more than once in one revision.
-    Twice { key: Key, turn: Turn },
+    Twice { key: Key, order: ChangeOrder },
     /// A delete.
     Delete(Delete),
-    /// A compaction at a revision told from the newest.
+    /// A compaction at a revision relative to the newest.
     Compact(u8),
-    /// The background compaction goes on.
-    CompactionProgress(u8),
-    /// A lease comes.
+    /// A step of background compaction.
+    RemoveCompacted(u8),
+    /// Grants the lease.
     Grant(bool),
-    /// It goes, and its keys with it.
+    /// Revokes the lease.
     Revoke(bool),
 }
 
-impl Story {
+impl Workload {
     fn extra(&self) -> Vec<u8> {
         match usize::from(self.extra) {
             bytes @ ..250 => vec![self.extra; bytes],
@@ -85,7 +88,7 @@ impl Story {
         }
     }
 
-    /// The store and its model, both of which saw all of it.
+    /// The store and its model after all operations.
     pub fn world(&self) -> World {
         let mut world = World::new(128);
         world.grant(LEASE);
@@ -107,11 +110,11 @@ impl Story {
 }
 
 fn step(world: &mut World, op: &Op) {
-    let setting = world.setting();
+    let domain = world.domain();
     match op {
-        Op::Put(put) => world.put(&put.request_in(setting)),
+        Op::Put(put) => world.put(&put.request_in(domain)),
         Op::Long { key, bytes } => world.put(&PutRequest {
-            key: key.legal_in(setting),
+            key: key.valid_in(domain),
             value: long(*bytes),
             ..PutRequest::default()
         }),
@@ -122,16 +125,16 @@ fn step(world: &mut World, op: &Op) {
             together,
         } => world.fill(*first, *keys, *value, *together),
         Op::Again { key, times } => world.again(*key, *times),
-        Op::Twice { key, turn } => world.twice(*key, *turn),
-        Op::Delete(delete) => world.delete_range(&delete.request_in(setting)),
+        Op::Twice { key, order } => world.twice(*key, *order),
+        Op::Delete(delete) => world.delete_range(&delete.request_in(domain)),
         Op::Compact(revision) => world.compact(*revision),
-        Op::CompactionProgress(changes) => world.remove_compacted(*changes),
+        Op::RemoveCompacted(changes) => world.remove_compacted(*changes),
         Op::Grant(other) => world.grant(LEASE + i64::from(*other)),
         Op::Revoke(other) => world.revoke(LEASE + i64::from(*other)),
     }
 }
 
-/// Bytes of which no two neighbouring stretches are alike, so that none can stand for another.
+/// Bytes that vary, so that swapped parts are noticed.
 fn long(bytes: u16) -> Vec<u8> {
     (0..bytes)
         .flat_map(|at| at.to_le_bytes())
@@ -147,7 +150,7 @@ pub fn encode(store: &Store, extra: &[u8]) -> Vec<u8> {
 fn decode(bytes: &[u8], piece_bytes: u16) -> Option<(Store, Vec<u8>)> {
     let mut decoder = Decoder::new();
     let whole = snapshot::decode(bytes);
-    // Pieces of a byte take long where there are many.
+    // Many pieces of one byte would be slow.
     let piece_bytes = usize::from(piece_bytes).max(1 + bytes.len() / PIECES_MAX);
     for piece in bytes.chunks(piece_bytes) {
         if decoder.push(piece).is_err() {
@@ -166,10 +169,10 @@ fn decode(bytes: &[u8], piece_bytes: u16) -> Option<(Store, Vec<u8>)> {
     Some((store, extra))
 }
 
-/// What was written comes back, and behaves from then on as the store would have.
-fn written(story: &Story, piece_bytes: u16) {
-    let mut world = story.world();
-    let extra = story.extra();
+/// Checks that a restored store equals the original, and behaves like it.
+fn written(workload: &Workload, piece_bytes: u16) {
+    let mut world = workload.world();
+    let extra = workload.extra();
     let bytes = encode(world.store(), &extra);
     let (decoded, extra_again) = decode(&bytes, piece_bytes).expect("what was just written");
     assert!(extra_again == extra);
@@ -182,10 +185,10 @@ fn written(story: &Story, piece_bytes: u16) {
     world.validate();
 }
 
-/// Damage never becomes another state.
-fn damaged(story: &Story, flips: &[(u32, u8)], cut: Option<u32>, piece_bytes: u16) {
-    let world = story.world();
-    let extra = story.extra();
+/// Checks that a damaged snapshot is rejected.
+fn damaged(workload: &Workload, flips: &[(u32, u8)], cut: Option<u32>, piece_bytes: u16) {
+    let world = workload.world();
+    let extra = workload.extra();
     let undamaged = encode(world.store(), &extra);
     let mut bytes = undamaged.clone();
     for (at, flip) in flips {
@@ -198,11 +201,11 @@ fn damaged(story: &Story, flips: &[(u32, u8)], cut: Option<u32>, piece_bytes: u1
     let decoded = decode(&bytes, piece_bytes);
     assert!(
         decoded.is_some() == (bytes == undamaged),
-        "a snapshot is read if nothing is missing and every byte is the one that was written"
+        "exactly the intact snapshots are accepted"
     );
 }
 
-/// What no store wrote is refused, or is a state like any other. Answers whether it was read.
+/// Checks that foreign bytes are rejected or give a valid state. Returns whether they were accepted.
 fn forged(bytes: &[u8], piece_bytes: u16) -> bool {
     let Some((mut store, extra)) = decode(bytes, piece_bytes) else {
         return false;
@@ -221,18 +224,22 @@ fn forged(bytes: &[u8], piece_bytes: u16) -> bool {
     while store.remove_compacted(64) == CompactionProgress::More {}
     store.validate();
     let left = store.view().range(&everything());
-    assert_eq!(left, Ok(all), "a compaction takes nothing of the newest");
+    assert_eq!(left, Ok(all), "a compaction keeps the newest keys");
     true
 }
 
-/// One input.
+/// Runs one input.
 pub fn run(input: &Input<'_>) {
     let piece_bytes = input.piece_bytes;
     match &input.shape {
-        Shape::Written(story) => written(story, piece_bytes),
-        Shape::Damaged { story, flips, cut } => damaged(story, flips, *cut, piece_bytes),
-        Shape::Forged { story, forgery } => {
-            let bytes = encode(story.world().store(), &story.extra());
+        Shape::Written(workload) => written(workload, piece_bytes),
+        Shape::Damaged {
+            workload,
+            flips,
+            cut,
+        } => damaged(workload, flips, *cut, piece_bytes),
+        Shape::Forged { workload, forgery } => {
+            let bytes = encode(workload.world().store(), &workload.extra());
             let changed = forgery.apply(&bytes);
             let read = forged(&changed, piece_bytes);
             assert!(
@@ -244,6 +251,6 @@ pub fn run(input: &Input<'_>) {
     }
 }
 
-/// Long values of one story: enough for three frames.
+/// The most bytes of long values in one input. Enough for three frames.
 const LONG_BYTES_MAX: usize = 1_300_000;
 const PIECES_MAX: usize = 4096;

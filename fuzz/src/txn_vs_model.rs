@@ -1,28 +1,27 @@
-//! Transactions nested to any depth, beside everything that moves the records they leave: compactions, background compactions, reloads,
-//! the ends of leases.
+//! Transactions of any depth, mixed with compactions, reloads and lease revocations.
 
 use arbitrary::Arbitrary;
 
-use crate::world::{Turn, World};
+use crate::world::{ChangeOrder, World};
 use crate::{Delete, Key, LEASE, Put, Range, Txn};
 
 /// An input.
 #[derive(Arbitrary, Debug, Clone)]
 pub struct Input {
-    /// How many operations a transaction may have; most numbers stand for the usual bound.
+    /// The limit of operations in a transaction. Most numbers mean the default.
     pub operations_max: u8,
-    /// What happens.
+    /// The operations.
     pub ops: Vec<Op>,
 }
 
-/// What happens to the store.
+/// An operation on the store.
 #[derive(Arbitrary, Debug, Clone)]
 pub enum Op {
     /// A put with every option.
     Put(Put),
     /// A delete.
     Delete(Delete),
-    /// A read with every option, in one piece and in many.
+    /// A read with every option, as one response and as a stream.
     Read(Range, u8),
     /// A transaction.
     Txn(Txn),
@@ -33,31 +32,31 @@ pub enum Op {
         value: u8,
         together: bool,
     },
-    /// So many puts of one key.
+    /// Repeated puts of one key.
     Again { key: Key, times: u8 },
     /// A key changes more than once in one revision.
-    Twice { key: Key, turn: Turn },
-    /// A compaction at a revision told from the newest.
+    Twice { key: Key, order: ChangeOrder },
+    /// A compaction at a revision relative to the newest.
     Compact(u8),
-    /// The background compaction goes on.
+    /// A step of background compaction.
     RemoveCompacted(u8),
-    /// Into a snapshot and back.
+    /// Restores the store from its snapshot.
     Reload,
-    /// The lease that puts may name comes.
+    /// Grants the lease.
     Grant,
-    /// It goes, and its keys with it.
+    /// Revokes the lease.
     Revoke,
 }
 
 fn step(world: &mut World, op: &Op) {
-    let setting = world.setting();
+    let domain = world.domain();
     match op {
-        Op::Put(put) => world.put(&put.request_in(setting)),
-        Op::Delete(delete) => world.delete_range(&delete.request_in(setting)),
+        Op::Put(put) => world.put(&put.request_in(domain)),
+        Op::Delete(delete) => world.delete_range(&delete.request_in(domain)),
         Op::Read(range, chunk_bytes) => {
-            world.range(&range.request_in(setting), usize::from(*chunk_bytes));
+            world.range(&range.request_in(domain), usize::from(*chunk_bytes));
         }
-        Op::Txn(txn) => world.txn(&txn.request_in(setting)),
+        Op::Txn(txn) => world.txn(&txn.request_in(domain)),
         Op::Fill {
             first,
             keys,
@@ -65,7 +64,7 @@ fn step(world: &mut World, op: &Op) {
             together,
         } => world.fill(*first, *keys, *value, *together),
         Op::Again { key, times } => world.again(*key, *times),
-        Op::Twice { key, turn } => world.twice(*key, *turn),
+        Op::Twice { key, order } => world.twice(*key, *order),
         Op::Compact(revision) => world.compact(*revision),
         Op::RemoveCompacted(changes) => world.remove_compacted(*changes),
         Op::Reload => world.reload(),
@@ -80,7 +79,7 @@ pub fn world(input: &Input) -> World {
         0..=199 => 128,
         number => usize::from(number) - 200,
     });
-    // Most inputs are to have it without asking.
+    // Most inputs need the lease, so it exists from the start.
     world.grant(LEASE);
     for op in &input.ops {
         if world.is_full() {
@@ -91,7 +90,7 @@ pub fn world(input: &Input) -> World {
     world
 }
 
-/// One input.
+/// Runs one input.
 pub fn run(input: &Input) {
     world(input).validate();
 }

@@ -1,11 +1,14 @@
-//! Chains of segments: whatever bytes there are, and logs that were written and then damaged, held to the exact rule.
+//! Decodes chains of segments: arbitrary bytes, and logs that were written and then damaged.
 
 mod damage;
 pub mod log;
 mod replay;
 
 use arbitrary::Arbitrary;
-use metastore_core::storage::wal::{Chain, Expected, LogIdentity, Record, Replay, Replayed, SegmentContents, SegmentHeader, decode_segment};
+use metastore_core::storage::wal::{
+    Chain, Expected, LogIdentity, Record, Replay, Replayed, SegmentContents, SegmentHeader,
+    decode_segment,
+};
 
 pub use damage::Damage;
 pub use log::Item;
@@ -16,41 +19,41 @@ use log::Segment;
 pub struct Input<'a> {
     /// The last index that a checkpoint covers.
     pub checkpoint: Option<u8>,
-    /// What there is to read.
+    /// The bytes to read.
     pub shape: Shape<'a>,
 }
 
-/// What there is to read.
+/// The bytes to read.
 #[derive(Arbitrary, Debug, Clone)]
 pub enum Shape<'a> {
-    /// A log: batches in segments, and what befell it.
+    /// A log and its damage.
     Written {
         segments: Vec<Vec<Vec<Item>>>,
         damage: Vec<Damage>,
         reader: Reader,
     },
-    /// A batch whose checksums hold, of whatever is there.
+    /// A batch of arbitrary bytes with valid checksums.
     Sealed { records: u8, payload: &'a [u8] },
-    /// A good header and then whatever is there.
+    /// A valid header, then arbitrary bytes.
     Headed(&'a [u8]),
-    /// Whatever is there.
+    /// Arbitrary bytes.
     Raw(&'a [u8]),
 }
 
-/// Where a reader is wrong about a chain, if it is.
+/// What the reader expects of a chain.
 #[derive(Arbitrary, Debug, Clone, Copy)]
 pub enum Reader {
-    /// It reads the chain as it is.
+    /// It expects the right chain.
     Right,
-    /// It does not know the oldest segments, so that it cannot know the sequence of its first batch.
+    /// It skips the oldest segments, so it does not know the sequence number of its first batch.
     Without { oldest: u8 },
-    /// It takes a segment for another one.
+    /// It expects another segment.
     WrongSegment(u8),
-    /// It takes the log for that of another cluster.
+    /// It expects another cluster.
     WrongCluster(u8),
-    /// It takes the log for that of another member.
+    /// It expects another member.
     WrongMember(u8),
-    /// It awaits another batch at the beginning.
+    /// It expects another first batch.
     WrongBatch(u8),
 }
 
@@ -84,7 +87,7 @@ fn records(contents: &SegmentContents<'_>) -> Vec<Vec<Record>> {
     records.collect()
 }
 
-/// What a log of these records says, which has to be what the model of a log says.
+/// Replays the records, and compares the result with the model.
 fn replay<'r>(
     records: impl Iterator<Item = &'r Record> + Clone,
     checkpoint: Option<u64>,
@@ -101,8 +104,8 @@ fn replay<'r>(
     replayed.ok()
 }
 
-/// Reads a chain as a start of the program does. Every segment is held to what has to come of it. Answers the records,
-/// if all of them can be trusted.
+/// Reads a chain as recovery does, and checks the outcome of each segment. Returns the records if all segments are
+/// accepted.
 fn read_chain(segments: &[Segment], oldest: usize) -> Option<Vec<Record>> {
     let (mut all, mut chain) = (Vec::new(), Chain::new(IDENTITY));
     for (place, segment) in segments.iter().enumerate().skip(oldest) {
@@ -136,12 +139,12 @@ fn written(written: &[Vec<Vec<Item>>], damage: &[Damage], reader: Reader, checkp
         return;
     }
     let whole: Vec<Record> = log.records().cloned().collect();
-    damage.iter().for_each(|it| it.befall(&mut log.segments));
+    damage.iter().for_each(|it| it.apply(&mut log.segments));
     let undamaged = log.segments.iter().all(Segment::is_undamaged);
     let oldest = match reader {
         Reader::Without { oldest } => usize::from(oldest) % log.segments.len(),
         reader => {
-            mistaken(&log.segments, reader);
+            check_wrong_reader(&log.segments, reader);
             0
         }
     };
@@ -151,26 +154,25 @@ fn written(written: &[Vec<Vec<Item>>], damage: &[Damage], reader: Reader, checkp
         return;
     };
     if oldest == 0 {
-        // A crash can take the end of a segment, which is written anew.
-        let is_told = |record: &&Record| !matches!(record, Record::SegmentEnd { .. });
-        let told: Vec<&Record> = whole.iter().filter(is_told).collect();
-        let read: Vec<&Record> = read.iter().filter(is_told).collect();
-        assert!(told.starts_with(&read), "what is read is what was written");
+        // A crash can lose the end record of a segment. It is written again.
+        let is_payload = |record: &&Record| !matches!(record, Record::SegmentEnd { .. });
+        let written: Vec<&Record> = whole.iter().filter(is_payload).collect();
+        let read: Vec<&Record> = read.iter().filter(is_payload).collect();
+        assert!(
+            written.starts_with(&read),
+            "what is read is what was written"
+        );
     }
     let index = log.checkpoint(checkpoint);
     let replayed = replay(read.iter(), index);
-    if undamaged && oldest == 0 && log.honest {
-        let replayed = replayed.expect("what an honest writer wrote makes sense");
-        assert_eq!(
-            replayed,
-            log.state(index),
-            "nothing is lost, nothing made up"
-        );
+    if undamaged && oldest == 0 && log.valid {
+        let replayed = replayed.expect("a valid log can be replayed");
+        assert_eq!(replayed, log.state(index), "the replay equals the writes");
     }
 }
 
-/// A reader that is wrong about a segment gets nothing out of it.
-fn mistaken(segments: &[Segment], reader: Reader) {
+/// Checks that a segment is rejected if the reader expects another one.
+fn check_wrong_reader(segments: &[Segment], reader: Reader) {
     let right = expected(0, None);
     let off = |by: u8| u64::from(by) + 1;
     let wrong = match reader {
@@ -199,25 +201,28 @@ fn mistaken(segments: &[Segment], reader: Reader) {
         },
     };
     let read = decode_segment(&segments[0].bytes, wrong);
-    assert!(read.is_err(), "a segment is read only as what it is");
+    assert!(read.is_err(), "an unexpected segment is rejected");
 }
 
-/// Reads bytes that nobody wrote: whatever comes of them hangs together.
+/// Reads arbitrary bytes, and checks that the result is consistent.
 fn foreign(bytes: &[u8], checkpoint: Option<u8>) {
     let Ok(contents) = decode_segment(bytes, expected(0, None)) else {
         return;
     };
     assert!(
         !contents.batches.is_empty(),
-        "one that is trusted has a batch"
+        "an accepted segment has a batch"
     );
     let read: Vec<Record> = records(&contents).into_iter().flatten().collect();
     let bytes_read: usize = read.iter().map(Record::encoded_len).sum();
-    assert!(bytes_read <= bytes.len(), "nothing is made up");
+    assert!(
+        bytes_read <= bytes.len(),
+        "no more bytes are read than exist"
+    );
     replay(read.iter(), checkpoint.map(u64::from));
 }
 
-/// One input.
+/// Runs one input.
 pub fn run(input: &Input<'_>) {
     let checkpoint = input.checkpoint;
     match &input.shape {

@@ -1,19 +1,20 @@
-//! A store beside its model: every request goes to both, and all that can be seen of them has to be the same.
+//! Sends every request to a store and to the model, and compares the results.
 
-use metastore_core::api::validate::{TxnLimits, self};
 use metastore_core::api::error::KvError;
 use metastore_core::api::lease::LeaseTerms;
-use metastore_core::mvcc::{Change, Changes, Record, Store, CompactionProgress};
+use metastore_core::api::validate::{self, TxnLimits};
+use metastore_core::mvcc::{Change, Changes, CompactionProgress, Record, Store};
 use metastore_core::storage::snapshot;
+use metastore_model::{self as model, Error, Model};
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest,
 };
-use metastore_proto::mvccpb::KeyValue;
+use metastore_proto::mvccpb::event::EventType;
+use metastore_proto::mvccpb::{Event, KeyValue};
 
-use crate::model::{Event, Model};
-use crate::{Key, Setting, around, door, everything};
+use crate::{Domain, Key, around, everything};
 
 /// The store and the model.
 pub struct World {
@@ -24,7 +25,7 @@ pub struct World {
 }
 
 impl World {
-    /// Both empty; a transaction may have so many operations.
+    /// An empty store and an empty model, with this limit for transactions.
     pub fn new(txn_operations_max: usize) -> Self {
         Self {
             store: Store::new(),
@@ -45,32 +46,36 @@ impl World {
     }
 
     /// Many keys, and revisions around the newest.
-    pub fn setting(&self) -> Setting {
-        Setting::many(self.model.revision())
+    pub fn domain(&self) -> Domain {
+        Domain::many(self.model.revision())
     }
 
-    /// Whether so much happened that the rest of an input would only take time.
+    /// Whether there are enough revisions. The rest of the input is skipped.
     pub fn is_full(&self) -> bool {
         self.model.revision() >= REVISIONS_MAX
     }
 
-    /// A put, if both let it in at the door.
+    /// Validates and runs a put.
     pub fn put(&mut self, request: &PutRequest) {
-        let admitted = validate::put(request, &self.limits);
-        assert_eq!(admitted, door::put(request), "at the door: {request:?}");
-        if admitted.is_ok() {
+        let validated = validate::put(request, &self.limits).map_err(Error::of);
+        assert_eq!(validated, model::validate::put(request), "{request:?}");
+        if validated.is_ok() {
             let mut changes = Changes::new();
             let put = self.store.put(request, &mut changes);
-            assert_eq!(put, self.model.put(request));
+            assert_eq!(put.map_err(Error::of), self.model.put(request));
             self.changed(&changes);
         }
     }
 
-    /// A delete, if both let it in at the door.
+    /// Validates and runs a delete.
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) {
-        let admitted = validate::delete_range(request, &self.limits);
-        assert_eq!(admitted, door::delete_range(request), "{request:?}");
-        if admitted.is_ok() {
+        let validated = validate::delete_range(request, &self.limits).map_err(Error::of);
+        assert_eq!(
+            validated,
+            model::validate::delete_range(request),
+            "{request:?}"
+        );
+        if validated.is_ok() {
             let mut changes = Changes::new();
             let deleted = self.store.delete_range(request, &mut changes);
             assert_eq!(deleted, Ok(self.model.delete_range(request)));
@@ -78,39 +83,47 @@ impl World {
         }
     }
 
-    /// A transaction, if both let it in at the door.
+    /// Validates and runs a transaction.
     pub fn txn(&mut self, request: &TxnRequest) {
-        let admitted = validate::txn(request, &self.limits);
-        let expected = door::txn(request, self.limits.txn_operations_max);
-        assert_eq!(admitted, expected, "at the door: {request:?}");
-        if admitted.is_ok() {
+        let validated = validate::txn(request, &self.limits).map_err(Error::of);
+        let expected = model::validate::txn(request, self.limits.txn_operations_max);
+        assert_eq!(validated, expected, "{request:?}");
+        if validated.is_ok() {
             let mut changes = Changes::new();
-            let answer = self.store.txn(request, &mut changes);
-            // The model has all the time there is. No short transaction over these few keys is refused for what it does.
-            if answer == Err(KvError::TooManyOperations) {
-                assert!(steps(request) >= DEAR_STEPS, "{request:?}");
+            let response = self.store.txn(request, &mut changes);
+            // The model has no work limit. With these few keys, only a long transaction may reach that of the store.
+            if response == Err(KvError::TooManyOperations) {
+                assert!(steps(request) >= EXPENSIVE_STEPS, "{request:?}");
             } else {
-                assert_eq!(answer, self.model.txn(request));
+                assert_eq!(response.map_err(Error::of), self.model.txn(request));
             }
             self.changed(&changes);
         }
     }
 
-    /// A read in one piece, and in many of about so many bytes.
+    /// Validates and reads a range, as one response and as a stream.
     pub fn range(&self, request: &RangeRequest, chunk_bytes: usize) {
-        let admitted = validate::range(request, &self.limits);
-        assert_eq!(admitted, door::range(request), "at the door: {request:?}");
-        if admitted.is_err() {
+        let validated = validate::range(request, &self.limits).map_err(Error::of);
+        assert_eq!(validated, model::validate::range(request), "{request:?}");
+        if validated.is_err() {
             return;
         }
         let whole = self.model.range(request);
-        assert_eq!(self.store.view().range(request), whole);
-        let admitted = validate::range_stream(request, &self.limits);
-        assert_eq!(admitted, door::range_stream(request), "{request:?}");
-        if admitted.is_ok() {
+        assert_eq!(self.store.view().range(request).map_err(Error::of), whole);
+        let validated = validate::range_stream(request, &self.limits).map_err(Error::of);
+        assert_eq!(
+            validated,
+            model::validate::range_stream(request),
+            "{request:?}"
+        );
+        if validated.is_ok() {
             let pieces = self.pieces(request, chunk_bytes);
             let whole = whole.map(|it| (it.kvs, it.count, it.more));
-            assert_eq!(pieces, whole, "what comes in pieces is what comes in one");
+            assert_eq!(
+                pieces.map_err(Error::of),
+                whole,
+                "a stream equals the range"
+            );
         }
     }
 
@@ -130,7 +143,7 @@ impl World {
 
     /// Puts of neighbouring keys, in one transaction or each by itself.
     pub fn fill(&mut self, first: Key, keys: u8, number: u8, together: bool) {
-        let puts = self.setting().neighbours(first, keys, number);
+        let puts = self.domain().neighbours(first, keys, number);
         if together {
             let puts = puts.map(Request::RequestPut).map(operation);
             self.txn(&TxnRequest {
@@ -142,21 +155,20 @@ impl World {
         }
     }
 
-    /// Puts of one key, one after the other: more than a chunk of its history holds.
+    /// Puts one key many times, to fill more than one chunk of its history.
     pub fn again(&mut self, key: Key, times: u8) {
         for number in 0..times % 32 {
             self.put(&PutRequest {
-                key: key.legal_in(self.setting()),
+                key: key.valid_in(self.domain()),
                 value: vec![number],
                 ..PutRequest::default()
             });
         }
     }
 
-    /// One transaction in which a key changes twice or thrice: a delete to the last key does not count as one of the
-    /// key that is put.
-    pub fn twice(&mut self, key: Key, turn: Turn) {
-        let key = key.legal_in(self.setting());
+    /// Changes a key two or three times in one transaction. This is valid if the delete has an open end.
+    pub fn twice(&mut self, key: Key, order: ChangeOrder) {
+        let key = key.valid_in(self.domain());
         let put = Request::RequestPut(PutRequest {
             key: key.clone(),
             value: b"twice".to_vec(),
@@ -168,10 +180,10 @@ impl World {
             range_end: vec![0],
             prev_kv: true,
         });
-        let requests = match turn {
-            Turn::PutAndDelete => vec![put, delete],
-            Turn::DeleteAndPut => vec![delete, put],
-            Turn::DeletePutDelete => vec![delete.clone(), put, delete],
+        let requests = match order {
+            ChangeOrder::PutAndDelete => vec![put, delete],
+            ChangeOrder::DeleteAndPut => vec![delete, put],
+            ChangeOrder::DeletePutDelete => vec![delete.clone(), put, delete],
         };
         self.txn(&TxnRequest {
             success: requests.into_iter().map(operation).collect(),
@@ -179,40 +191,43 @@ impl World {
         });
     }
 
-    /// A compaction at a revision told from the newest.
+    /// Compacts at a revision relative to the newest.
     pub fn compact(&mut self, number: u8) {
         let request = CompactionRequest {
             revision: around(self.model.revision(), number).max(0),
             physical: false,
         };
-        let compacted = self.store.compact(&request).map(|_| ());
-        assert_eq!(compacted, self.model.compact(&request));
+        let compacted = self.store.compact(&request).map_err(Error::of);
+        assert_eq!(compacted, self.model.compact(request.revision));
     }
 
-    /// The background compaction goes on for so many changes.
-    pub fn check_history(&mut self, changes: u8) {
+    /// Runs one step of background compaction.
+    pub fn remove_compacted(&mut self, changes: u8) {
         let compacted = self.store.remove_compacted(usize::from(changes) + 1);
-        assert_eq!(compacted == CompactionProgress::Done, self.store.is_compaction_finished());
+        assert_eq!(
+            compacted == CompactionProgress::Done,
+            self.store.is_compaction_finished()
+        );
     }
 
-    /// A grant of a lease.
+    /// Grants a lease.
     pub fn grant(&mut self, id: i64) {
         let request = LeaseGrantRequest { id, ttl: 60 };
         let granted = self.store.grant_lease(self.grants, &request);
-        assert_eq!(granted.map(|_| ()), self.model.grant(id));
+        assert_eq!(granted.map(|_| ()).map_err(Error::of), self.model.grant(id));
         self.grants += 1;
     }
 
-    /// The end of a lease, with all its keys.
+    /// Revokes a lease.
     pub fn revoke(&mut self, id: i64) {
         let mut changes = Changes::new();
         let revoked = self.store.revoke_lease(id, &mut changes);
         let revoked = revoked.map(|it| it.header.map_or(0, |header| header.revision));
-        assert_eq!(revoked, self.model.revoke(id));
+        assert_eq!(revoked.map_err(Error::of), self.model.revoke(id));
         self.changed(&changes);
     }
 
-    /// The store goes into a snapshot and comes back from it.
+    /// Writes a snapshot and restores the store from it.
     pub fn reload(&mut self) {
         let frames = snapshot::Encoder::new(self.store.view(), b"extra");
         let bytes: Vec<u8> = frames.flatten().collect();
@@ -221,7 +236,7 @@ impl World {
         self.take(reloaded);
     }
 
-    /// Goes on with a store that came from a snapshot of this one.
+    /// Replaces the store with one that was decoded from its snapshot.
     pub fn take(&mut self, mut reloaded: Store) {
         let restored = reloaded.restore_leases(&self.terms());
         assert_eq!(restored, Ok(()), "terms and keys fit together");
@@ -229,7 +244,7 @@ impl World {
         assert_eq!(reloaded.state_hash(), self.store.state_hash());
         if self.store.is_compaction_finished() {
             let bytes = (self.store.bytes_in_use(), reloaded.bytes_in_use());
-            assert_eq!(bytes.0, bytes.1, "a sweep that is done leaves nothing");
+            assert_eq!(bytes.0, bytes.1, "all compacted records are removed");
         }
         self.store = reloaded;
     }
@@ -245,7 +260,7 @@ impl World {
         terms.collect()
     }
 
-    /// What a command changed is the model's newest revision, or nothing.
+    /// Checks that the changes of a command are empty, or those of the model's newest revision.
     fn changed(&self, changes: &Changes) {
         assert_eq!(self.store.revision(), self.model.revision());
         let expected = match changes.is_empty() {
@@ -255,7 +270,7 @@ impl World {
         assert!(changes.iter().map(event).eq(expected), "{changes:?}");
     }
 
-    /// All that is left to see: the store's own rules, every revision that can be read, every event, every lease.
+    /// The final check: the store's invariants, past revisions, all events and all leases.
     pub fn validate(&self) {
         self.store.validate();
         let (view, model) = (self.store.view(), &self.model);
@@ -269,7 +284,11 @@ impl World {
                 revision,
                 ..everything()
             };
-            assert_eq!(view.range(&all), model.range(&all), "at {revision}");
+            assert_eq!(
+                view.range(&all).map_err(Error::of),
+                model.range(&all),
+                "at {revision}"
+            );
         }
         let events = view.events(first, usize::MAX).expect("it is not compacted");
         let mut next = first.max(2);
@@ -294,23 +313,23 @@ impl World {
 
 /// How a key changes more than once in a transaction.
 #[derive(arbitrary::Arbitrary, Debug, Clone, Copy)]
-pub enum Turn {
+pub enum ChangeOrder {
     /// It is gone afterwards.
     PutAndDelete,
     /// It is new afterwards.
     DeleteAndPut,
-    /// It is gone afterwards, and was for a while.
+    /// It is created in between, and is gone afterwards.
     DeletePutDelete,
 }
 
-/// How many guards and operations there are, at every depth.
+/// The number of compares and operations, including nested ones.
 fn steps(request: &TxnRequest) -> usize {
     let operations = request.success.iter().chain(&request.failure);
     let steps = operations.map(|operation| match &operation.request {
         Some(Request::RequestTxn(nested)) => steps(nested),
         _ => 1,
     });
-    request.compare.len() + steps.bank::<usize>()
+    request.compare.len() + steps.sum::<usize>()
 }
 
 fn operation(request: Request) -> RequestOp {
@@ -319,16 +338,15 @@ fn operation(request: Request) -> RequestOp {
     }
 }
 
-/// A change as the model knows it.
-fn event(change: &Change) -> Event {
+/// Converts a change of the store to an event of the model.
+pub fn event(change: &Change) -> Event {
     Event {
-        kv: change.record.to_key_value().into(),
-        deleted: change.record.is_tombstone(),
-        before: change
-            .previous
-            .as_ref()
-            .map(Record::to_key_value)
-            .map(Into::into),
+        r#type: match change.record.is_tombstone() {
+            true => EventType::Delete.into(),
+            false => EventType::Put.into(),
+        },
+        kv: Some(change.record.to_key_value()),
+        prev_kv: change.previous.as_ref().map(Record::to_key_value),
     }
 }
 
@@ -336,9 +354,9 @@ fn place(number: i64) -> usize {
     usize::try_from(number).expect("it is positive")
 }
 
-/// Each looks at a few dozen keys, of a kilobyte at most.
-const DEAR_STEPS: usize = 500;
-/// No input goes on beyond.
+/// Fewer steps cannot reach the work limit: each reads a few dozen keys of at most a kilobyte.
+const EXPENSIVE_STEPS: usize = 500;
+/// An input ends at this revision.
 const REVISIONS_MAX: i64 = 600;
 /// How many past revisions are read at the end, about.
 const REVISIONS_READ: i64 = 24;

@@ -3,57 +3,18 @@
 use std::process::{Command, ExitCode};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::faults::injected::InjectedFault;
+use clap::error::ErrorKind;
+use clap::{Args, CommandFactory, Parser, Subcommand, value_parser};
+
 use crate::runner::seeds::Limit;
 use crate::runner::world::{Options, World};
-use crate::runner::{parameters, run, seeds, shrink};
+use crate::runner::{run, seeds, shrink};
 use crate::{perf, scenarios};
 
 /// Runs the command. The exit code is 0 if all checks passed, 1 if one failed, 2 for a wrong command line, and 3 if a
 /// process could not be started.
 pub(crate) fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let Some(task) = Task::parse(&words) else {
-        eprint!("{USAGE}");
-        return ExitCode::from(2);
-    };
-    let kept = match task {
-        Task::One {
-            seed,
-            full_trace,
-            options,
-        } => {
-            let mut replay = vec![seed.to_string()];
-            replay.extend(options.words());
-            let world = World::draw(seed, &options);
-            Ok(run::run(world, full_trace, &replay.join(" ")))
-        }
-        Task::Meta { seed, options } => seeds::meta(seed, &options),
-        Task::SeedRuns {
-            first,
-            limit,
-            options,
-            meets_all,
-        } => seeds::swarm(first, limit, &options, meets_all),
-        Task::PullRequest => seeds::pull_request(),
-        Task::Mutants => seeds::mutants(),
-        Task::Perf { seed } => Ok(perf::perf(seed)),
-        Task::Shrink { seed, options } => shrink::shrink(seed, &options),
-        Task::Scenarios => seeds::scenarios(),
-        Task::Scenario {
-            name,
-            seed,
-            full_trace,
-        } => {
-            let scenario = scenarios::named(&name).expect("its name was looked up");
-            match seed {
-                Some(seed) => Ok(scenario.run(seed, full_trace)),
-                None => seeds::scenario(scenario),
-            }
-        }
-    };
-    match kept {
+    match CommandLine::parse().run() {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -63,106 +24,128 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-/// What the command line asks for.
-#[derive(Debug, PartialEq, Eq)]
-enum Task {
-    One {
-        seed: u64,
-        full_trace: bool,
-        options: Options,
-    },
-    Meta {
-        seed: u64,
-        options: Options,
-    },
-    SeedRuns {
-        first: u64,
-        limit: Limit,
-        options: Options,
-        meets_all: bool,
-    },
-    PullRequest,
-    Shrink {
-        seed: u64,
-        options: Options,
-    },
-    Mutants,
-    Perf {
-        seed: u64,
-    },
-    Scenarios,
-    Scenario {
-        name: String,
-        seed: Option<u64>,
-        full_trace: bool,
-    },
-}
-
-/// The words after the verb, before it is clear what they mean together.
-#[derive(Default)]
-struct Words {
+/// Simulates clusters. Without a command, runs one seed or many.
+#[derive(Debug, Parser)]
+#[command(
+    bin_name = "cargo x sim",
+    args_conflicts_with_subcommands = true,
+    args_override_self = true
+)]
+struct CommandLine {
+    #[command(subcommand)]
+    task: Option<Task>,
+    /// The seed to run. By default a fresh one, which is printed first
+    #[arg(conflicts_with_all = ["limit", "from", "meet_all"])]
     seed: Option<u64>,
-    limit: Option<Limit>,
-    first: Option<u64>,
-    full_trace: bool,
-    meets_all: bool,
+    /// Print every event
+    #[arg(long, value_parser = ["full"])]
+    log: Option<String>,
+    /// Run N seeds, each in a process of its own, until one fails
+    #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    seeds: Option<u64>,
+    /// Run seeds for N minutes
+    #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    minutes: Option<u32>,
+    /// Run seeds until this time of the day
+    #[arg(long, group = "limit", value_name = "HH:MM", value_parser = limit_until)]
+    until: Option<Limit>,
+    /// The first of many seeds
+    #[arg(long, requires = "limit", value_name = "SEED")]
+    from: Option<u64>,
+    /// Fail if a situation never occurred in many seeds
+    #[arg(long, requires = "limit")]
+    meet_all: bool,
+    #[command(flatten)]
     options: Options,
 }
 
-impl Words {
-    fn parse(words: &[&str]) -> Option<Self> {
-        let mut parsed = Self::default();
-        let mut words = words.iter();
-        while let Some(word) = words.next() {
-            let options = &mut parsed.options;
-            match *word {
-                "--log" if *words.next()? == "full" => parsed.full_trace = true,
-                "--inject" => options.injected_fault = Some(InjectedFault::named(words.next()?)?),
-                "--fixed" => options.fixed = true,
-                "--silent-loss" => options.silent_loss = true,
-                "--members" => options.members = Some(members(words.next()?)?),
-                "--without" => {
-                    let numbers = words.next()?.split(',').map(|number| number.parse().ok());
-                    options.without = numbers.collect::<Option<_>>()?;
-                }
-                "--set" => options.set = parameters::parse(words.next()?)?,
-                // A sweep of nothing would keep every promise.
-                "--seeds" => {
-                    let seeds: u64 = words.next()?.parse().ok()?;
-                    parsed.limit = (seeds > 0).then_some(Limit::Seeds(seeds));
-                    parsed.limit?;
-                }
-                "--minutes" => {
-                    let minutes: u64 = words.next()?.parse().ok()?;
-                    parsed.limit = Limit::lasting(Duration::from_secs(60 * minutes));
-                    parsed.limit?;
-                }
-                "--until" => {
-                    let left = until(words.next()?, &local_time()?)?;
-                    parsed.limit = Limit::lasting(left);
-                    parsed.limit?;
-                }
-                "--hours" => {
-                    let hours = words.next()?.parse().ok();
-                    options.hours = hours.filter(|hours| (1..=HOURS_MAX).contains(hours))?;
-                }
-                "--counts" => options.counts = true,
-                "--meet-all" => parsed.meets_all = true,
-                "--from" => parsed.first = Some(words.next()?.parse().ok()?),
-                number if parsed.seed.is_none() => parsed.seed = Some(number.parse().ok()?),
-                _ => return None,
-            }
+#[derive(Debug, PartialEq, Eq, Subcommand)]
+enum Task {
+    /// Run a seed twice in two processes, and compare the traces byte for byte
+    Meta(OneSeed),
+    /// Shrink a failing seed, and print the rest as a scenario
+    Shrink(OneSeed),
+    /// Run 300 seeds with their situations, and all mutants
+    Pr,
+    /// Inject each known fault. It must be found within its number of seeds
+    Mutants,
+    /// Measure latency and throughput in virtual time
+    Perf {
+        #[arg(default_value_t = 1)]
+        seed: u64,
+    },
+    /// Run the worlds in which a bug was found once
+    Scenario {
+        /// The name of a scenario, or `all`
+        #[arg(value_parser = scenario_name)]
+        name: String,
+        /// Run only this seed
+        seed: Option<u64>,
+        /// Print every event
+        #[arg(long, value_parser = ["full"])]
+        log: Option<String>,
+    },
+}
+
+#[derive(Debug, PartialEq, Eq, Args)]
+struct OneSeed {
+    seed: u64,
+    #[command(flatten)]
+    options: Options,
+}
+
+impl CommandLine {
+    /// Returns whether all checks passed.
+    fn run(self) -> std::io::Result<bool> {
+        if let Some(task) = self.task {
+            return task.run();
         }
-        Some(parsed)
+        let seed = self.seed.or(self.from).unwrap_or_else(fresh_seed);
+        if let Some(limit) = self.limit() {
+            return seeds::swarm(seed, limit, &self.options, self.meet_all);
+        }
+        let mut replay = vec![seed.to_string()];
+        replay.extend(self.options.words());
+        let world = World::draw(seed, &self.options);
+        Ok(run::run(world, self.log.is_some(), &replay.join(" ")))
     }
 
-    /// A seed and what is asked of its world; none if there is more, which would be lost without a word.
-    fn one_seed(self) -> Option<(u64, Options)> {
-        let alone = self.limit.is_none() && self.first.is_none();
-        let plain = alone && !self.full_trace && !self.meets_all;
-        let seed = self.seed.filter(|_| plain)?;
-        Some((seed, self.options))
+    fn limit(&self) -> Option<Limit> {
+        let time = |minutes| Limit::Time(Duration::from_secs(60) * minutes);
+        let seeds = self.seeds.map(Limit::Seeds);
+        seeds.or(self.minutes.map(time)).or(self.until)
     }
+}
+
+impl Task {
+    fn run(self) -> std::io::Result<bool> {
+        match self {
+            Task::Meta(OneSeed { seed, options }) => seeds::meta(seed, &options),
+            Task::Shrink(OneSeed { seed, options }) => shrink::shrink(seed, &options),
+            Task::Pr => seeds::pull_request(),
+            Task::Mutants => seeds::mutants(),
+            Task::Perf { seed } => Ok(perf::perf(seed)),
+            Task::Scenario { name, seed, log } => match (scenarios::named(&name), seed) {
+                (Some(scenario), Some(seed)) => Ok(scenario.run(seed, log.is_some())),
+                (Some(scenario), None) => seeds::scenario(scenario),
+                (None, None) if log.is_none() => seeds::scenarios(),
+                (None, _) => CommandLine::command()
+                    .error(ErrorKind::ArgumentConflict, "`all` takes no arguments")
+                    .exit(),
+            },
+        }
+    }
+}
+
+fn scenario_name(name: &str) -> Result<String, &'static str> {
+    let known = name == "all" || scenarios::named(name).is_some();
+    known.then(|| name.to_owned()).ok_or("no such scenario")
+}
+
+fn limit_until(time: &str) -> Result<Limit, &'static str> {
+    let now = local_time().ok_or("cannot run `date`")?;
+    let left = until(time, &now).ok_or("not a time of the day")?;
+    Limit::lasting(left).ok_or("no time is left")
 }
 
 /// How long it is until a time of the day, given as `06:00`; the time now is given with seconds.
@@ -188,69 +171,7 @@ fn local_time() -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-fn members(word: &str) -> Option<u64> {
-    word.parse()
-        .ok()
-        .filter(|members| (1..=9).contains(members))
-}
-
-impl Task {
-    fn parse(words: &[&str]) -> Option<Self> {
-        match words {
-            ["pr"] => return Some(Task::PullRequest),
-            ["mutants"] => return Some(Task::Mutants),
-            ["perf"] => return Some(Task::Perf { seed: 1 }),
-            ["perf", seed] => {
-                let seed = seed.parse().ok()?;
-                return Some(Task::Perf { seed });
-            }
-            ["scenario", "all"] => return Some(Task::Scenarios),
-            ["scenario", name, rest @ ..] => {
-                let words = Words::parse(rest)?;
-                let name = scenarios::named(name)?.name.to_owned();
-                let plain = words.options == Options::default() && words.limit.is_none();
-                return plain.then_some(Task::Scenario {
-                    name,
-                    seed: words.seed,
-                    full_trace: words.full_trace,
-                });
-            }
-            ["meta", rest @ ..] => {
-                let (seed, options) = Words::parse(rest)?.one_seed()?;
-                return Some(Task::Meta { seed, options });
-            }
-            ["shrink", rest @ ..] => {
-                let (seed, options) = Words::parse(rest)?.one_seed()?;
-                return Some(Task::Shrink { seed, options });
-            }
-            _ => {}
-        }
-        let Words {
-            seed,
-            limit,
-            first,
-            full_trace,
-            meets_all,
-            options,
-        } = Words::parse(words)?;
-        match (limit, seed, first) {
-            (Some(limit), None, first) => Some(Task::SeedRuns {
-                first: first.unwrap_or_else(fresh_seed),
-                limit,
-                options,
-                meets_all,
-            }),
-            (None, seed, None) if !meets_all => Some(Task::One {
-                seed: seed.unwrap_or_else(fresh_seed),
-                full_trace,
-                options,
-            }),
-            _ => None,
-        }
-    }
-}
-
-/// A seed nobody has chosen; it is printed before anything else.
+/// A seed from the clock.
 fn fresh_seed() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(1, |since| {
@@ -258,77 +179,59 @@ fn fresh_seed() -> u64 {
     })
 }
 
-/// So long a run still fits into a night.
-const HOURS_MAX: u64 = 1000;
-
-const USAGE: &str = "\
-usage: cargo x sim                       a fresh seed, printed first
-       cargo x sim SEED [--log full]     this seed, with its full trace
-       cargo x sim meta SEED             the same seed twice in two processes, compared byte for byte
-       cargo x sim --seeds N [--from S]  N seeds, each in a process of its own, until one fails
-       cargo x sim --minutes N           the same for N minutes
-       cargo x sim --until HH:MM         the same until that time of the day
-       cargo x sim pr                    300 seeds with their situations, and all mutants
-       cargo x sim scenario NAME [SEED]  the worlds in which a bug was found once
-       cargo x sim scenario all          all scenarios
-       cargo x sim shrink SEED           shrinks a failing seed, and prints the rest as a scenario
-       cargo x sim perf [SEED]           latency and throughput in virtual time
-       cargo x sim mutants               each injected fault must be found within its number of seeds
-options of any run:
-       --silent-loss     messages are lost silently
-       --hours N         hours of virtual time, in rounds
-       --fixed           the membership never changes
-       --members N       the number of initial members
-       --without 1,4     without these scheduled faults
-       --set NAME=N,…    parameters of the world
-       --inject NAME     one of the faults that `cargo x sim mutants` lists
-       --counts          print how often each situation occurred
-       --meet-all        fail if a situation never occurred in many seeds
-";
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::injected::InjectedFault;
+
+    fn parse(words: &[&str]) -> Result<CommandLine, i32> {
+        CommandLine::try_parse_from(["sim"].iter().chain(words)).map_err(|error| error.exit_code())
+    }
 
     #[test]
     fn command_lines_are_parsed() {
-        let one = |seed, full_trace, injected_fault| {
-            Some(Task::One {
-                seed,
-                full_trace,
-                options: Options {
-                    injected_fault,
-                    ..Options::default()
-                },
-            })
+        let one = |words: &[&str]| {
+            let line = parse(words).expect("it is valid");
+            assert_eq!(
+                (&line.task, line.limit(), line.seed),
+                (&None, None, Some(7))
+            );
+            (line.log.is_some(), line.options)
         };
-        assert_eq!(Task::parse(&["7"]), one(7, false, None));
-        assert_eq!(Task::parse(&["7", "--log", "full"]), one(7, true, None));
-        let injected = ["--inject", "ack-before-sync", "7"];
-        let expected = one(7, false, Some(InjectedFault::AckBeforeSync));
-        assert_eq!(Task::parse(&injected), expected);
-        let meta = |options| Some(Task::Meta { seed: 1, options });
-        assert_eq!(Task::parse(&["meta", "1"]), meta(Options::default()));
+        assert_eq!(one(&["7"]), (false, Options::default()));
+        assert_eq!(one(&["7", "--log", "full"]), (true, Options::default()));
+        let options = Options {
+            injected_fault: Some(InjectedFault::AckBeforeSync),
+            ..Options::default()
+        };
+        assert_eq!(one(&["--inject", "ack-before-sync", "7"]), (false, options));
+        let task = |words: &[&str]| parse(words).ok()?.task;
+        let meta = |options| Some(Task::Meta(OneSeed { seed: 1, options }));
+        assert_eq!(task(&["meta", "1"]), meta(Options::default()));
         let silent = ["meta", "1", "--hours", "2", "--silent-loss"];
         let options = Options {
-            hours: 2,
+            hours: Some(2),
             silent_loss: true,
             ..Options::default()
         };
-        assert_eq!(Task::parse(&silent), meta(options));
-        assert_eq!(Task::parse(&["mutants"]), Some(Task::Mutants));
-        let swarm = |limit| {
-            Some(Task::SeedRuns {
-                first: 3,
-                limit,
-                options: Options::default(),
-                meets_all: false,
-            })
+        assert_eq!(task(&silent), meta(options));
+        assert_eq!(task(&["mutants"]), Some(Task::Mutants));
+        let limit = |option, number| {
+            let line = parse(&[option, number, "--from", "3"]).expect("it is valid");
+            assert_eq!(
+                (&line.task, line.from, line.meet_all),
+                (&None, Some(3), false)
+            );
+            assert_eq!(line.options, Options::default());
+            line.limit()
         };
-        let nine = Task::parse(&["--seeds", "9", "--from", "3"]);
-        assert_eq!(nine, swarm(Limit::Seeds(9)));
-        let minutes = Task::parse(&["--minutes", "2", "--from", "3"]);
-        assert_eq!(minutes, swarm(Limit::Time(Duration::from_secs(120))));
+        assert_eq!(limit("--seeds", "9"), Some(Limit::Seeds(9)));
+        let two_minutes = Limit::Time(Duration::from_secs(120));
+        assert_eq!(limit("--minutes", "2"), Some(two_minutes));
+    }
+
+    #[test]
+    fn wrong_command_lines_exit_with_2() {
         for wrong in [
             &["--log", "short"][..],
             &["x"],
@@ -339,11 +242,16 @@ mod tests {
             &["shrink"],
             &["shrink", "1", "--seeds", "2"],
             &["meta"],
+            &["--hours", "0"],
+            &["--from", "1"],
+            &["1", "--from", "1"],
+            &["--meet-all"],
+            &["--fixed", "pr"],
             &["meta", "1", "--log", "full"],
             &["--seeds", "0"],
             &["--minutes", "0"],
         ] {
-            assert_eq!(Task::parse(wrong), None, "{wrong:?}");
+            assert_eq!(parse(wrong).err(), Some(2), "{wrong:?}");
         }
     }
 
@@ -369,12 +277,12 @@ mod tests {
             members: Some(5),
             without: vec![1, 12],
             set: vec![("key_clients", 1), ("crash_permille", 0)],
-            hours: 3,
+            hours: Some(3),
             plain: false,
             counts: false,
         };
         let words = options.words();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        assert_eq!(Words::parse(&words).map(|it| it.options), Some(options));
+        assert_eq!(parse(&words).map(|it| it.options), Ok(options));
     }
 }

@@ -7,7 +7,7 @@ pub(crate) fn check(arguments: &[String]) -> Outcome {
     none(arguments)?;
     fmt(&[])?;
     lint_workspace()?;
-    Child::cargo("test --package metastore-core --lib").run()
+    Child::cargo("test --package metastore-core --package metastore-model --lib").run()
 }
 
 /// The tests of the product. Those of this package are the rules of the house: `tidy` runs them.

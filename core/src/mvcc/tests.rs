@@ -6,7 +6,7 @@ use metastore_proto::mvccpb::KeyValue;
 use super::*;
 use crate::api::error::KvError;
 
-mod against_model;
+pub(crate) mod against_model;
 mod compaction;
 
 fn everything(revision: i64) -> RangeRequest {

@@ -34,12 +34,12 @@ fn read(revision: u8, limit: u8) -> Op {
     }
 }
 
-/// At the newest revision but so many.
+/// Compacts this many revisions before the newest.
 fn compact(back: u8) -> Op {
     Op::Compact { revision: 5 + back }
 }
 
-const SWEEP: Op = Op::RemoveCompacted { changes: 255 };
+const REMOVE_COMPACTED: Op = Op::RemoveCompacted { changes: 255 };
 
 #[test]
 fn leaves_split_and_join() {
@@ -49,11 +49,17 @@ fn leaves_split_and_join() {
     ops.extend([
         delete(4, End::Before(Key(31))),
         compact(0),
-        SWEEP,
+        REMOVE_COMPACTED,
         read(0, 5),
     ]);
-    // Of the deleted keys nothing is left once the boundary has passed them.
-    ops.extend([again(33, 2), compact(0), SWEEP, SWEEP, read(5, 3)]);
+    // Deleted keys are removed when the compact revision has passed them.
+    ops.extend([
+        again(33, 2),
+        compact(0),
+        REMOVE_COMPACTED,
+        REMOVE_COMPACTED,
+        read(5, 3),
+    ]);
     let joined = world(&ops);
     assert!(joined.store().is_compaction_finished());
     assert!(joined.model().newest().len() <= LEAF_KEYS / 2);
@@ -61,33 +67,32 @@ fn leaves_split_and_join() {
     ops.extend([
         again(0, 1),
         compact(0),
-        SWEEP,
+        REMOVE_COMPACTED,
         fill(0, 34),
         Op::Reload,
         read(7, 0),
     ]);
-    // Keys that arrive within full leaves split them in the middle; what a limit leaves out is counted leaf by leaf,
-    // for the past as well.
+    // New keys split full leaves in the middle. Keys beyond a limit are counted by leaf, also at past revisions.
     ops.extend([
         delete(0, End::Open),
         compact(0),
         again(0, 1),
         compact(0),
-        SWEEP,
-        SWEEP,
+        REMOVE_COMPACTED,
+        REMOVE_COMPACTED,
     ]);
     ops.extend([17, 17 + 6, 9, 20, 1].map(|first| fill(first, 5)));
     ops.extend([fill(8, 1), read(0, 1), fill(14, 3), read(0, 1), read(9, 1)]);
     ops.extend((3..34).rev().map(|key| again(key, 1)));
     ops.extend((5..60).step_by(6).map(|revision| read(revision, 1)));
-    // The right half of a full leaf is as new as it was, and is not touched any more.
+    // The right half of a split leaf keeps its revision and is not changed again.
     ops.extend([
         delete(0, End::Open),
         compact(0),
         again(0, 1),
         compact(0),
-        SWEEP,
-        SWEEP,
+        REMOVE_COMPACTED,
+        REMOVE_COMPACTED,
     ]);
     ops.extend([
         fill(18, 15),
@@ -101,11 +106,15 @@ fn leaves_split_and_join() {
 }
 
 #[test]
-fn a_boundary_moves_through_the_chunks_of_a_history() {
+fn a_compact_revision_moves_through_the_chunks_of_a_history() {
     let mut ops = vec![fill(0, 20), again(3, 27)];
     for back in [26, 19, 18, 17, 11, 10, 9, 2, 1, 0] {
-        ops.extend([compact(back), Op::RemoveCompacted { changes: 2 }, read(5 + back, 0)]);
-        ops.extend([Op::Reload, SWEEP]);
+        ops.extend([
+            compact(back),
+            Op::RemoveCompacted { changes: 2 },
+            read(5 + back, 0),
+        ]);
+        ops.extend([Op::Reload, REMOVE_COMPACTED]);
     }
     let world = world(&ops);
     assert_eq!(world.store().compact_revision(), world.model().revision());
@@ -114,14 +123,17 @@ fn a_boundary_moves_through_the_chunks_of_a_history() {
         delete(3, End::OneKey),
         again(3, 8),
         compact(8),
-        SWEEP,
+        REMOVE_COMPACTED,
         Op::Reload,
     ]);
-    seed("a-boundary-moves-through-the-chunks-of-a-history", ops);
+    seed(
+        "a-compact-revision-moves-through-the-chunks-of-a-history",
+        ops,
+    );
 }
 
 #[test]
-fn a_boundary_moves_while_the_remove_compacted_is_on_its_way() {
+fn a_compact_revision_moves_during_background_compaction() {
     let mut ops = vec![fill(0, 30), again(7, 20), delete(5, End::Before(Key(12)))];
     ops.extend([
         again(7, 12),
@@ -145,24 +157,30 @@ fn a_boundary_moves_while_the_remove_compacted_is_on_its_way() {
         Op::Reload,
         fill(2, 6),
         compact(0),
-        SWEEP,
-        SWEEP,
+        REMOVE_COMPACTED,
+        REMOVE_COMPACTED,
         Op::Reload,
         read(0, 1),
     ]);
-    seed("a-boundary-moves-while-the-sweep-is-on-its-way", ops);
+    seed("a-compact-revision-moves-during-background-compaction", ops);
 }
 
-/// Deletes at the boundary outlive it. If the boundary moves when the background compaction has passed some of them, it has to go back.
+/// Tombstones at the compact revision are kept. If it moves after background compaction has passed some of them, they
+/// must be visited again.
 #[test]
-fn a_boundary_moves_while_the_remove_compacted_is_at_it() {
+fn a_compact_revision_moves_while_tombstones_are_visited() {
     let mut ops = vec![fill(0, 30), delete(5, End::Before(Key(25))), compact(0)];
     assert_eq!(world(&ops).model().changes(32).len(), 20);
     // Two steps for each of the thirty puts, and ten for half of the deletes.
-    ops.extend([Op::RemoveCompacted { changes: 69 }, again(0, 2), compact(0), SWEEP]);
+    ops.extend([
+        Op::RemoveCompacted { changes: 69 },
+        again(0, 2),
+        compact(0),
+        REMOVE_COMPACTED,
+    ]);
     assert!(world(&ops).store().is_compaction_finished());
     ops.extend([Op::Reload, read(0, 0)]);
-    seed("a-boundary-moves-while-the-sweep-is-at-it", ops);
+    seed("a-compact-revision-moves-while-tombstones-are-visited", ops);
 }
 
 /// As many as a leaf of the store's index holds.

@@ -1,15 +1,15 @@
-//! Inputs as the bytes that they are read from: what `Arbitrary` does, the other way around.
+//! Encodes inputs as bytes: the inverse of `Arbitrary`.
 
 use crate::apply_vs_model::Op as ApplyOp;
 use crate::snapshot_decode::{
-    Edit, Forgery, Input as SnapshotInput, Op as SnapshotOp, Shape, Story,
+    Edit, Forgery, Input as SnapshotInput, Op as SnapshotOp, Shape, Workload,
 };
 use crate::txn_vs_model::{Input as TxnInput, Op as TxnOp};
 use crate::wal_decode::{Damage, Input as WalInput, Item, Reader, Shape as WalShape};
-use crate::world::Turn;
+use crate::world::ChangeOrder;
 use crate::{Condition, Delete, End, Given, Key, Put, Range, Step, Txn};
 
-/// What can be written as the bytes that it is read from.
+/// A value that can be encoded for `Arbitrary`.
 pub trait Encode {
     /// Appends the bytes.
     fn encode(&self, out: &mut Vec<u8>);
@@ -22,7 +22,7 @@ pub fn encoded(input: &impl Encode) -> Vec<u8> {
     out
 }
 
-/// The choice of one of so many variants.
+/// Encodes the choice of a variant.
 fn variant(out: &mut Vec<u8>, place: usize, count: usize) {
     let first = ((place as u64) << 32).div_ceil(count as u64);
     out.extend_from_slice(&(first as u32).to_le_bytes());
@@ -118,13 +118,13 @@ fields!(Range: key end limit revision bounds sort_order sort_target keys_only co
 fields!(Condition: key end result target given);
 fields!(Txn: compare success failure);
 fields!(TxnInput: operations_max ops);
-fields!(Story: extra ops);
+fields!(Workload: extra ops);
 fields!(Forgery: frame_bytes edits);
 fields!(SnapshotInput<'_>: piece_bytes shape);
 fields!(WalInput<'_>: checkpoint shape);
 
 variants!(End: OneKey, Open, Before(key));
-variants!(Turn: PutAndDelete, DeleteAndPut, DeletePutDelete);
+variants!(ChangeOrder: PutAndDelete, DeleteAndPut, DeletePutDelete);
 variants!(Given: Nothing, Version(it), Create(it), Mod(it), Value(it), Lease(it));
 variants!(Step: Put(it), Delete(it), Range(it), Txn(it), Unset);
 variants!(ApplyOp:
@@ -132,10 +132,10 @@ variants!(ApplyOp:
     Read { key end revision limit chunk_bytes }, Compact { revision }, RemoveCompacted { changes }, Reload);
 variants!(TxnOp:
     Put(it), Delete(it), Read(it bytes), Txn(it), Fill { first keys value together },
-    Again { key times }, Twice { key turn }, Compact(it), RemoveCompacted(it), Reload, Grant, Revoke);
+    Again { key times }, Twice { key order }, Compact(it), RemoveCompacted(it), Reload, Grant, Revoke);
 variants!(SnapshotOp:
     Put(it), Long { key bytes }, Fill { first keys value together }, Again { key times },
-    Twice { key turn }, Delete(it), Compact(it), RemoveCompacted(it), Grant(it), Revoke(it));
+    Twice { key order }, Delete(it), Compact(it), RemoveCompacted(it), Grant(it), Revoke(it));
 variants!(Edit:
     Header { field add }, Number { record field add }, Flip { record at flip }, Resize { record add },
     Drop { record }, Repeat { record }, Swap { record }, Rename { record }, Count { add },
@@ -152,19 +152,23 @@ variants!(Reader:
 impl Encode for Shape<'_> {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Shape::Written(story) => {
+            Shape::Written(workload) => {
                 variant(out, 0, 4);
-                story.encode(out);
+                workload.encode(out);
             }
-            Shape::Damaged { story, flips, cut } => {
+            Shape::Damaged {
+                workload,
+                flips,
+                cut,
+            } => {
                 variant(out, 1, 4);
-                story.encode(out);
+                workload.encode(out);
                 flips.encode(out);
                 cut.encode(out);
             }
-            Shape::Forged { story, forgery } => {
+            Shape::Forged { workload, forgery } => {
                 variant(out, 2, 4);
-                story.encode(out);
+                workload.encode(out);
                 forgery.encode(out);
             }
             Shape::Raw(bytes) => {

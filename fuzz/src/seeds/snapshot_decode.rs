@@ -1,6 +1,6 @@
 use super::check;
-use crate::snapshot_decode::{Edit, Forgery, Input, Op, Shape, Story, encode, run};
-use crate::world::Turn;
+use crate::snapshot_decode::{Edit, Forgery, Input, Op, Shape, Workload, encode, run};
+use crate::world::ChangeOrder;
 use crate::{Delete, End, Key, Put};
 
 fn seed(name: &str, piece_bytes: u16, shape: Shape<'static>) {
@@ -9,8 +9,8 @@ fn seed(name: &str, piece_bytes: u16, shape: Shape<'static>) {
     check(target, name, &input, bytes, |it: &Input<'_>| run(it));
 }
 
-fn story(extra: u8, ops: Vec<Op>) -> Story {
-    Story { extra, ops }
+fn workload(extra: u8, ops: Vec<Op>) -> Workload {
+    Workload { extra, ops }
 }
 
 fn leased(key: u8) -> Op {
@@ -49,20 +49,25 @@ fn varied() -> Vec<Op> {
     let mut ops = vec![fill(20), leased(3), leased(13), again(6, 12)];
     ops.push(Op::Twice {
         key: Key(15),
-        turn: Turn::DeleteAndPut,
+        order: ChangeOrder::DeleteAndPut,
     });
     ops.push(Op::Delete(Delete {
         key: Key(1),
         end: End::Before(Key(3)),
         prev_kv: false,
     }));
-    ops.extend([again(6, 3), Op::Compact(14), leased(7), Op::RemoveCompacted(9)]);
+    ops.extend([
+        again(6, 3),
+        Op::Compact(14),
+        leased(7),
+        Op::RemoveCompacted(9),
+    ]);
     ops
 }
 
 /// The lengths of the frames of records.
-fn record_frames(story: &Story) -> Vec<usize> {
-    let bytes = encode(story.world().store(), &[]);
+fn record_frames(workload: &Workload) -> Vec<usize> {
+    let bytes = encode(workload.world().store(), &[]);
     let (mut frames, mut rest) = (Vec::new(), bytes.as_slice());
     while let Some(length) = rest.first_chunk::<4>() {
         let length = 8 + u32::from_le_bytes(*length) as usize;
@@ -78,14 +83,14 @@ fn record_frames(story: &Story) -> Vec<usize> {
 fn several_frames_and_records_cut_over_two() {
     let mut ops: Vec<Op> = long(0..20).collect();
     ops.push(leased(2));
-    let story = story(252, ops);
-    let frames = record_frames(&story);
+    let workload = workload(252, ops);
+    let frames = record_frames(&workload);
     // A record takes 60 KB and a frame 512 KiB, which is no multiple of it: each but the last ends within a record.
     assert_eq!(frames.len(), 3);
     seed(
         "several-frames-and-records-cut-over-two",
         4001,
-        Shape::Written(story),
+        Shape::Written(workload),
     );
 }
 
@@ -93,21 +98,21 @@ fn several_frames_and_records_cut_over_two() {
 fn leased_records_come_back_and_go_with_their_lease() {
     let mut ops = varied();
     ops.extend([Op::Grant(true), leased(8), leased(9)]);
-    let story = story(7, ops);
-    assert_eq!(story.world().model().keys_of(crate::LEASE).len(), 5);
+    let workload = workload(7, ops);
+    assert_eq!(workload.world().model().keys_of(crate::LEASE).len(), 5);
     seed(
         "leased-records-come-back-and-go-with-their-lease",
         3,
-        Shape::Written(story),
+        Shape::Written(workload),
     );
 }
 
 #[test]
 fn damage_in_the_second_frame() {
-    let story = story(1, long(0..12).collect());
-    assert_eq!(record_frames(&story).len(), 2);
+    let workload = workload(1, long(0..12).collect());
+    assert_eq!(record_frames(&workload).len(), 2);
     let shape = Shape::Damaged {
-        story,
+        workload,
         flips: vec![(600_000, 1)],
         cut: None,
     };
@@ -120,18 +125,21 @@ fn frames_may_end_anywhere() {
         frame_bytes: 7,
         edits: Vec::new(),
     };
-    let story = story(3, varied());
+    let workload = workload(3, varied());
     seed(
         "frames-may-end-anywhere",
         5,
-        Shape::Forged { story, forgery },
+        Shape::Forged { workload, forgery },
     );
 }
 
 #[test]
 fn numbers_that_no_store_writes() {
     for (name, edit) in [
-        ("a-boundary-moved", Edit::Header { field: 2, add: 1 }),
+        (
+            "a-compact-revision-moved",
+            Edit::Header { field: 2, add: 1 },
+        ),
         (
             "a-revision-moved",
             Edit::Number {
@@ -155,8 +163,8 @@ fn numbers_that_no_store_writes() {
             frame_bytes: 100,
             edits: vec![edit],
         };
-        let story = story(0, varied());
-        let shape = Shape::Forged { story, forgery };
+        let workload = workload(0, varied());
+        let shape = Shape::Forged { workload, forgery };
         seed(&format!("forged-{name}"), 64, shape);
     }
 }

@@ -1,6 +1,6 @@
 use super::check;
 use crate::txn_vs_model::{self, Input, Op, run};
-use crate::world::{Turn, World};
+use crate::world::{ChangeOrder, World};
 use crate::{Condition, Delete, End, Given, Key, Put, Range, Step, Txn};
 
 fn seed(name: &str, operations_max: u8, ops: Vec<Op>) {
@@ -63,36 +63,37 @@ fn again(key: u8, times: u8) -> Op {
     Op::Again { key, times }
 }
 
-fn twice(key: u8, turn: Turn) -> Op {
+fn twice(key: u8, order: ChangeOrder) -> Op {
     let key = Key(key);
-    Op::Twice { key, turn }
+    Op::Twice { key, order }
 }
 
-/// At the newest revision but so many.
+/// Compacts this many revisions before the newest.
 fn compact(back: u8) -> Op {
     Op::Compact(5 + back)
 }
 
-/// The shape of the old fault: chunks of a history were known by their first revision, so that what a compaction left
-/// of one took the place of the next, which began within the same revision.
+/// Reproduces a fixed bug. Chunks of a history were identified by their first revision. The rest of a compacted chunk
+/// replaced the next chunk if that began in the same revision.
 #[test]
 fn a_key_changed_twice_in_a_revision() {
     let mut ops = Vec::new();
-    // The first chunk of the key's history ends within the revision of two or three changes for one of these, whatever
-    // the turn; the boundary is that very revision. More changes follow, so that the next chunk is closed as well.
-    for (key, turn) in [
-        (10, Turn::DeletePutDelete),
-        (9, Turn::PutAndDelete),
-        (8, Turn::DeleteAndPut),
+    // For one of these counts, the first chunk ends within the revision with several changes. That is the compact
+    // revision. More changes follow, to close the next chunk, too.
+    for (key, order) in [
+        (10, ChangeOrder::DeletePutDelete),
+        (9, ChangeOrder::PutAndDelete),
+        (8, ChangeOrder::DeleteAndPut),
     ] {
         for before in 5..8 {
-            ops.extend([again(key, before), twice(key, turn), again(key, 10)]);
+            ops.extend([again(key, before), twice(key, order), again(key, 10)]);
             ops.push(compact(10));
             let model = world(&ops);
-            let boundary = model.store().compact_revision();
-            let changes = model.model().changes(boundary);
-            assert!(changes.len() >= 2, "{turn:?} at the boundary");
-            assert!(changes.iter().all(|it| it.kv.key == changes[0].kv.key));
+            let compact_revision = model.store().compact_revision();
+            let changes = model.model().changes(compact_revision);
+            assert!(changes.len() >= 2, "{order:?} at the compact revision");
+            let key_at = |index: usize| &changes[index].kv.as_ref().expect("it is set").key;
+            assert!((0..changes.len()).all(|index| key_at(index) == key_at(0)));
             ops.extend([Op::RemoveCompacted(255), Op::Read(range(16), 9), Op::Reload]);
             ops.extend([
                 delete_all(key),
@@ -110,24 +111,23 @@ fn delete_all(key: u8) -> Op {
     Op::Delete(delete(key, End::Open))
 }
 
-/// Snapshots cut histories into chunks of their own: the same once more, reloaded before anything is compacted, and gone on
-/// with afterwards.
+/// The same with a reload before the compaction, because a reload splits histories into other chunks.
 #[test]
-fn a_key_changed_twice_is_reloaded_before_the_remove_compacted() {
+fn a_key_changed_twice_is_reloaded_before_background_compaction() {
     let mut ops = Vec::new();
-    for (key, turn) in [
-        (20, Turn::PutAndDelete),
-        (19, Turn::DeletePutDelete),
-        (18, Turn::DeleteAndPut),
+    for (key, order) in [
+        (20, ChangeOrder::PutAndDelete),
+        (19, ChangeOrder::DeletePutDelete),
+        (18, ChangeOrder::DeleteAndPut),
     ] {
         for before in [6, 7, 14, 15] {
             ops.extend([
                 again(key, before),
-                twice(key, turn),
+                twice(key, order),
                 Op::Reload,
                 again(key, 9),
             ]);
-            ops.extend([twice(key, turn), again(key, 2), compact(12), Op::Reload]);
+            ops.extend([twice(key, order), again(key, 2), compact(12), Op::Reload]);
             ops.extend([
                 Op::RemoveCompacted(5),
                 again(key, 1),
@@ -137,7 +137,11 @@ fn a_key_changed_twice_is_reloaded_before_the_remove_compacted() {
             ]);
         }
     }
-    seed("a-key-changed-twice-is-reloaded-before-the-sweep", 0, ops);
+    seed(
+        "a-key-changed-twice-is-reloaded-before-background-compaction",
+        0,
+        ops,
+    );
 }
 
 #[test]
@@ -220,7 +224,7 @@ fn transactions_within_transactions() {
 }
 
 #[test]
-fn refused_at_the_door_and_just_not() {
+fn the_limits_of_validation() {
     let deep = |depth: usize| {
         let innermost = txn(vec![Step::Put(put(1, 0))], Vec::new());
         (1..depth).fold(innermost, |it, _| {
@@ -273,7 +277,7 @@ fn refused_at_the_door_and_just_not() {
     };
     let revision = txn_vs_model::world(&input).model().revision();
     assert_eq!(revision, 5);
-    seed("refused-at-the-door-and-just-not", THREE, ops);
+    seed("the-limits-of-validation", THREE, ops);
 }
 
 const LEASED: u8 = 5;

@@ -32,8 +32,8 @@ fn three_batches() -> Segments {
     vec![vec![first, entries(&[10, 700]), entries(&[3, 0, 1300])]]
 }
 
-/// Two segments, entries void and entries purged.
-fn a_life() -> Segments {
+/// Two segments, with truncated and purged entries.
+fn a_log() -> Segments {
     let first = vec![Item::Opened, Item::Vote(1), Item::Entry { bytes: 30 }];
     let second = vec![
         Item::Truncate { entries: 1 },
@@ -54,16 +54,16 @@ fn flip(batch: u8, at: u16) -> Damage {
     }
 }
 
-/// How many batches are read of a log of one segment; none if it is refused.
+/// The number of batches read from a log of one segment. `None` if it is rejected.
 fn read(damage: &[Damage]) -> Option<usize> {
     let mut log = log::write(&three_batches());
-    damage.iter().for_each(|it| it.befall(&mut log.segments));
+    damage.iter().for_each(|it| it.apply(&mut log.segments));
     log.segments[0].outcome().map(|it| it.batches)
 }
 
 #[test]
 fn damage_before_the_last_batch() {
-    // In a header, in a record, in the padding; and where both the batch and the header behind it are bad, a third one
+    // Damage in a header, a record and the padding. If a batch and the next header are both damaged, a third batch
     // proves that the first was durable.
     for (name, damage) in [
         (
@@ -97,21 +97,21 @@ fn damage_in_the_last_batch() {
 }
 
 #[test]
-fn a_life_in_two_segments() {
-    let log = log::write(&a_life());
-    assert!(log.honest && log.segments.len() == 2);
+fn a_log_in_two_segments() {
+    let log = log::write(&a_log());
+    assert!(log.valid && log.segments.len() == 2);
     seed(
-        "a-life-in-two-segments",
+        "a-log-in-two-segments",
         Some(1),
-        a_life(),
+        a_log(),
         Vec::new(),
         Reader::Right,
     );
     let oldest = Reader::Without { oldest: 1 };
     seed(
-        "a-life-without-its-first-segment",
+        "a-log-without-its-first-segment",
         Some(0),
-        a_life(),
+        a_log(),
         Vec::new(),
         oldest,
     );
@@ -122,26 +122,26 @@ fn a_life_in_two_segments() {
         flip: 1,
     };
     let name = "damage-at-the-end-of-the-first-of-two-segments";
-    seed(name, None, a_life(), vec![earlier], Reader::Right);
+    seed(name, None, a_log(), vec![earlier], Reader::Right);
     let cut = Damage::CutTail {
         segment: 1,
         bytes: 152,
     };
     let mut log = log;
-    cut.befall(&mut log.segments);
+    cut.apply(&mut log.segments);
     let outcome = log.segments[0].outcome();
     assert_eq!(outcome.map(|it| it.batches), None);
     seed(
         "a-batch-missing-between-two-segments",
         None,
-        a_life(),
+        a_log(),
         vec![cut],
         Reader::Right,
     );
     seed(
-        "another-first-batch-awaited",
+        "another-first-batch-expected",
         None,
-        a_life(),
+        a_log(),
         Vec::new(),
         Reader::WrongBatch(0),
     );

@@ -1,4 +1,4 @@
-//! A snapshot taken apart, changed, and put together again with checksums that hold.
+//! Parses a snapshot, changes it, and encodes it again with valid checksums.
 
 use arbitrary::Arbitrary;
 
@@ -11,32 +11,32 @@ pub struct Forgery {
     pub edits: Vec<Edit>,
 }
 
-/// One change. Records are named by their place, around the end if need be.
+/// One change. Records are selected by index, modulo their number.
 #[derive(Arbitrary, Debug, Clone, Copy)]
 pub enum Edit {
-    /// A number of the header becomes another one: format, revision, boundary, length of the extra bytes.
+    /// Changes a field of the header: format, revision, compact revision or length of the extra data.
     Header { field: u8, add: i8 },
-    /// A number of a record: revision, creation, version, place in the revision, length of the key, flags, lease.
+    /// Changes a field of a record: revision, create revision, version, sub revision, key length, flags or lease.
     Number { record: u16, field: u8, add: i8 },
-    /// Bits of a record.
+    /// Flips bits of a record.
     Flip { record: u16, at: u16, flip: u8 },
     /// A record grows or shrinks at its end.
     Resize { record: u16, add: i8 },
-    /// A record goes.
+    /// Removes a record.
     Drop { record: u16 },
-    /// A record comes twice.
+    /// Repeats a record.
     Repeat { record: u16 },
-    /// A record changes places with the next.
+    /// Swaps a record with the next.
     Swap { record: u16 },
     /// A record's key becomes the next one's.
     Rename { record: u16 },
-    /// The closing frame tells another number of records.
+    /// Changes the record count in the closing frame.
     Count { add: i8 },
-    /// A frame is of another kind.
+    /// Changes the kind of a frame.
     Kind { frame: u8, kind: u8 },
-    /// A frame comes twice.
+    /// Repeats a frame.
     RepeatFrame { frame: u8 },
-    /// A frame goes.
+    /// Removes a frame.
     DropFrame { frame: u8 },
 }
 
@@ -184,7 +184,7 @@ impl Parts {
     }
 }
 
-/// Where the key lies in a record, if the record is one.
+/// The position of the key in a record. `None` if the record is malformed.
 fn key_of(record: &[u8]) -> Option<std::ops::Range<usize>> {
     let length = u32::from_le_bytes(record.get(26..30)?.try_into().ok()?) as usize;
     let start = if record.get(30)? & LEASED == 0 {

@@ -1,44 +1,46 @@
-//! What befalls a segment, and what a reader has to make of it.
+//! Damage to segments, and the expected outcome of reading them.
 
 use arbitrary::Arbitrary;
-use metastore_core::storage::wal::{BATCH_HEADER_BYTES, Record, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
+use metastore_core::storage::wal::{
+    BATCH_HEADER_BYTES, Record, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
+};
 
 use super::log::Segment;
 
-/// What befalls a segment. Segments are named from the last one, places by where they lie in the segment or, for
-/// `Batch`, in a batch, around the end if need be.
+/// Damage to a segment. Segments are counted from the last. Offsets are within the segment, or within a batch for
+/// `Batch`, and wrap around.
 #[derive(Arbitrary, Debug, Clone, Copy)]
 pub enum Damage {
-    /// Bits of any byte.
+    /// Flips bits of any byte.
     Flip { segment: u8, at: u16, flip: u8 },
-    /// Bits of a byte of a batch, named from the last one.
+    /// Flips bits in a batch. Batches are counted from the last.
     Batch {
         segment: u8,
         batch: u8,
         at: u16,
         flip: u8,
     },
-    /// A stretch is zero, as where a sector was never written.
+    /// Zeroes a range, like a sector that was never written.
     Zero { segment: u8, at: u16, bytes: u16 },
     /// The file ends early.
     Cut { segment: u8, at: u16 },
-    /// The file ends early, so many bytes before it did.
+    /// The file loses this many bytes at its end.
     CutTail { segment: u8, bytes: u16 },
-    /// The last write is there in part: so many bytes of it, and zeros.
+    /// The last write is torn: this many bytes of it, then zeros.
     Torn { bytes: u16 },
 }
 
-/// What a reader makes of a segment that it can trust.
+/// The result of reading an accepted segment.
 pub struct Outcome {
-    /// How many batches it reads.
+    /// The number of batches read.
     pub batches: usize,
-    /// How many bytes behind them it says to have cut off.
+    /// The number of bytes dropped after them.
     pub dropped_bytes: Option<usize>,
 }
 
 impl Damage {
-    /// It happens.
-    pub fn befall(self, segments: &mut [Segment]) {
+    /// Applies the damage.
+    pub fn apply(self, segments: &mut [Segment]) {
         let named = |segment: u8| segments.len() - 1 - usize::from(segment) % segments.len();
         match self {
             Damage::Flip { segment, at, flip } => {
@@ -84,11 +86,11 @@ impl Damage {
 }
 
 impl Segment {
-    /// What has to come of the segment as it is now; none if it must be refused.
+    /// The expected outcome of reading the segment. `None` if it must be rejected.
     ///
-    /// The rule: a file is as long as it was. A batch that is not as it was written can only be the last write, cut off
-    /// as it never was acknowledged. One that is the first of its segment, or has the header of a later batch behind it,
-    /// had been acknowledged; and nothing is written behind the end of a segment.
+    /// A file must keep its length. A damaged batch is dropped only if it can be the last write, which was never
+    /// acknowledged. A batch was acknowledged if it is the first of its segment, or if the header of a later batch
+    /// follows. Nothing is written after the end record.
     pub fn outcome(&self) -> Option<Outcome> {
         if self.bytes.len() < self.written.len() {
             return None;
@@ -132,8 +134,8 @@ impl Segment {
         })
     }
 
-    /// Whether the segment as it is now may be followed by this one: it ends as it did, or its end is all that is
-    /// missing, the next one is the last, and nothing but its first batch is in that.
+    /// Whether the given segment may follow this one. This one must be complete. Only its end record may be missing,
+    /// and only if the next segment is the last and has just one batch.
     pub fn may_come_before(&self, next: &Segment, last: bool) -> bool {
         let (Some(outcome), Some(following)) = (self.outcome(), next.outcome()) else {
             return false;
@@ -144,7 +146,7 @@ impl Segment {
         self.has_ended(outcome.batches) || (only_the_end && torn && unused)
     }
 
-    /// Whether the end of the segment is among its first so many batches.
+    /// Whether the end record is within this many batches.
     fn has_ended(&self, batches: usize) -> bool {
         let last = self.batches[..batches].last().and_then(|it| it.last());
         matches!(last, Some(Record::SegmentEnd { .. }))
@@ -156,7 +158,7 @@ impl Segment {
     }
 }
 
-/// A segment of one batch whose checksums hold, whatever the records say.
+/// A segment with one batch of arbitrary bytes and valid checksums.
 pub fn sealed(header: &SegmentHeader, payload: &[u8], records: u8) -> Vec<u8> {
     let mut bytes = header.encode().to_vec();
     let seed = u32::from_le_bytes(*bytes.last_chunk::<4>().expect("a header is longer"));

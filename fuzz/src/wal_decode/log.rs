@@ -1,40 +1,42 @@
-//! A log as a writer writes it, batch by batch and segment by segment, and what the writer knows of it.
+//! Writes a log in batches and segments, and tracks what it must contain.
 
 use std::collections::BTreeMap;
 
 use arbitrary::Arbitrary;
-use metastore_core::storage::wal::{Encoder, Record, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
+use metastore_core::storage::wal::{
+    Encoder, Record, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
+};
 
 use super::{FIRST_BATCH, header};
 
-/// What the writer is asked to remember.
+/// A record to write.
 #[derive(Arbitrary, Debug, Clone, Copy)]
 pub enum Item {
-    /// The next entry, so many bytes of it.
+    /// The next entry, with this length.
     Entry { bytes: u16 },
     /// A vote.
     Vote(u8),
     /// A committed position.
     Committed(u8),
-    /// The last entries are void, so many of them.
+    /// Truncates this many entries at the end.
     Truncate { entries: u8 },
-    /// The first entries that are left are purged, so many of them.
+    /// Purges this many entries at the start.
     Purge { entries: u8 },
     /// The process started.
     Opened,
     /// It stopped.
     Closed,
-    /// An entry at whatever index: no writer does that.
+    /// An entry at any index. A correct writer never does this.
     StrayEntry(u8),
-    /// A cut at whatever index.
+    /// A truncation at any index.
     StrayTruncate(u8),
-    /// A purge up to whatever index.
+    /// A purge up to any index.
     StrayPurge(u8),
     /// An index at the end of its range.
     Endless(u8),
 }
 
-/// A segment, what befell it, and what it was.
+/// A segment before and after its damage.
 pub struct Segment {
     /// Its header.
     pub header: SegmentHeader,
@@ -52,11 +54,11 @@ pub struct Segment {
 pub struct Log {
     /// The chain.
     pub segments: Vec<Segment>,
-    /// Whether the writer did nothing that makes no sense.
-    pub honest: bool,
+    /// Whether all writes were valid.
+    pub valid: bool,
     entries: BTreeMap<u64, Vec<u8>>,
     next: u64,
-    /// One more than the highest index there ever was.
+    /// One more than the highest index ever written.
     highest: u64,
     vote: Option<Vec<u8>>,
     committed: Option<Vec<u8>>,
@@ -68,7 +70,7 @@ pub struct Log {
 pub fn write(segments: &[Vec<Vec<Item>>]) -> Log {
     let mut log = Log {
         segments: Vec::new(),
-        honest: true,
+        valid: true,
         entries: BTreeMap::new(),
         next: 0,
         highest: 0,
@@ -106,7 +108,7 @@ impl Log {
         batches.flatten()
     }
 
-    /// A checkpoint such as an honest writer has: it reaches at least as far as the log was purged.
+    /// A valid checkpoint: it covers at least the purged entries.
     pub fn checkpoint(&self, number: Option<u8>) -> Option<u64> {
         match (self.purged, number) {
             (None, number) => number.map(u64::from),
@@ -114,7 +116,7 @@ impl Log {
         }
     }
 
-    /// What the log of an honest writer says.
+    /// The expected replay of a valid log.
     pub fn state(&self, checkpoint: Option<u64>) -> Replayed {
         let entries = self.entries.iter();
         let after = entries.filter(|(index, _)| checkpoint.is_none_or(|it| **index > it));
@@ -135,7 +137,7 @@ impl Log {
             records.push(Record::SegmentBegin {
                 next_index: self.highest,
             });
-            // A segment depends on none before it for these.
+            // Each segment repeats these, so that it needs no earlier segment.
             records.extend(self.vote.clone().map(Record::Vote));
             records.extend(self.committed.clone().map(Record::Committed));
             records.extend(self.purged.map(|index| Record::Purge {
@@ -167,8 +169,8 @@ impl Log {
                 Record::Committed(vec![number])
             }
             Item::Truncate { entries } => {
-                let standing = (self.entries.len() as u64).min(entries.into());
-                self.next -= standing;
+                let count = (self.entries.len() as u64).min(entries.into());
+                self.next -= count;
                 self.entries.split_off(&self.next);
                 Record::TruncateFrom { index: self.next }
             }
@@ -181,8 +183,8 @@ impl Log {
 
     fn purge(&mut self, entries: u8) -> Record {
         let first = self.purged.map_or(0, |purged| purged + 1);
-        let standing = (self.entries.len() as u64).min(entries.into());
-        let Some(index) = (first + standing).checked_sub(1) else {
+        let count = (self.entries.len() as u64).min(entries.into());
+        let Some(index) = (first + count).checked_sub(1) else {
             return Record::Opened;
         };
         self.entries = self.entries.split_off(&(index + 1));
@@ -193,9 +195,9 @@ impl Log {
         }
     }
 
-    /// What makes no sense. The writer's own knowledge is worth nothing from then on.
+    /// An invalid write. After it, the expected replay is unknown.
     fn stray(&mut self, item: Item) -> Record {
-        self.honest = false;
+        self.valid = false;
         let truncate = |index| Record::TruncateFrom { index };
         let entry = |index| Record::Entry {
             index,
@@ -210,7 +212,7 @@ impl Log {
             Item::StrayTruncate(index) => truncate(index.into()),
             Item::StrayPurge(index) => purge(index.into()),
             Item::Endless(kind) => [entry, truncate, purge][usize::from(kind) % 3](u64::MAX),
-            _ => unreachable!("the others are honest"),
+            _ => unreachable!("the others are valid"),
         }
     }
 }
@@ -220,7 +222,7 @@ impl Segment {
         let mut written = header.encode().to_vec();
         assert_eq!(written.len(), SEGMENT_HEADER_BYTES);
         let mut bounds = vec![written.len()];
-        // A file is longer than what is written of it.
+        // A file is longer than its contents.
         let lengths = batches.iter().flatten().map(Record::encoded_len);
         let file_bytes = written.len() + lengths.sum::<usize>() + ROOM_BYTES * (batches.len() + 1);
         let mut encoder = Encoder::new();
@@ -244,7 +246,7 @@ impl Segment {
         }
     }
 
-    /// Whether every byte is what it was.
+    /// Whether no byte has changed.
     pub fn is_undamaged(&self) -> bool {
         self.bytes == self.written
     }

@@ -1,12 +1,12 @@
-//! What a log says, as plain as can be: a map of all entries that stand, whatever a checkpoint covers.
+//! A model of log replay. It keeps a map of all entries, including those that a checkpoint covers.
 
 use std::collections::BTreeMap;
 
 use metastore_core::storage::wal::{Record, ReplayError, Replayed};
 
-/// What stands after the records so far.
+/// The state after the records so far.
 #[derive(Default)]
-struct Standing<'r> {
+struct LogState<'r> {
     checkpoint: Option<u64>,
     begun: bool,
     entries: BTreeMap<u64, &'r [u8]>,
@@ -17,22 +17,22 @@ struct Standing<'r> {
     closed: bool,
 }
 
-/// Goes through the records and then looks at what is left.
+/// Applies the records, then checks the result.
 pub fn replay<'r>(
     records: impl Iterator<Item = &'r Record>,
     checkpoint: Option<u64>,
 ) -> Result<Replayed, ReplayError> {
-    let mut standing = Standing {
+    let mut state = LogState {
         checkpoint,
-        ..Standing::default()
+        ..LogState::default()
     };
     for record in records {
-        standing.record(record)?;
+        state.record(record)?;
     }
-    standing.finish()
+    state.finish()
 }
 
-impl<'r> Standing<'r> {
+impl<'r> LogState<'r> {
     fn record(&mut self, record: &'r Record) -> Result<(), ReplayError> {
         let purged = self.purged.map(|(index, _)| index);
         self.closed = *record == Record::Closed;

@@ -271,11 +271,10 @@ fn check_read(
     let at = if asked_for > 0 { asked_for } else { seen };
     let keys = revision_history.keys(at).filter(|_| at <= seen);
     let keys = keys.ok_or_else(|| wrong("answers", record, "no such revision"))?;
-    let expected = match &record.op {
-        Op::Read { key, end, .. } => RangeResult::all(&keys, (key, end)),
-        Op::Range(range_query) => range_query.of(&keys),
-        _ => return Err(wrong("answers", record, "a write answered as a read")),
+    let Some(request) = record.op.range() else {
+        return Err(wrong("answers", record, "a write answered as a read"));
     };
+    let expected = RangeResult::of(&keys, &request);
     if !expected.is(response) {
         let why = format!("{response:?} at revision {at} should be {expected:?}");
         return Err(wrong("answers", record, &why));

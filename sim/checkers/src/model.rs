@@ -1,31 +1,20 @@
-//! The requests of clients, and a model of the store that says what each must do, on a plain map.
+//! The requests of clients, and what each must do according to the reference model.
 
-use std::ops::Bound;
 use std::rc::Rc;
 
-use im::OrdMap;
-use metastore_core::api::key::KeyRange;
 use metastore_core::api::membership::MembershipChange;
 use metastore_core::state::concurrency;
-use metastore_proto::mvccpb::KeyValue;
+use metastore_model::record_after_put;
 
 mod display;
+mod expected;
 mod range_query;
 mod read_txn;
 mod requests;
-mod responses;
 
-pub use range_query::{RangeQuery, RangeResult};
+pub use metastore_model::{Key, KeyChange, Keys, RangeResult, at_or_after};
+pub use range_query::RangeQuery;
 pub use read_txn::ReadTxn;
-
-/// A key.
-pub type Key = Rc<[u8]>;
-
-/// All keys at one revision. Copies are cheap.
-pub type Keys = OrdMap<Key, Rc<KeyValue>>;
-
-/// What one revision did to one key: its new record, or none if it was deleted.
-pub type KeyChange = (Key, Option<Rc<KeyValue>>);
 
 /// A key and a range end, as in etcd's requests. An empty range end means the one key.
 pub type Interval = (Vec<u8>, Vec<u8>);
@@ -251,103 +240,6 @@ impl Op {
         }
     }
 
-    /// The effect on these keys if the request makes the revision after theirs.
-    pub fn effect(&self, keys: &Keys, revision: i64) -> Effect {
-        match self {
-            Op::Read { .. }
-            | Op::Range(_)
-            | Op::Compact { .. }
-            | Op::Grant { .. }
-            | Op::Renew { .. }
-            | Op::TimeToLive { .. }
-            | Op::Leases
-            | Op::Publish { .. }
-            | Op::Change(_)
-            | Op::List { .. }
-            | Op::Transfer { .. } => Effect::default(),
-            Op::ReadTxn(read_txn) => Effect {
-                succeeded: hold(&read_txn.guards, keys),
-                ..Effect::default()
-            },
-            Op::Put { key, value, lease } => Effect {
-                changes: vec![put(keys, key, value, *lease, revision)],
-                ..Effect::default()
-            },
-            Op::Delete { key, end } => {
-                let deleted_keys = within(keys, key, end).map(|(key, _)| key);
-                removal(deleted_keys.cloned().collect())
-            }
-            Op::Revoke { id } => {
-                let deleted_keys = keys.iter().filter(|(_, kv)| kv.lease == *id);
-                removal(deleted_keys.map(|(key, _)| Rc::clone(key)).collect())
-            }
-            Op::ReadAndPut { to, value, .. } => {
-                changes_if(true, || vec![put(keys, to, value, 0, revision)])
-            }
-            Op::PutAndDelete { key, value } => {
-                let mut changes = vec![put(keys, key, value, 0, revision)];
-                let behind = within(keys, key, OPEN).map(|(key, _)| Rc::clone(key));
-                let behind = behind.filter(|it| **it != **key);
-                let gone = removal([Rc::from(&key[..])].into_iter().chain(behind).collect());
-                changes.extend(gone.changes);
-                Effect {
-                    changes,
-                    deleted: gone.deleted,
-                    succeeded: true,
-                }
-            }
-            Op::PutAndRead { key, value, .. } => {
-                changes_if(true, || vec![put(keys, key, value, 0, revision)])
-            }
-            Op::Campaign { .. } | Op::Resign { .. } | Op::PutAsOwner { .. } => {
-                self.effect_on_claims(keys, revision)
-            }
-            Op::Txn {
-                guards,
-                puts,
-                deletes,
-            } => {
-                if !hold(guards, keys) {
-                    return Effect::default();
-                }
-                txn_effect(keys, puts, deletes, revision)
-            }
-        }
-    }
-
-    /// The effect of requests for locks.
-    fn effect_on_claims(&self, keys: &Keys, revision: i64) -> Effect {
-        match self {
-            Op::Campaign { name, lease, value } => {
-                let key = concurrency::key(name, *lease);
-                changes_if(created(keys, &key) == 0, || {
-                    vec![put(keys, &key, value, *lease, revision)]
-                })
-            }
-            Op::Resign {
-                claim,
-                revision: made,
-            } => {
-                if created(keys, claim) != *made {
-                    return Effect::default();
-                }
-                Effect {
-                    succeeded: true,
-                    ..removal(vec![Rc::from(&claim[..])])
-                }
-            }
-            Op::PutAsOwner {
-                claim,
-                revision: made,
-                key,
-                value,
-            } => changes_if(created(keys, claim) == *made, || {
-                vec![put(keys, key, value, 0, revision)]
-            }),
-            _ => unreachable!("only requests for locks come here"),
-        }
-    }
-
     /// The value that only this request writes.
     pub fn own_value(&self) -> Option<&[u8]> {
         match self {
@@ -372,8 +264,8 @@ pub fn fold(keys: &Keys, changes: &[KeyChange], revision: i64) -> Result<Keys, S
     for (key, change) in changes {
         match change {
             Some(record) => {
-                let (_, expected) = put(&after, key, &record.value, record.lease, revision);
-                if expected.as_ref() != Some(record) {
+                let expected = record_after_put(&after, key, &record.value, record.lease, revision);
+                if expected != **record {
                     return Err(format!("{record:?} should be {expected:?}"));
                 }
                 after.insert(Rc::clone(key), Rc::clone(record));
@@ -388,94 +280,6 @@ pub fn fold(keys: &Keys, changes: &[KeyChange], revision: i64) -> Result<Keys, S
         }
     }
     Ok(after)
-}
-
-/// The records of a range, in order.
-pub fn read(keys: &Keys, key: &[u8], end: &[u8]) -> Vec<Rc<KeyValue>> {
-    within(keys, key, end)
-        .map(|(_, kv)| Rc::clone(kv))
-        .collect()
-}
-
-fn within<'a>(
-    keys: &'a Keys,
-    key: &'a [u8],
-    end: &'a [u8],
-) -> impl Iterator<Item = (&'a Key, &'a Rc<KeyValue>)> {
-    let range = KeyRange::new(key, end);
-    at_or_after(keys, key).take_while(move |(key, _)| range.contains(key))
-}
-
-/// The records from a key on, in order.
-pub fn at_or_after<'a>(
-    keys: &'a Keys,
-    key: &'a [u8],
-) -> impl Iterator<Item = (&'a Key, &'a Rc<KeyValue>)> {
-    keys.range::<_, [u8]>((Bound::Included(key), Bound::Unbounded))
-}
-
-/// The create revision of a key. 0 if it does not exist.
-fn created(keys: &Keys, key: &[u8]) -> i64 {
-    keys.get(key).map_or(0, |kv| kv.create_revision)
-}
-
-/// Whether the mod revisions of keys are these. 0 for a key that must not exist.
-fn hold(guards: &[(Vec<u8>, i64)], keys: &Keys) -> bool {
-    guards
-        .iter()
-        .all(|(key, at)| keys.get(key.as_slice()).map_or(0, |kv| kv.mod_revision) == *at)
-}
-
-fn changes_if(holds: bool, changes: impl FnOnce() -> Vec<KeyChange>) -> Effect {
-    Effect {
-        changes: if holds { changes() } else { Vec::new() },
-        deleted: 0,
-        succeeded: holds,
-    }
-}
-
-/// The effect of a transaction whose guards hold.
-fn txn_effect(
-    keys: &Keys,
-    puts: &[(Vec<u8>, Vec<u8>)],
-    deletes: &[Vec<u8>],
-    revision: i64,
-) -> Effect {
-    let changes = puts.iter();
-    let changes = changes.map(|(key, value)| put(keys, key, value, 0, revision));
-    let mut changes: Vec<KeyChange> = changes.collect();
-    let deleted_keys = deletes
-        .iter()
-        .filter(|key| keys.contains_key(key.as_slice()));
-    let gone: Vec<KeyChange> = deleted_keys.map(|key| (Rc::from(&key[..]), None)).collect();
-    let deleted = gone.len() as i64;
-    changes.extend(gone);
-    Effect {
-        deleted,
-        changes,
-        succeeded: true,
-    }
-}
-
-fn removal(deleted_keys: Vec<Key>) -> Effect {
-    Effect {
-        deleted: deleted_keys.len() as i64,
-        changes: deleted_keys.into_iter().map(|key| (key, None)).collect(),
-        succeeded: false,
-    }
-}
-
-fn put(keys: &Keys, key: &[u8], value: &[u8], lease: i64, revision: i64) -> KeyChange {
-    let before = keys.get(key);
-    let record = KeyValue {
-        key: key.to_vec(),
-        value: value.to_vec(),
-        create_revision: before.map_or(revision, |kv| kv.create_revision),
-        mod_revision: revision,
-        version: before.map_or(1, |kv| kv.version + 1),
-        lease,
-    };
-    (Rc::from(key), Some(Rc::new(record)))
 }
 
 /// The bytes that count against the quota for a put beside its key and value, and for a grant.

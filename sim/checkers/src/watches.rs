@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metastore_core::watch::promises::{self, History, NO_WATCH_ID, Silence, Watched};
+use metastore_model::watch::guarantees::{self, History, NO_WATCH_ID, Silence, Watched};
 use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::mvccpb::{Event, KeyValue};
@@ -91,7 +91,7 @@ impl Notes {
         Self {
             boundaries: places.iter().map_while(all).collect(),
             times: places.iter().map_while(times).collect(),
-            silences: promises::silences_of(places, &self.silences),
+            silences: guarantees::silences_of(places, &self.silences),
             ..self.clone()
         }
     }
@@ -162,7 +162,7 @@ fn is_progress(response: &WatchResponse) -> bool {
 impl Stream {
     /// The requests that resume the first watchers of this stream, except for those that the client cancelled.
     pub fn resume_requests(&self) -> Vec<WatchCreateRequest> {
-        let watchers = promises::by_watcher(&self.responses).unwrap_or_default();
+        let watchers = guarantees::by_watcher(&self.responses).unwrap_or_default();
         let each = self.requested.iter().zip(&watchers);
         let resumed = each.filter_map(|(requested, responses)| {
             let last = responses.last()?;
@@ -183,7 +183,7 @@ impl Stream {
                 format!("client {client} on m{member}: {details}\n  it requested {requested}");
             Failure::new("watch", details)
         };
-        let watchers = promises::places_by_watcher(&self.responses);
+        let watchers = guarantees::positions_by_watcher(&self.responses);
         let watchers = watchers.map_err(|broken| wrong("several", &broken.to_string()))?;
         let due = match self.to_the_end {
             true => self.requested.len(),
@@ -206,12 +206,12 @@ impl Stream {
             let ended = responses.last().is_some_and(|last| last.canceled);
             let watched = Watched {
                 revision_at_creation: Some(requested.revision_at_creation),
-                boundaries: &notes.boundaries,
+                compact_revisions: &notes.boundaries,
                 silences: &notes.silences,
                 complete_to: (self.to_the_end && !ended).then(|| history.revision()),
                 ..Watched::of(create, &responses)
             };
-            let checked = promises::check_watcher(history, &watched);
+            let checked = guarantees::check_watcher(history, &watched);
             checked.map_err(|broken| told(broken.to_string()))?;
             if self.to_the_end && !ended {
                 notes
@@ -242,12 +242,12 @@ impl WatchSession {
         };
         let watched = Watched {
             revision_at_creation: self.revision_at_creation,
-            boundaries: &self.notes.boundaries,
+            compact_revisions: &self.notes.boundaries,
             silences: &self.notes.silences,
             complete_to: self.to_the_end.then(|| history.revision()),
             ..Watched::of(&self.create, &self.responses)
         };
-        let checked = promises::check_watcher(history, &watched);
+        let checked = guarantees::check_watcher(history, &watched);
         checked.map_err(|broken| wrong(broken.to_string()))?;
         if !self.to_the_end {
             return Ok(());

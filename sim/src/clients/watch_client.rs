@@ -9,8 +9,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use madsim::time::timeout;
-use metastore_core::watch::promises::Silence;
 use metastore_core::watch::{Response, StreamKey, StreamsEnded};
+use metastore_model::watch::guarantees::Silence;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use prost::Message as _;
 

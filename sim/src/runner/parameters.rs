@@ -103,15 +103,12 @@ pub(crate) fn with_parameters(mut world: World, asked: &[(&'static str, u64)]) -
     world
 }
 
-/// Parses `name=7,other=0`.
-pub(crate) fn parse(words: &str) -> Option<Vec<(&'static str, u64)>> {
-    let asked = words.split(',').map(|word| {
-        let (name, value) = word.split_once('=')?;
-        let parameter = named(name)?;
-        let value = value.parse().ok()?;
-        (value >= parameter.min.unwrap_or(1)).then_some((parameter.name, value))
-    });
-    asked.collect()
+/// Parses `NAME=N`. `None` if the name is unknown or the value is invalid.
+pub(crate) fn parse(word: &str) -> Option<(&'static str, u64)> {
+    let (name, value) = word.split_once('=')?;
+    let parameter = named(name)?;
+    let value = value.parse().ok()?;
+    (value >= parameter.min.unwrap_or(1)).then_some((parameter.name, value))
 }
 
 /// A number with its thousands grouped, as clippy requires for long ones.
@@ -144,8 +141,8 @@ mod tests {
             (parameter.set)(&mut world, value);
             assert_eq!((parameter.get)(&world), value, "{}", parameter.name);
         }
-        let asked = parse("crash_permille=0,members=5");
-        assert_eq!(asked, Some(vec![("crash_permille", 0), ("members", 5)]));
+        assert_eq!(parse("crash_permille=0"), Some(("crash_permille", 0)));
+        assert_eq!(parse("members=5"), Some(("members", 5)));
         for wrong in ["", "crash_permille", "weather=1", "members=0", "keys=x"] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }

@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn faults_of_the_failed_round_are_left_out_too() {
         let options = Options {
-            hours: 1,
+            hours: Some(1),
             ..Options::default()
         };
         let run = |options: &Options| {

@@ -111,27 +111,41 @@ pub(crate) struct World {
 }
 
 /// What the command line sets instead of the seed.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
-    /// An injected fault.
+    /// An injected fault. `cargo x sim mutants` lists them.
+    #[arg(long = "inject", value_name = "NAME")]
+    #[arg(value_parser = |name: &str| InjectedFault::named(name).ok_or("no such fault"))]
     pub(crate) injected_fault: Option<InjectedFault>,
     /// Messages are lost silently.
+    #[arg(long)]
     pub(crate) silent_loss: bool,
     /// The membership never changes.
+    #[arg(long)]
     pub(crate) fixed: bool,
     /// The number of initial members.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) members: Option<u64>,
     /// Scheduled faults to leave out.
+    #[arg(long, value_name = "N,…", value_delimiter = ',', action = clap::ArgAction::Set)]
     pub(crate) without: Vec<u64>,
     /// Parameters with their values.
+    #[arg(long, value_name = "NAME=N,…", value_delimiter = ',', action = clap::ArgAction::Set)]
+    #[arg(value_parser = |word: &str| parameters::parse(word).ok_or("no such parameter or value"))]
     pub(crate) set: Vec<(&'static str, u64)>,
-    /// Hours of virtual time, in as many rounds as that takes. 0 for one round.
-    pub(crate) hours: u64,
+    /// Hours of virtual time, in as many rounds as that takes. By default one round.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=HOURS_MAX))]
+    pub(crate) hours: Option<u64>,
     /// Draw only what worlds had when most scenarios were found: no rarer faults, and nothing omitted.
+    #[arg(skip)]
     pub(crate) plain: bool,
     /// Print how often each situation occurred. This changes nothing in the run, so replays do not need it.
+    #[arg(long)]
     pub(crate) counts: bool,
 }
+
+/// A run of this length still fits into a night.
+const HOURS_MAX: u64 = 1000;
 
 impl Options {
     /// The arguments for these options.
@@ -149,8 +163,8 @@ impl Options {
         if let Some(members) = self.members {
             words.extend(["--members".to_owned(), members.to_string()]);
         }
-        if self.hours > 0 {
-            words.extend(["--hours".to_owned(), self.hours.to_string()]);
+        if let Some(hours) = self.hours {
+            words.extend(["--hours".to_owned(), hours.to_string()]);
         }
         if !self.without.is_empty() {
             let numbers: Vec<String> = self.without.iter().map(u64::to_string).collect();
@@ -230,7 +244,7 @@ impl World {
             clock_rate_ppm_max: CLOCK_RATE_PPM_MAX,
             targeted_fault_permille: 0,
             omitted: OmittedFeatures::default(),
-            duration: Duration::from_secs(3600 * options.hours),
+            duration: Duration::from_secs(3600 * options.hours.unwrap_or(0)),
             without: options.without.clone(),
             fixed: options.fixed,
         };

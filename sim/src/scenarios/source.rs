@@ -132,7 +132,7 @@ mod tests {
         }
         assert!(!text.contains("world.duration"));
         let options = Options {
-            hours: 2,
+            hours: Some(2),
             without: vec![1003],
             ..Options::default()
         };

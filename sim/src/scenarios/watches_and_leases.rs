@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use metastore_core::watch::promises;
+use metastore_model::watch::guarantees;
 use metastore_proto::etcdserverpb::WatchResponse;
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
@@ -241,7 +241,7 @@ fn resumed_ahead_of_the_member(cluster: &Cluster) -> u64 {
 fn events_at_the_compact_revision(cluster: &Cluster, such: impl Fn(&Event) -> bool) -> u64 {
     let streams = cluster.streams.borrow();
     let requested = streams.iter().flat_map(|stream| {
-        let watchers = promises::by_watcher(&stream.responses).unwrap_or_default();
+        let watchers = guarantees::by_watcher(&stream.responses).unwrap_or_default();
         stream.requested.iter().zip(watchers).collect::<Vec<_>>()
     });
     let received = requested.filter(|(requested, responses)| {

@@ -11,11 +11,6 @@ pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
         "core/src/raft/runtime/tests/cost.rs::cost_of_the_hot_paths",
         77,
     ),
-    ("core/src/mvcc/model.rs::read", 75),
-    (
-        "core/src/mvcc/tests/against_model.rs::the_store_agrees_with_the_model",
-        72,
-    ),
     (
         "shell/tests/integration/api/errors/cases.rs::errors_of_single_requests",
         92,

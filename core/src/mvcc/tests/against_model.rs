@@ -1,13 +1,14 @@
 //! Compares the store with the model after random steps.
 
-use metastore_proto::mvccpb::KeyValue;
+use metastore_model::{Error, Model};
+use metastore_proto::mvccpb::event::EventType;
+use metastore_proto::mvccpb::{Event, KeyValue};
 use proptest::prelude::*;
 use prost::Message as _;
 
 use super::*;
 use crate::api::lease::LeaseTerms;
 use crate::mvcc::generate::{self, LEASE};
-use crate::mvcc::model::{Model, ModelChange};
 use crate::storage::snapshot;
 
 #[derive(Clone, Debug)]
@@ -38,31 +39,32 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The changes of one revision, as in the model.
-fn changes_of(events: &RevisionEvents) -> Vec<ModelChange> {
-    let model_change = |change: &Change| {
-        let record = &change.record;
-        (
-            record.key().to_vec(),
-            (!record.is_tombstone()).then(|| record.to_key_value()),
-        )
+/// Converts changes of the store to events of the model.
+pub(crate) fn events_of(changes: &[Change]) -> Vec<Event> {
+    let event = |change: &Change| Event {
+        r#type: match change.record.is_tombstone() {
+            true => EventType::Delete.into(),
+            false => EventType::Put.into(),
+        },
+        kv: Some(change.record.to_key_value()),
+        prev_kv: change.previous.as_ref().map(Record::to_key_value),
     };
-    events.changes.iter().map(model_change).collect()
+    changes.iter().map(event).collect()
 }
 
 /// Checks that all responses of the view equal those of the model.
 fn compare_all(view: &View, model: &Model) {
     assert_eq!(
         (view.revision(), view.compact_revision()),
-        (model.revision(), model.compact_revision)
+        (model.revision(), model.compact_revision())
     );
     for revision in 0..=model.revision() + 1 {
         assert_eq!(
-            view.range(&everything(revision)),
+            view.range(&everything(revision)).map_err(Error::of),
             model.range(&everything(revision))
         );
     }
-    let first = model.compact_revision.max(2);
+    let first = model.compact_revision().max(2);
     let events: Vec<_> = view
         .events(first, usize::MAX)
         .expect("a readable revision")
@@ -70,23 +72,11 @@ fn compare_all(view: &View, model: &Model) {
     assert_eq!(events.len() as i64, model.revision() - first + 1);
     for events in &events {
         assert_eq!(
-            changes_of(events),
-            model.events[events.revision as usize],
+            events_of(&events.changes),
+            model.events(events.revision),
             "revision {}",
             events.revision
         );
-        for (index, change) in events.changes.iter().enumerate() {
-            let key = change.record.key();
-            let within = changes_of(events)[..index]
-                .iter()
-                .rev()
-                .find(|(other, _)| other == key)
-                .cloned();
-            let before = model.states[events.revision as usize - 1].get(key).cloned();
-            let known = before.filter(|_| events.revision > model.compact_revision);
-            let previous = within.map_or(known, |(_, value)| value);
-            assert_eq!(change.previous.as_ref().map(Record::to_key_value), previous);
-        }
     }
 }
 
@@ -113,12 +103,11 @@ fn restored(store: &Store) -> Store {
 fn change_lease(step: &Step, store: &mut Store, model: &mut Model, changes: &mut Changes) {
     if matches!(step, Step::Grant) {
         let granted = store.leases.grant(0, LEASE, 60).is_ok();
-        assert_eq!(granted, !model.leases.contains(&LEASE));
-        model.leases.extend(granted.then_some(LEASE));
+        assert_eq!(granted, model.grant(LEASE).is_ok());
     } else {
         let revoked = store.revoke_lease(LEASE, changes).ok();
         let revision = revoked.and_then(|response| Some(response.header?.revision));
-        assert_eq!(revision, model.revoke(LEASE));
+        assert_eq!(revision, model.revoke(LEASE).ok());
     }
 }
 
@@ -128,28 +117,28 @@ proptest! {
     /// Applies random steps to the store and the model. All responses and views must agree.
     #[test]
     fn the_store_agrees_with_the_model(steps in prop::collection::vec(step(), 1..60)) {
-        let (mut store, mut model) = (Store::new(), Model::new());
+        let (mut store, mut model) = (Store::new(), Model::default());
         store.leases.grant(0, LEASE, 60).expect("a new id");
-        model.leases.push(LEASE);
+        model.grant(LEASE).expect("a new id");
         let mut changes = Changes::new();
         let mut early: Option<(View, i64)> = None;
         for step in &steps {
             changes.clear();
             let before = model.revision();
             match step {
-                Step::Put(put) => prop_assert_eq!(store.put(put, &mut changes), model.put(put)),
+                Step::Put(put) => prop_assert_eq!(store.put(put, &mut changes).map_err(Error::of), model.put(put)),
                 Step::Delete(delete) => {
                     prop_assert_eq!(store.delete_range(delete, &mut changes), Ok(model.delete_range(delete)));
                 }
                 Step::Txn(txn) => {
                     if crate::mvcc::txn::is_read_only(txn) {
-                        prop_assert_eq!(store.view().txn_read_only(txn), model.txn(txn));
+                        prop_assert_eq!(store.view().txn_read_only(txn).map_err(Error::of), model.txn(txn));
                     }
-                    prop_assert_eq!(store.txn(txn, &mut changes), model.txn(txn));
+                    prop_assert_eq!(store.txn(txn, &mut changes).map_err(Error::of), model.txn(txn));
                 }
                 Step::Compact(back) => {
                     let request = CompactionRequest { revision: model.revision() - back, physical: false };
-                    prop_assert_eq!(store.compact(&request), model.compact(request.revision));
+                    prop_assert_eq!(store.compact(&request).map_err(Error::of), model.compact(request.revision));
                 }
                 Step::RemoveCompacted(keys) => {
                     let hash = (store.state_hash(), store.view().hash_kv(0));
@@ -158,7 +147,7 @@ proptest! {
                 }
                 Step::Range(range) => {
                     let response = model.range(range);
-                    prop_assert_eq!(&read_both_ways(&store.view(), range), &response);
+                    prop_assert_eq!(&read_both_ways(&store.view(), range).map_err(Error::of), &response);
                     let limits = crate::api::validate::TxnLimits::default();
                     if let (Ok(()), Ok(response)) = (crate::api::validate::range_stream(range, &limits), response) {
                         let chunks: Vec<_> = store.view().range_stream(range, 12).expect("the range succeeds").collect();
@@ -170,16 +159,12 @@ proptest! {
             }
             store.validate();
             if model.revision() > before {
-                let changes: Vec<ModelChange> = changes_of(&RevisionEvents {
-                    revision: model.revision(),
-                    changes: changes.as_slice().to_vec(),
-                });
-                prop_assert_eq!(&changes, &model.events[model.revision() as usize]);
+                prop_assert_eq!(events_of(changes.as_slice()), model.changes(model.revision()));
             } else {
                 prop_assert!(changes.is_empty(), "without a new revision there are no changes");
             }
             if early.is_none() && model.revision() > 8 {
-                early = Some((store.view(), model.compact_revision));
+                early = Some((store.view(), model.compact_revision()));
             }
         }
         compare_all(&store.view(), &model);
@@ -187,7 +172,7 @@ proptest! {
             let at = view.revision();
             for revision in compact_revision.max(1)..=at {
                 let past = view.range(&everything(revision)).expect("the view has this revision");
-                let expected: Vec<KeyValue> = model.states[revision as usize].values().cloned().collect();
+                let expected: Vec<KeyValue> = model.keys(revision).values().map(|kv| (**kv).clone()).collect();
                 prop_assert_eq!(past.kvs, expected, "a view never changes");
             }
         }

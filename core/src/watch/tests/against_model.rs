@@ -4,6 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use metastore_model::watch::guarantees::{
+    History, Silence, Watched, check_watcher, positions_by_watcher, silences_of,
+};
+use metastore_model::watch::hub::{Due, Handle, WatchModel};
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest,
     WatchResponse, request_op::Request,
@@ -11,11 +15,8 @@ use metastore_proto::etcdserverpb::{
 use proptest::prelude::*;
 
 use super::message;
+use crate::mvcc::tests::against_model::events_of;
 use crate::mvcc::{Changes, Store};
-use crate::watch::model::{Due, Handle, WatchModel};
-use crate::watch::promises::{
-    History, Silence, Watched, check_watcher, places_by_watcher, silences_of,
-};
 use crate::watch::{Hub, HubConfig, Next, StreamKey};
 
 const STREAMS: usize = 3;
@@ -129,7 +130,7 @@ impl Scenario {
         let mut scenario = Self {
             store,
             hub,
-            model: WatchModel::new(),
+            model: WatchModel::default(),
             history: History::new(),
             readers: Vec::new(),
             opened: 0,
@@ -225,8 +226,9 @@ impl Scenario {
             .txn(&request, &mut changes)
             .expect("a valid transaction");
         if !changes.is_empty() {
-            self.model.apply(changes.as_slice());
-            self.history.commit_changes(changes.as_slice());
+            let events = events_of(changes.as_slice());
+            self.model.apply(&events);
+            self.history.commit(&events);
         }
     }
 
@@ -339,17 +341,17 @@ impl Scenario {
     }
 
     fn check(&self, reader: &Reader, complete_to: Option<i64>) {
-        let places_by_id =
-            places_by_watcher(&reader.responses).unwrap_or_else(|broken| panic!("{broken}"));
-        assert!(places_by_id.len() <= reader.creates.len());
+        let positions_by_id = positions_by_watcher(&reader.responses)
+            .unwrap_or_else(|violation| panic!("{violation}"));
+        assert!(positions_by_id.len() <= reader.creates.len());
         if complete_to.is_some() {
             assert_eq!(
-                places_by_id.len(),
+                positions_by_id.len(),
                 reader.creates.len(),
                 "every creation has a response"
             );
         }
-        for (places, requested) in places_by_id.iter().zip(&reader.creates) {
+        for (places, requested) in positions_by_id.iter().zip(&reader.creates) {
             let responses: Vec<WatchResponse> = places
                 .iter()
                 .map(|at| reader.responses[*at].clone())
@@ -365,13 +367,13 @@ impl Scenario {
             );
             let watched = Watched {
                 revision_at_creation: Some(requested.at_revision),
-                boundaries: &compact_revisions,
+                compact_revisions: &compact_revisions,
                 silences: &silences_of(places, &reader.silences),
                 complete_to: complete_to.filter(|_| !requested.cancelled),
                 ..Watched::of(&requested.create, &responses)
             };
-            if let Err(broken) = check_watcher(&self.history, &watched) {
-                panic!("{broken}\n{requested:?}\n{responses:#?}");
+            if let Err(violation) = check_watcher(&self.history, &watched) {
+                panic!("{violation}\n{requested:?}\n{responses:#?}");
             }
         }
     }

@@ -1,15 +1,13 @@
 //! Range requests with filters, order and limit, with keys only or the count only.
 
 use std::fmt;
-use std::rc::Rc;
 
+use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::etcdserverpb::range_request::SortOrder;
-use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use metastore_proto::mvccpb::KeyValue;
 
+use super::Interval;
 use super::display::text;
 use super::requests::read_request;
-use super::{Interval, Keys, read};
 
 /// The parameters of a range request.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -34,35 +32,6 @@ pub struct RangeQuery {
     pub created: (i64, i64),
 }
 
-/// The expected response.
-#[derive(Debug, PartialEq)]
-pub struct RangeResult {
-    /// The records in order.
-    pub kvs: Vec<Rc<KeyValue>>,
-    /// The number of keys in the range, without filters.
-    pub count: i64,
-    /// Whether the limit left out records.
-    pub more: bool,
-}
-
-impl RangeResult {
-    /// A whole range.
-    pub fn all(keys: &Keys, (key, end): (&[u8], &[u8])) -> Self {
-        let kvs = read(keys, key, end);
-        Self {
-            count: kvs.len() as i64,
-            kvs,
-            more: false,
-        }
-    }
-
-    /// Whether a response equals this.
-    pub fn is(&self, response: &RangeResponse) -> bool {
-        (response.count, response.more) == (self.count, self.more)
-            && response.kvs.iter().eq(self.kvs.iter().map(|kv| &**kv))
-    }
-}
-
 impl RangeQuery {
     /// The request.
     pub(super) fn request(&self) -> RangeRequest {
@@ -82,38 +51,6 @@ impl RangeQuery {
             max_create_revision: self.created.1,
             ..read_request(key, end, self.revision)
         }
-    }
-
-    /// The expected response for these keys.
-    pub fn of(&self, keys: &Keys) -> RangeResult {
-        let (key, end) = &self.interval;
-        let mut all = RangeResult::all(keys, (key, end));
-        if self.count_only {
-            all.kvs.clear();
-            return all;
-        }
-        let within = |at: i64, (min, max): (i64, i64)| at >= min && (max == 0 || at <= max);
-        all.kvs.retain(|kv| {
-            within(kv.mod_revision, self.changed) && within(kv.create_revision, self.created)
-        });
-        if self.descending {
-            all.kvs.reverse();
-        }
-        let limit = usize::try_from(self.limit).unwrap_or(0);
-        if limit > 0 && all.kvs.len() > limit {
-            all.kvs.truncate(limit);
-            all.more = true;
-        }
-        if self.keys_only {
-            for kv in &mut all.kvs {
-                *kv = Rc::new(KeyValue {
-                    value: Vec::new(),
-                    lease: 0,
-                    ..(**kv).clone()
-                });
-            }
-        }
-        all
     }
 }
 
@@ -143,8 +80,10 @@ impl fmt::Display for RangeQuery {
 
 #[cfg(test)]
 mod tests {
+    use metastore_proto::etcdserverpb::RangeResponse;
+
     use super::*;
-    use crate::model::{Op, fold};
+    use crate::model::{Keys, Op, RangeResult, fold};
 
     fn keys() -> Keys {
         let mut keys = Keys::new();
@@ -162,7 +101,7 @@ mod tests {
             interval: (b"a".to_vec(), b"z".to_vec()),
             ..range_query
         };
-        let RangeResult { kvs, count, more } = selected.of(&keys());
+        let RangeResult { kvs, count, more } = RangeResult::of(&keys(), &selected.request());
         let keys = kvs.iter().map(|kv| char::from(kv.key[0]));
         (keys.collect(), count, more)
     }
@@ -203,7 +142,7 @@ mod tests {
             keys_only: true,
             ..RangeQuery::default()
         };
-        let selected = range_query.of(&keys());
+        let selected = RangeResult::of(&keys(), &range_query.request());
         let [kv] = selected.kvs.as_slice() else {
             panic!("there is one such key");
         };

@@ -163,7 +163,7 @@ fn mark_request(claim: &[u8], revision: i64, key: &[u8], value: &[u8]) -> TxnReq
     }
 }
 
-fn put_request(key: &[u8], value: &[u8], lease: i64) -> PutRequest {
+pub(super) fn put_request(key: &[u8], value: &[u8], lease: i64) -> PutRequest {
     PutRequest {
         key: key.to_vec(),
         value: value.to_vec(),
@@ -172,7 +172,7 @@ fn put_request(key: &[u8], value: &[u8], lease: i64) -> PutRequest {
     }
 }
 
-fn delete_request(key: &[u8], end: &[u8]) -> DeleteRangeRequest {
+pub(super) fn delete_request(key: &[u8], end: &[u8]) -> DeleteRangeRequest {
     DeleteRangeRequest {
         key: key.to_vec(),
         range_end: end.to_vec(),

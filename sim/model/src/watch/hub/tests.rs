@@ -4,43 +4,39 @@ use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateR
 use metastore_proto::mvccpb::Event;
 
 use super::{Due, WatchModel};
-use crate::mvcc::{Changes, Store};
+use crate::Model;
 
 /// A store and a model with the same changes.
 struct World {
-    store: Store,
+    store: Model,
     model: WatchModel,
 }
 
 impl World {
     fn new() -> Self {
         World {
-            store: Store::new(),
-            model: WatchModel::new(),
+            store: Model::default(),
+            model: WatchModel::default(),
         }
     }
 
     fn put(&mut self, key: &str) {
-        let mut changes = Changes::new();
         let put = PutRequest {
             key: key.into(),
             ..PutRequest::default()
         };
-        self.store.put(&put, &mut changes).expect("a valid put");
-        self.model.apply(changes.as_slice());
+        self.store.put(&put).expect("a valid put");
+        self.model.apply(self.store.changes(self.store.revision()));
     }
 
     fn delete(&mut self, key: &str, range_end: &str) {
-        let mut changes = Changes::new();
         let delete = DeleteRangeRequest {
             key: key.into(),
             range_end: range_end.into(),
             prev_kv: false,
         };
-        self.store
-            .delete_range(&delete, &mut changes)
-            .expect("a valid delete");
-        self.model.apply(changes.as_slice());
+        self.store.delete_range(&delete);
+        self.model.apply(self.store.changes(self.store.revision()));
     }
 }
 
@@ -121,7 +117,7 @@ fn a_watcher_receives_nothing_before_its_start() {
 
 #[test]
 fn chosen_ids_skip_those_in_use() {
-    let mut model = WatchModel::new();
+    let mut model = WatchModel::default();
     let create = |model: &mut WatchModel, stream, watch_id| {
         let create = WatchCreateRequest {
             watch_id,
@@ -154,7 +150,7 @@ fn chosen_ids_skip_those_in_use() {
 
 #[test]
 fn an_empty_range_and_a_negative_start_are_rejected() {
-    let mut model = WatchModel::new();
+    let mut model = WatchModel::default();
     let empty = "mvcc: watcher range is empty";
     let negative = "etcdserver: mvcc: required revision has been compacted";
     assert_eq!(model.create(1, &watch("b", "b", 0)), Err(vec![empty]));

@@ -1,72 +1,68 @@
-//! What has to be refused at the door, and how, as plain as can be: beside the model, so that a check that refuses too
-//! much is seen as well as one that lets too much in.
+//! The checks of a request that need no state. Tests compare the exact result, so they also notice a check that is too
+//! strict.
 
 use std::collections::BTreeSet;
 
-use metastore_core::api::key::KeyRange;
-use metastore_core::api::error::KvError;
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-/// A range: a key, and an order by numbers that are known.
-pub fn range(request: &RangeRequest) -> Result<(), KvError> {
+use crate::error::{self, Error};
+use crate::keys::in_range;
+use crate::range::has_filters;
+
+/// A range needs a key, and a known sort order and sort target.
+pub fn range(request: &RangeRequest) -> Result<(), Error> {
     let known = (0..3).contains(&request.sort_order) && (0..5).contains(&request.sort_target);
     match (request.key.as_slice(), known) {
-        ([], _) => Err(KvError::EmptyKey),
-        (_, false) => Err(KvError::InvalidSortOption),
+        ([], _) => Err(error::EMPTY_KEY),
+        (_, false) => Err(error::INVALID_SORT_OPTION),
         (_, true) => Ok(()),
     }
 }
 
-/// A range in pieces: a range in the order of keys, without bounds on revisions.
-pub fn range_stream(request: &RangeRequest) -> Result<(), KvError> {
+/// A range stream must be in key order and have no revision filters.
+pub fn range_stream(request: &RangeRequest) -> Result<(), Error> {
     range(request)?;
     let descends = request.sort_order == 2;
     if descends || (request.sort_order == 1 && request.sort_target != 0) {
-        return Err(KvError::StreamSortUnsupported);
+        return Err(error::STREAM_SORT_UNSUPPORTED);
     }
-    let bounds = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    match bounds.iter().any(|bound| *bound != 0) {
-        true => Err(KvError::StreamFilterUnsupported),
+    match has_filters(request) {
+        true => Err(error::STREAM_FILTER_UNSUPPORTED),
         false => Ok(()),
     }
 }
 
-/// A put: a key, and nothing given that it asks to keep.
-pub fn put(request: &PutRequest) -> Result<(), KvError> {
+/// A put needs a key. It must not give a value or a lease that it asks to keep.
+pub fn put(request: &PutRequest) -> Result<(), Error> {
     match request {
-        it if it.key.is_empty() => Err(KvError::EmptyKey),
-        it if it.ignore_value && !it.value.is_empty() => Err(KvError::ValueProvided),
-        it if it.ignore_lease && it.lease != 0 => Err(KvError::LeaseProvided),
+        it if it.key.is_empty() => Err(error::EMPTY_KEY),
+        it if it.ignore_value && !it.value.is_empty() => Err(error::VALUE_PROVIDED),
+        it if it.ignore_lease && it.lease != 0 => Err(error::LEASE_PROVIDED),
         _ => Ok(()),
     }
 }
 
-/// A delete: a key.
-pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), KvError> {
+/// A delete needs a key.
+pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
     match request.key.as_slice() {
-        [] => Err(KvError::EmptyKey),
+        [] => Err(error::EMPTY_KEY),
         _ => Ok(()),
     }
 }
 
-/// A transaction: as many operations as are allowed on the way to every depth, each of them fair in itself, and no key
-/// put twice, or put and deleted, by operations that may run together.
-pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), KvError> {
+/// A transaction shares its limit with nested ones. Each operation must be valid. Operations that may run together must
+/// not put a key twice, or put and delete it.
+pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), Error> {
     operations(request, operations_max)?;
     changes(&request.success)?;
     changes(&request.failure)?;
     Ok(())
 }
 
-fn operations(request: &TxnRequest, allowed: usize) -> Result<(), KvError> {
+fn operations(request: &TxnRequest, allowed: usize) -> Result<(), Error> {
     let lists = [
         request.compare.len(),
         request.success.len(),
@@ -74,13 +70,13 @@ fn operations(request: &TxnRequest, allowed: usize) -> Result<(), KvError> {
     ];
     let longest = lists.into_iter().max().unwrap_or(0);
     if longest > allowed {
-        return Err(KvError::TooManyOperations);
+        return Err(error::TOO_MANY_OPERATIONS);
     }
-    if request.compare.iter().any(|guard| guard.key.is_empty()) {
-        return Err(KvError::EmptyKey);
+    if request.compare.iter().any(|compare| compare.key.is_empty()) {
+        return Err(error::EMPTY_KEY);
     }
     for operation in [&request.success, &request.failure].into_iter().flatten() {
-        match operation.request.as_ref().ok_or(KvError::KeyNotFound)? {
+        match operation.request.as_ref().ok_or(error::KEY_NOT_FOUND)? {
             Request::RequestRange(request) => range(request)?,
             Request::RequestPut(request) => put(request)?,
             Request::RequestDeleteRange(request) => delete_range(request)?,
@@ -91,9 +87,9 @@ fn operations(request: &TxnRequest, allowed: usize) -> Result<(), KvError> {
 }
 
 /// The keys that a list may put, and the ranges that it may delete.
-type Changed<'a> = (BTreeSet<&'a [u8]>, Vec<KeyRange<'a>>);
+type Changed<'a> = (BTreeSet<&'a [u8]>, Vec<&'a DeleteRangeRequest>);
 
-fn changes(list: &[RequestOp]) -> Result<Changed<'_>, KvError> {
+fn changes(list: &[RequestOp]) -> Result<Changed<'_>, Error> {
     let (mut puts, mut deletes): Changed<'_> = Changed::default();
     let requests = || {
         list.iter()
@@ -103,14 +99,16 @@ fn changes(list: &[RequestOp]) -> Result<Changed<'_>, KvError> {
         if let Request::RequestDeleteRange(delete) = request
             && delete.range_end != [0]
         {
-            // To the last key: clients know that it is not counted.
-            deletes.push(KeyRange::new(&delete.key, &delete.range_end));
+            // As in etcd, a delete of all keys from a key on does not count.
+            deletes.push(delete);
         }
     }
-    let mut add = |key, deletes: &[KeyRange<'_>]| {
-        let deleted = deletes.iter().any(|range| range.contains(key));
+    let mut add = |key, deletes: &[&DeleteRangeRequest]| {
+        let deleted = deletes
+            .iter()
+            .any(|it| in_range(key, &it.key, &it.range_end));
         match deleted || !puts.insert(key) {
-            true => Err(KvError::DuplicateKey),
+            true => Err(error::DUPLICATE_KEY),
             false => Ok(()),
         }
     };

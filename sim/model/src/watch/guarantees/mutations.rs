@@ -1,4 +1,4 @@
-//! Over random histories: a perfectly served watcher passes, and each broken promise is called by its name.
+//! Tests with random histories: correct responses pass, and each mutation violates the expected guarantee.
 
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use metastore_proto::mvccpb::{Event, KeyValue};
@@ -6,11 +6,11 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 
-use super::perfect::{Served, served};
-use super::{NO_WATCH_ID, Promise, is_progress};
+use super::generate::{Served, served};
+use super::{Guarantee, NO_WATCH_ID, is_progress};
 
-/// Where the events are: response, and place within it.
-fn places(served: &Served) -> Vec<(usize, usize)> {
+/// Where the events are: response, and position within it.
+fn positions(served: &Served) -> Vec<(usize, usize)> {
     let responses = served.responses.iter().enumerate();
     responses
         .flat_map(|(response, has)| (0..has.events.len()).map(move |event| (response, event)))
@@ -30,11 +30,11 @@ fn alike(a: &Event, b: &Event) -> bool {
     a.kv == b.kv && a.r#type == b.r#type
 }
 
-fn verdict(served: &Served) -> Option<Promise> {
-    served.verdict().err().map(|broken| broken.promise)
+fn check(served: &Served) -> Option<Guarantee> {
+    served.check().err().map(|violation| violation.guarantee)
 }
 
-/// Takes an event away, with its response if that was all of it.
+/// Removes an event, and its response if that becomes empty.
 fn take(served: &mut Served, (response, event): (usize, usize)) -> Event {
     let taken = served.responses[response].events.remove(event);
     if served.responses[response].events.is_empty() {
@@ -72,7 +72,7 @@ fn perfect_runs_meet_every_situation() {
     assert!(met.iter().all(|count| *count > 0), "{met:?}");
 }
 
-/// A quarter of what is usual, for there are many of these; `PROPTEST_CASES` asks for more.
+/// A quarter of the usual cases, because there are many tests. `PROPTEST_CASES` sets more.
 fn cases() -> ProptestConfig {
     let usual = ProptestConfig::default();
     ProptestConfig {
@@ -86,26 +86,26 @@ proptest! {
     #![proptest_config(cases())]
 
     #[test]
-    fn a_perfectly_served_watcher_breaks_no_promise(served in served()) {
-        prop_assert_eq!(served.verdict(), Ok(()));
+    fn a_perfectly_served_watcher_breaks_no_guarantee(served in served()) {
+        prop_assert_eq!(served.check(), Ok(()));
     }
 
     #[test]
     fn a_dropped_event_is_noticed(mut served in served(), pick: prop::sample::Index) {
-        let places = places(&served);
+        let positions = positions(&served);
         let compacted = served.responses.last().is_some_and(|last| last.compact_revision != 0);
         // The last event before a compaction may as well not have been delivered.
-        let owed = places.len().saturating_sub(usize::from(compacted));
-        prop_assume!(owed > 0);
-        let index = pick.index(owed);
-        let first = index == 0 && places.len() > 1 && served.create.start_revision > 0;
-        // Of events alike it is the last that is missing, and then the next tells.
-        let neighbours_alike = places[index + 1..].iter()
-            .any(|later| alike(event(&served, *later), event(&served, places[index])));
+        let required = positions.len().saturating_sub(usize::from(compacted));
+        prop_assume!(required > 0);
+        let index = pick.index(required);
+        let first = index == 0 && positions.len() > 1 && served.create.start_revision > 0;
+        // If events are equal, the checker takes the last one as missing.
+        let neighbours_alike = positions[index + 1..].iter()
+            .any(|later| alike(event(&served, *later), event(&served, positions[index])));
         prop_assume!(!neighbours_alike);
-        take(&mut served, places[index]);
-        let wanted = if first { Promise::Resumable } else { Promise::Reliable };
-        prop_assert_eq!(verdict(&served), Some(wanted));
+        take(&mut served, positions[index]);
+        let wanted = if first { Guarantee::Resumable } else { Guarantee::Reliable };
+        prop_assert_eq!(check(&served), Some(wanted));
     }
 
     #[test]
@@ -114,30 +114,30 @@ proptest! {
         pick: prop::sample::Index,
         onto: prop::sample::Index,
     ) {
-        let places = places(&served);
-        prop_assume!(!places.is_empty());
-        let again = event(&served, places[pick.index(places.len())]).clone();
-        let (response, at) = places[onto.index(places.len())];
+        let positions = positions(&served);
+        prop_assume!(!positions.is_empty());
+        let again = event(&served, positions[pick.index(positions.len())]).clone();
+        let (response, at) = positions[onto.index(positions.len())];
         served.responses[response].events.insert(at, again);
-        prop_assert_eq!(verdict(&served), Some(Promise::Unique));
+        prop_assert_eq!(check(&served), Some(Guarantee::Unique));
     }
 
     #[test]
     fn swapped_events_are_noticed(mut served in served(), pick: prop::sample::Index) {
-        let places = places(&served);
-        prop_assume!(places.len() > 1);
-        let index = pick.index(places.len() - 1);
-        let (a, b) = (places[index], places[index + 1]);
+        let positions = positions(&served);
+        prop_assume!(positions.len() > 1);
+        let index = pick.index(positions.len() - 1);
+        let (a, b) = (positions[index], positions[index + 1]);
         let (first, second) = (event(&served, a).clone(), event(&served, b).clone());
         prop_assume!(!alike(&first, &second));
         served.responses[a.0].events[a.1] = second;
         served.responses[b.0].events[b.1] = first;
-        prop_assert_eq!(verdict(&served), Some(Promise::Ordered));
+        prop_assert_eq!(check(&served), Some(Guarantee::Ordered));
     }
 
     #[test]
     fn a_split_revision_is_noticed(mut served in served(), pick: prop::sample::Index) {
-        let halves: Vec<_> = places(&served).into_iter().filter(|(response, event)| {
+        let halves: Vec<_> = positions(&served).into_iter().filter(|(response, event)| {
             let events = &served.responses[*response].events;
             let same = *event > 0 && revision_of(&events[event - 1]) == revision_of(&events[*event]);
             same && !served.responses[*response].fragment
@@ -147,7 +147,7 @@ proptest! {
         let whole = &mut served.responses[response];
         let rest = WatchResponse { events: whole.events.split_off(at), ..whole.clone() };
         served.responses.insert(response + 1, rest);
-        prop_assert_eq!(verdict(&served), Some(Promise::Atomic));
+        prop_assert_eq!(check(&served), Some(Guarantee::Atomic));
     }
 
     #[test]
@@ -165,51 +165,51 @@ proptest! {
             ..WatchResponse::default()
         };
         served.responses.insert(at, progress);
-        prop_assert_eq!(verdict(&served), Some(Promise::Bookmarkable));
+        prop_assert_eq!(check(&served), Some(Guarantee::Bookmarkable));
     }
 
     #[test]
     fn a_wrong_previous_record_is_noticed(mut served in served(), pick: prop::sample::Index) {
-        let places = places(&served);
-        prop_assume!(!places.is_empty());
-        let (response, at) = places[pick.index(places.len())];
+        let positions = positions(&served);
+        prop_assume!(!positions.is_empty());
+        let (response, at) = positions[pick.index(positions.len())];
         let other = KeyValue { version: 99, ..KeyValue::default() };
         served.responses[response].events[at].prev_kv = Some(other);
-        prop_assert_eq!(verdict(&served), Some(Promise::PrevKv));
+        prop_assert_eq!(check(&served), Some(Guarantee::PrevKv));
     }
 
     #[test]
     fn a_missing_previous_record_is_noticed(mut served in served(), pick: prop::sample::Index) {
-        let boundary = served.history.compact_revision();
-        let owed: Vec<_> = places(&served).into_iter().filter(|place| {
-            let event = event(&served, *place);
-            event.prev_kv.is_some() && revision_of(event) > boundary
+        let compact_revision = served.history.compact_revision();
+        let required: Vec<_> = positions(&served).into_iter().filter(|position| {
+            let event = event(&served, *position);
+            event.prev_kv.is_some() && revision_of(event) > compact_revision
         }).collect();
-        prop_assume!(!owed.is_empty());
-        let (response, at) = owed[pick.index(owed.len())];
+        prop_assume!(!required.is_empty());
+        let (response, at) = required[pick.index(required.len())];
         served.responses[response].events[at].prev_kv = None;
-        prop_assert_eq!(verdict(&served), Some(Promise::PrevKv));
+        prop_assert_eq!(check(&served), Some(Guarantee::PrevKv));
     }
 
     #[test]
     fn a_wrong_record_is_noticed(mut served in served(), pick: prop::sample::Index) {
-        let places = places(&served);
-        prop_assume!(!places.is_empty());
-        let (response, at) = places[pick.index(places.len())];
+        let positions = positions(&served);
+        prop_assume!(!positions.is_empty());
+        let (response, at) = positions[pick.index(positions.len())];
         let kv = served.responses[response].events[at].kv.as_mut().expect("set");
         kv.lease += 1;
-        prop_assert_eq!(verdict(&served), Some(Promise::Content));
+        prop_assert_eq!(check(&served), Some(Guarantee::Content));
     }
 
     #[test]
     fn an_event_before_the_start_is_noticed(mut served in served(), pick: prop::sample::Index) {
-        let places = places(&served);
-        prop_assume!(!places.is_empty());
-        let first = revision_of(event(&served, places[0]));
+        let positions = positions(&served);
+        prop_assume!(!positions.is_empty());
+        let first = revision_of(event(&served, positions[0]));
         let earlier: Vec<Event> = (2..first).flat_map(|revision| served.history.events(revision)).cloned().collect();
         prop_assume!(!earlier.is_empty());
         let stray = earlier[pick.index(earlier.len())].clone();
-        served.responses[places[0].0].events.insert(0, stray);
-        prop_assert_eq!(verdict(&served), Some(Promise::Reliable));
+        served.responses[positions[0].0].events.insert(0, stray);
+        prop_assert_eq!(check(&served), Some(Guarantee::Reliable));
     }
 }

@@ -10,14 +10,14 @@ use metastore_proto::etcdserverpb::watch_create_request::FilterType;
 use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::mvccpb::{Event, KeyValue};
 
-use crate::api::key::KeyRange;
-use crate::mvcc::Change;
+use crate::keys::in_range;
 
 /// The index of a watcher among all watchers ever created.
-pub(crate) type Handle = usize;
+pub type Handle = usize;
 
-pub(crate) struct WatchModel {
-    /// Events by revision, without previous values. Revisions 0 and 1 have none.
+/// The model of a hub. It starts without watchers, at revision 1.
+pub struct WatchModel {
+    /// Events by revision. Their previous values are ignored. Revisions 0 and 1 have none.
     revisions: Vec<Vec<Event>>,
     compactions: Vec<i64>,
     watchers: Vec<ModelWatcher>,
@@ -43,24 +43,28 @@ struct ModelWatcher {
 
 /// A new watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Created {
-    pub(crate) handle: Handle,
-    pub(crate) watch_id: i64,
+pub struct Created {
+    /// Its index in the model.
+    pub handle: Handle,
+    /// Its id on the stream.
+    pub watch_id: i64,
     /// The revision in the header.
-    pub(crate) revision: i64,
+    pub revision: i64,
 }
 
 /// Whether a response is expected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Due<T> {
+pub enum Due<T> {
+    /// It must not come.
     Never,
     /// Depends on whether a watcher of the stream is still unsynced.
     Perhaps(T),
+    /// It must come.
     Certainly(T),
 }
 
-impl WatchModel {
-    pub(crate) fn new() -> Self {
+impl Default for WatchModel {
+    fn default() -> Self {
         WatchModel {
             revisions: vec![Vec::new(); 2],
             compactions: Vec::new(),
@@ -68,42 +72,38 @@ impl WatchModel {
             next_ids: BTreeMap::new(),
         }
     }
+}
 
-    pub(crate) fn revision(&self) -> i64 {
+impl WatchModel {
+    /// The newest revision.
+    pub fn revision(&self) -> i64 {
         self.revisions.len() as i64 - 1
     }
 
-    pub(crate) fn compact_revision(&self) -> i64 {
+    /// The compact revision. -1 before the first compaction.
+    pub fn compact_revision(&self) -> i64 {
         self.compactions.last().copied().unwrap_or(-1)
     }
 
     /// Adds the changes of one command. Without changes there is no new revision.
-    pub(crate) fn apply(&mut self, changes: &[Change]) {
+    pub fn apply(&mut self, changes: &[Event]) {
         if changes.is_empty() {
             return;
         }
-        let events = changes.iter().map(|Change { record, .. }| {
-            assert_eq!(record.mod_revision(), self.revision() + 1);
-            Event {
-                r#type: match record.is_tombstone() {
-                    true => EventType::Delete as i32,
-                    false => EventType::Put as i32,
-                },
-                kv: Some(record.to_key_value()),
-                prev_kv: None,
-            }
-        });
-        self.revisions.push(events.collect());
+        for event in changes {
+            assert_eq!(revision_of(event), self.revision() + 1);
+        }
+        self.revisions.push(changes.to_vec());
     }
 
     /// Adds a compaction that the store accepted.
-    pub(crate) fn compact(&mut self, revision: i64) {
+    pub fn compact(&mut self, revision: i64) {
         assert!(self.compact_revision() < revision && revision <= self.revision());
         self.compactions.push(revision);
     }
 
     /// Creates a watcher, or returns all errors that apply. The hub may respond with any of them.
-    pub(crate) fn create(
+    pub fn create(
         &mut self,
         stream: u64,
         create: &WatchCreateRequest,
@@ -143,7 +143,7 @@ impl WatchModel {
     }
 
     /// Cancels a watcher. `None` if the stream has no such watcher; then there is no response.
-    pub(crate) fn cancel(&mut self, stream: u64, watch_id: i64) -> Option<Handle> {
+    pub fn cancel(&mut self, stream: u64, watch_id: i64) -> Option<Handle> {
         let handle = self.find(stream, watch_id)?;
         let revision = self.revision();
         let watcher = &mut self.watchers[handle];
@@ -153,14 +153,14 @@ impl WatchModel {
     }
 
     /// Records that the client has received everything up to `revision`.
-    pub(crate) fn delivered(&mut self, handle: Handle, revision: i64) {
+    pub fn delivered(&mut self, handle: Handle, revision: i64) {
         assert!(revision <= self.revision());
         let watcher = &mut self.watchers[handle];
         watcher.needed = watcher.needed.max(revision + 1);
     }
 
     /// Whether a watcher is cancelled as compacted, and the compact revisions that the response may have.
-    pub(crate) fn compacted(&self, handle: Handle) -> Due<Vec<i64>> {
+    pub fn compacted(&self, handle: Handle) -> Due<Vec<i64>> {
         let watcher = &self.watchers[handle];
         let is_above = |revision: &i64| *revision > watcher.needed;
         let revisions: Vec<i64> = self.compactions.iter().copied().filter(is_above).collect();
@@ -177,7 +177,7 @@ impl WatchModel {
 
     /// Records that the hub cancelled a watcher as compacted at this revision. The id stays in use until the client
     /// cancels it.
-    pub(crate) fn cancel_compacted(&mut self, handle: Handle, revision: i64) -> Result<(), String> {
+    pub fn cancel_compacted(&mut self, handle: Handle, revision: i64) -> Result<(), String> {
         match self.compacted(handle) {
             Due::Perhaps(allowed) | Due::Certainly(allowed) if allowed.contains(&revision) => {
                 self.watchers[handle].ended = Some(self.revision());
@@ -191,7 +191,7 @@ impl WatchModel {
 
     /// The response to a progress request. There is none for a stream without watchers, or if one has not reached its
     /// start.
-    pub(crate) fn progress(&self, stream: u64) -> Due<i64> {
+    pub fn progress(&self, stream: u64) -> Due<i64> {
         let revision = self.revision();
         let running = self.watchers.iter();
         let running = running.filter(|watcher| watcher.stream == stream && watcher.ended.is_none());
@@ -212,7 +212,7 @@ impl WatchModel {
     }
 
     /// All events that a watcher must receive up to now, or until it was cancelled.
-    pub(crate) fn must_receive(&self, handle: Handle) -> Vec<Event> {
+    pub fn must_receive(&self, handle: Handle) -> Vec<Event> {
         let watcher = &self.watchers[handle];
         let mut events = Vec::new();
         let last = watcher.ended.unwrap_or(self.revision());
@@ -239,12 +239,7 @@ impl WatchModel {
     /// Checks all events that a watcher received. `drained` means that the hub has nothing more to send.
     ///
     /// A cancelled watcher may miss whole revisions at the end. Previous values may be missing if they were compacted.
-    pub(crate) fn check(
-        &self,
-        handle: Handle,
-        received: &[Event],
-        drained: bool,
-    ) -> Result<(), String> {
+    pub fn check(&self, handle: Handle, received: &[Event], drained: bool) -> Result<(), String> {
         let watcher = &self.watchers[handle];
         let due = self.must_receive(handle);
         for (index, event) in received.iter().enumerate() {
@@ -321,8 +316,7 @@ fn matches(create: &WatchCreateRequest, event: &Event) -> bool {
         false => FilterType::Nodelete,
     };
     let key = &event.kv.as_ref().expect("every event has a record").key;
-    let in_range = KeyRange::new(&create.key, &create.range_end).contains(key);
-    in_range && !create.filters.contains(&(filter as i32))
+    in_range(key, &create.key, &create.range_end) && !create.filters.contains(&(filter as i32))
 }
 
 fn revision_of(event: &Event) -> i64 {

@@ -1,13 +1,11 @@
-//! The committed history, as watchers are measured against it: every event since revision 2, and the compactions.
+//! The committed history: all events and all compact revisions.
 
 use std::collections::BTreeMap;
 
 use metastore_proto::mvccpb::event::EventType;
 use metastore_proto::mvccpb::{Event, KeyValue};
 
-use crate::mvcc::Change;
-
-/// What really happened, kept for ever; compactions are noted but take nothing away.
+/// The committed events. Compactions are recorded, but remove nothing.
 #[derive(Clone, Debug)]
 pub struct History {
     /// The revision before the first that is known.
@@ -25,7 +23,7 @@ impl History {
         History::after(FIRST_REVISION, [])
     }
 
-    /// A history of which only what comes after `revision` is known, and the keys there.
+    /// A history that starts after `revision`, with the keys of that revision.
     pub fn after(revision: i64, keys: impl IntoIterator<Item = KeyValue>) -> Self {
         let keys = keys.into_iter().map(|kv| (kv.key.clone(), kv));
         History {
@@ -38,8 +36,8 @@ impl History {
 
     /// Adds one revision with its changes in the order they were executed, and returns its number.
     ///
-    /// Of each event only type and record count: the previous record is known from what was committed before.
-    /// Panics if there are no events, or if one does not carry the next revision: then the caller has no history.
+    /// Ignores the previous records of the events and finds them in the history. Panics if there are no events, or if
+    /// one does not have the next revision.
     pub fn commit(&mut self, events: &[Event]) -> i64 {
         let revision = self.revision() + 1;
         assert!(
@@ -62,22 +60,16 @@ impl History {
         revision
     }
 
-    /// [`History::commit`] with the changes of one command, as the store tells them.
-    pub fn commit_changes(&mut self, changes: &[Change]) -> i64 {
-        let events: Vec<Event> = changes.iter().map(event_of).collect();
-        self.commit(&events)
-    }
-
     /// Notes that the compact revision moved to `revision`.
     pub fn compact(&mut self, revision: i64) {
         assert!(
             (self.compact_revision() + 1..=self.revision()).contains(&revision),
-            "the boundary moves up, and not beyond the newest revision: {revision}"
+            "the compact revision moves up, and not beyond the newest revision: {revision}"
         );
         self.compactions.push(revision);
     }
 
-    /// The newest revision; without any that is known, the one that it comes after.
+    /// The newest revision.
     pub fn revision(&self) -> i64 {
         self.before + i64::try_from(self.revisions.len()).expect("revisions are counted in i64")
     }
@@ -87,19 +79,19 @@ impl History {
         self.compactions.last().copied().unwrap_or(-1)
     }
 
-    /// Every compact revision there was, ascending.
+    /// All compact revisions, ascending.
     pub fn compactions(&self) -> &[i64] {
         &self.compactions
     }
 
-    /// The events of one revision with their previous records; none for a revision that was not committed.
+    /// The events of one revision with their previous records. Empty for an unknown revision.
     pub fn events(&self, revision: i64) -> &[Event] {
         let index = usize::try_from(revision - self.before - 1).ok();
         let events = index.and_then(|index| self.revisions.get(index));
         events.map_or(&[], Vec::as_slice)
     }
 
-    /// The event as a watcher that asked for everything receives it, while the revision is not yet applied.
+    /// Adds the previous record to an event. Must be called before its revision is applied.
     fn complete(&self, event: &Event, revision: i64) -> Event {
         let kv = event.kv.clone().expect("a committed event has a record");
         assert_eq!(
@@ -128,22 +120,6 @@ impl History {
 impl Default for History {
     fn default() -> Self {
         History::new()
-    }
-}
-
-/// A change as the event clients know, without the previous record.
-///
-/// The store's idea of what came before is left out on purpose: within one revision it is the change just before,
-/// while a watcher is told the record as of the revision before.
-pub fn event_of(change: &Change) -> Event {
-    let kind = match change.record.is_tombstone() {
-        true => EventType::Delete,
-        false => EventType::Put,
-    };
-    Event {
-        r#type: kind.into(),
-        kv: Some(change.record.to_key_value()),
-        prev_kv: None,
     }
 }
 

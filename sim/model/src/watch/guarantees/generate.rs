@@ -1,21 +1,20 @@
-//! A watcher that is served perfectly over a random history, for tests to spoil.
+//! Generates a random history and correct responses for one watcher. Tests mutate them.
 
+use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::*;
 use metastore_proto::mvccpb::Event;
 use proptest::prelude::*;
 
 use super::history::History;
-use super::{Broken, Watched, check_watcher};
-use crate::api::validate::{self, TxnLimits};
-use crate::mvcc::generate::{self, LEASE};
-use crate::mvcc::{Changes, Store};
-use crate::watch::model::{Due, WatchModel};
+use super::{Violation, Watched, check_watcher};
+use crate::watch::hub::{Due, WatchModel};
+use crate::{Model, validate};
+
+const LEASE: i64 = 7;
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    Put(PutRequest),
-    Delete(DeleteRangeRequest),
-    Txn(TxnRequest),
+    Write(Vec<Request>),
     /// How far below the newest revision.
     Compact(i64),
 }
@@ -30,7 +29,7 @@ pub(super) struct Served {
 }
 
 impl Served {
-    pub(super) fn verdict(&self) -> Result<(), Broken> {
+    pub(super) fn check(&self) -> Result<(), Violation> {
         let watched = Watched {
             revision_at_creation: Some(self.created_at),
             complete_to: Some(self.history.revision()),
@@ -47,18 +46,44 @@ pub(super) fn served() -> impl Strategy<Value = Served> {
         .prop_map(|(steps, create, at, cuts)| serve(&steps, create, at, &cuts))
 }
 
+fn key() -> impl Strategy<Value = Vec<u8>> {
+    let keys = vec!["a", "aa", "ab", "b", "c", "c\0", "d", "e", "\u{7f}", "z"];
+    prop::sample::select(keys).prop_map(Vec::from)
+}
+
+fn range_end() -> impl Strategy<Value = Vec<u8>> {
+    prop_oneof![3 => Just(Vec::new()), 3 => key(), 1 => Just(vec![0]), 1 => Just(vec![0xff])]
+}
+
+fn write() -> impl Strategy<Value = Request> {
+    let put = (key(), 0usize..4, any::<bool>()).prop_map(|(key, length, leased)| PutRequest {
+        key,
+        value: vec![b'v'; length],
+        lease: if leased { LEASE } else { 0 },
+        ..PutRequest::default()
+    });
+    let delete = (key(), range_end()).prop_map(|(key, range_end)| DeleteRangeRequest {
+        key,
+        range_end,
+        prev_kv: false,
+    });
+    prop_oneof![
+        2 => put.prop_map(Request::RequestPut),
+        1 => delete.prop_map(Request::RequestDeleteRange),
+    ]
+}
+
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        8 => generate::put().prop_map(Step::Put),
-        3 => generate::delete_range().prop_map(Step::Delete),
-        6 => generate::txn().prop_map(Step::Txn),
+        11 => prop::collection::vec(write(), 1).prop_map(Step::Write),
+        6 => prop::collection::vec(write(), 2..5).prop_map(Step::Write),
         1 => (0i64..12).prop_map(Step::Compact),
     ]
 }
 
 pub(super) fn create() -> impl Strategy<Value = WatchCreateRequest> {
     let all = (Just(vec![0]), Just(vec![0]));
-    let range = prop_oneof![3 => all, 1 => (generate::key(), generate::range_end())];
+    let range = prop_oneof![3 => all, 1 => (key(), range_end())];
     let range = range.prop_filter("watchable", |(key, end)| {
         end.is_empty() || *end == [0] || end > key
     });
@@ -80,9 +105,9 @@ pub(super) fn create() -> impl Strategy<Value = WatchCreateRequest> {
 
 /// Runs the steps, creates the watcher before step `at`, and packs what it must receive as `cuts` say.
 fn serve(steps: &[Step], create: WatchCreateRequest, at: usize, cuts: &[u8]) -> Served {
-    let (mut store, mut history, mut model) = (Store::new(), History::new(), WatchModel::new());
-    let granted = store.grant_lease(1, &LeaseGrantRequest { id: LEASE, ttl: 60 });
-    granted.expect("a new id");
+    let (mut store, mut history, mut model) =
+        (Model::default(), History::new(), WatchModel::default());
+    store.grant(LEASE).expect("a new id");
     let mut handle = None;
     for (index, step) in steps.iter().enumerate() {
         if index == at.min(steps.len() - 1) {
@@ -90,9 +115,9 @@ fn serve(steps: &[Step], create: WatchCreateRequest, at: usize, cuts: &[u8]) -> 
             handle = Some(created);
         }
         let changes = run(&mut store, step);
-        model.apply(changes.as_slice());
+        model.apply(&changes);
         if !changes.is_empty() {
-            history.commit_changes(changes.as_slice());
+            history.commit(&changes);
         }
         if store.compact_revision() > model.compact_revision() {
             model.compact(store.compact_revision());
@@ -110,7 +135,7 @@ fn serve(steps: &[Step], create: WatchCreateRequest, at: usize, cuts: &[u8]) -> 
         newest: created.revision,
     };
     match model.compacted(created.handle) {
-        Due::Certainly(boundaries) => packer.cancel_compacted(boundaries[0]),
+        Due::Certainly(compact_revisions) => packer.cancel_compacted(compact_revisions[0]),
         _ => packer.pack(&model.must_receive(created.handle), &history),
     }
     Served {
@@ -121,32 +146,33 @@ fn serve(steps: &[Step], create: WatchCreateRequest, at: usize, cuts: &[u8]) -> 
     }
 }
 
-/// What a step changed; a refused one changes nothing.
-fn run(store: &mut Store, step: &Step) -> Changes {
-    let mut changes = Changes::new();
+/// Runs a step and returns its changes.
+fn run(store: &mut Model, step: &Step) -> Vec<Event> {
+    let before = store.revision();
     let outcome = match step {
-        Step::Put(put) => store.put(put, &mut changes).map(|_| ()),
-        Step::Delete(delete) => store.delete_range(delete, &mut changes).map(|_| ()),
-        // Unchecked, a transaction could put one key twice.
-        Step::Txn(txn) => validate::txn(txn, &TxnLimits::default())
-            .and_then(|()| store.txn(txn, &mut changes).map(|_| ())),
-        Step::Compact(back) => {
-            let request = CompactionRequest {
-                revision: store.revision() - back,
-                physical: false,
+        Step::Write(writes) => {
+            let op = |op| RequestOp { request: Some(op) };
+            let txn = TxnRequest {
+                success: writes.iter().cloned().map(op).collect(),
+                ..TxnRequest::default()
             };
-            store.compact(&request).map(|_| ())
+            // Without validation, a transaction could put one key twice.
+            validate::txn(&txn, usize::MAX).and_then(|()| store.txn(&txn).map(drop))
         }
+        Step::Compact(back) => store.compact(before - back).map(drop),
     };
-    assert!(outcome.is_ok() || changes.is_empty(), "{step:?}");
-    changes
+    if store.revision() == before {
+        return Vec::new();
+    }
+    assert!(outcome.is_ok(), "{step:?}");
+    store.events(store.revision())
 }
 
 struct Packer<'a> {
     responses: Vec<WatchResponse>,
     create: &'a WatchCreateRequest,
     cuts: Vec<u8>,
-    /// The newest revision any header told.
+    /// The newest revision in any header.
     newest: i64,
 }
 
@@ -163,8 +189,8 @@ impl Packer<'_> {
         while !revisions.is_empty() {
             let cut = self.cuts.pop().unwrap_or(0);
             let behind = history.compactions().iter().find(|c| **c > passed + 1);
-            if let (Some(boundary), true) = (behind, cut % 8 == 7) {
-                return self.cancel_compacted(*boundary);
+            if let (Some(compact_revision), true) = (behind, cut % 8 == 7) {
+                return self.cancel_compacted(*compact_revision);
             }
             let count = (1 + usize::from(cut % 3)).min(revisions.len());
             let bundle: Vec<Event> = revisions.drain(..count).flatten().cloned().collect();
@@ -191,7 +217,7 @@ impl Packer<'_> {
         }
     }
 
-    /// One response, or its parts.
+    /// Sends one response, or its fragments.
     fn send(&mut self, mut events: Vec<Event>, cut: u8) {
         let most = 1 + usize::from(cut / 16);
         while self.create.fragment && events.len() > most {
@@ -209,10 +235,10 @@ impl Packer<'_> {
         });
     }
 
-    fn cancel_compacted(&mut self, boundary: i64) {
+    fn cancel_compacted(&mut self, compact_revision: i64) {
         self.responses.push(WatchResponse {
             canceled: true,
-            compact_revision: boundary,
+            compact_revision,
             ..response(0)
         });
     }

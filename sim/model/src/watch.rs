@@ -1,0 +1,4 @@
+//! What watchers must receive. [`hub`] predicts the responses. [`guarantees`] checks recorded responses.
+
+pub mod guarantees;
+pub mod hub;
