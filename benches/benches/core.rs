@@ -209,8 +209,8 @@ fn txns(c: &mut Criterion) {
 
 /// 10,000 keys with ten versions each, nine of which are removed. Expected: one lookup per version, and one path per
 /// key.
-fn sweeps(c: &mut Criterion) {
-    let mut group = c.benchmark_group("sweep");
+fn compactions(c: &mut Criterion) {
+    let mut group = c.benchmark_group("compaction");
     group
         .throughput(Throughput::Elements(90_000))
         .sample_size(10);
@@ -332,7 +332,7 @@ fn main() {
             puts(&mut criterion);
             reads(&mut criterion);
             txns(&mut criterion);
-            sweeps(&mut criterion);
+            compactions(&mut criterion);
             snapshots(&mut criterion);
             criterion.final_summary();
         }

@@ -396,7 +396,7 @@ mod tests {
     use super::compare;
     use crate::arguments::{Arguments, Command};
 
-    fn refusal(line: &str) -> String {
+    fn rejection(line: &str) -> String {
         let Command::Compare(options) = Arguments::parse_from(line.split(' ')).command else {
             panic!("{line:?} is a comparison")
         };
@@ -407,7 +407,7 @@ mod tests {
 
     #[test]
     fn the_error_for_a_missing_server_says_how_to_get_it() {
-        assert!(refusal("bench compare").contains("cargo x etcd"));
-        assert!(refusal("bench compare --only metastore").contains("--metastore"));
+        assert!(rejection("bench compare").contains("cargo x etcd"));
+        assert!(rejection("bench compare --only metastore").contains("--metastore"));
     }
 }

@@ -375,7 +375,7 @@ impl Member {
         let proposals = self.proposals.send_at(&self.cx).into_iter();
         let next = proposals.chain(self.read_index.deadline(&self.cx)).min();
         let is_corrupt = self.corruption_check.is_confirmed();
-        let is_unpublished = is_corrupt && self.cx.published.refusal.is_none();
+        let is_unpublished = is_corrupt && self.cx.published.rejection.is_none();
         is_unpublished || next.is_some_and(|at| at <= self.cx.now)
     }
 

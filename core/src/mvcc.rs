@@ -12,6 +12,7 @@
 
 mod bulk_delete;
 pub mod changes;
+mod compaction;
 pub(crate) mod encoding;
 pub mod event_log;
 pub mod events;
@@ -26,7 +27,6 @@ pub mod record;
 mod retained;
 mod selection;
 pub mod store;
-mod sweep;
 pub mod txn;
 mod validate;
 pub mod view;

@@ -148,10 +148,10 @@ impl State {
     ) -> Result<CommandResponse, ApplyError> {
         self.skip(index);
         let mut changes = Changes::default();
-        let outcome = self.perform(index, command, &mut changes, with_response);
+        let result = self.perform(index, command, &mut changes, with_response);
         self.work += Work::WRITE * changes.len().max(1) as u64;
-        self.digest.add_entry(&self.kv, &changes, &outcome);
-        outcome
+        self.digest.add_entry(&self.kv, &changes, &result);
+        result
     }
 
     /// Applies the last entry a second time. An injected fault.
@@ -182,7 +182,7 @@ impl State {
                 let response = self
                     .kv
                     .txn_with_limit(txn, changes, &mut work, with_response);
-                // The changes are added for every command, so do not count them twice.
+                // The changes are added forevery command, so do not count them twice.
                 self.work += work
                     .done()
                     .saturating_sub(Work::WRITE * changes.len() as u64);

@@ -86,7 +86,7 @@ async fn health(context: &Context, query: &str) -> Response<Body> {
 
 async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String> {
     let range_error = |status: Status| format!("RANGE ERROR:{}", status.message());
-    if let Some(error) = &context.published().refusal {
+    if let Some(error) = &context.published().rejection {
         return Err(range_error(status::from_request_error(error)));
     }
     let read = Operation::Read { serializable };

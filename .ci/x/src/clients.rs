@@ -4,14 +4,14 @@ mod crate_suite;
 mod joiner;
 mod node_suite;
 mod python_suite;
+mod results;
 mod server;
-mod verdict;
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use crate::command::{Failure, Outcome, at_root};
-use verdict::{Ended, Expectations};
+use results::{Ended, Expectations};
 
 /// `cargo x clients`, with the name of one suite or without.
 pub(crate) fn clients(arguments: &[String]) -> Outcome {

@@ -69,7 +69,7 @@ pub struct LeaseRequest {
     /// Chosen by the caller. Unique among open requests.
     pub token: u64,
     /// The request.
-    pub question: LeaseRequestKind,
+    pub kind: LeaseRequestKind,
 }
 
 /// A request to the lessor.

@@ -81,7 +81,7 @@ struct Dispute {
 
 /// What the hashes of the voters say about this member's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum CheckResult {
     /// No majority has reported, and nobody disagrees.
     Unknown,
     /// A majority has the same state.
@@ -129,8 +129,8 @@ impl CorruptionCheck {
         if is_check {
             self.answer_check(cx);
         } else {
-            let verdict = self.check_own_state(cx);
-            self.apply(cx, verdict);
+            let result = self.check_own_state(cx);
+            self.apply(cx, result);
         }
     }
 
@@ -205,21 +205,21 @@ impl CorruptionCheck {
         let leader = check.leader;
         add(&mut self.sent, &own);
         match self.check_own_state(cx) {
-            Verdict::Disputed(index) => self.dispute(cx, leader, index),
-            verdict => self.apply(cx, verdict),
+            CheckResult::Disputed(index) => self.dispute(cx, leader, index),
+            result => self.apply(cx, result),
         }
         let votes = cx.raft.voter_ids().any(|voter| voter == cx.id);
         votes && send(cx, &own)
     }
 
-    fn apply(&mut self, cx: &Context, verdict: Verdict) {
-        match verdict {
-            Verdict::Unknown | Verdict::Disputed(_) => {}
-            Verdict::Sound => {
+    fn apply(&mut self, cx: &Context, result: CheckResult) {
+        match result {
+            CheckResult::Unknown | CheckResult::Disputed(_) => {}
+            CheckResult::Sound => {
                 self.dispute = None;
                 self.mark_sound(cx);
             }
-            Verdict::Corrupt(index) => {
+            CheckResult::Corrupt(index) => {
                 self.is_confirmed = true;
                 self.mark_corrupt(cx, index);
             }
@@ -251,7 +251,7 @@ impl CorruptionCheck {
         }
     }
 
-    fn check_own_state(&mut self, cx: &Context) -> Verdict {
+    fn check_own_state(&mut self, cx: &Context) -> CheckResult {
         let voters: Vec<u64> = cx.raft.voter_ids().collect();
         self.received
             .retain(|id, _| *id != cx.id && voters.contains(id));
@@ -259,7 +259,7 @@ impl CorruptionCheck {
         let mut own = cx.state_machine.borrow().newest_digests(usize::MAX);
         add(&mut own, &self.sent);
         own.sort_unstable_by_key(|hash| hash.index);
-        verdict(&own, voters.contains(&cx.id), voters.len(), &others)
+        result(&own, voters.contains(&cx.id), voters.len(), &others)
     }
 
     /// A member that gave way to its leader is marked again once a majority confirms it.
@@ -289,7 +289,12 @@ impl CorruptionCheck {
 /// Checks a member by its own hashes and those of the others. The newest index with a majority decides. If some member
 /// disagrees at an index and no majority decides there, an earlier index does, but only if somebody disagreed there too:
 /// agreement at an earlier index says nothing about later ones.
-fn verdict(own: &[StateDigest], votes: bool, voters: usize, others: &[&[StateDigest]]) -> Verdict {
+fn result(
+    own: &[StateDigest],
+    votes: bool,
+    voters: usize,
+    others: &[&[StateDigest]],
+) -> CheckResult {
     let mut disputed = None;
     for hash in own.iter().rev() {
         let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
@@ -301,17 +306,17 @@ fn verdict(own: &[StateDigest], votes: bool, voters: usize, others: &[&[StateDig
         let same = counts.remove(&hash.digest).unwrap_or(0);
         let different = counts.into_values().max().unwrap_or(0);
         if 2 * different > voters {
-            return Verdict::Corrupt(hash.index);
+            return CheckResult::Corrupt(hash.index);
         }
         let agreed = same > 0 && 2 * (same + usize::from(votes)) > voters;
         if agreed && (disputed.is_none() || different > 0) {
-            return Verdict::Sound;
+            return CheckResult::Sound;
         }
         if different > 0 {
             disputed.get_or_insert(hash.index);
         }
     }
-    disputed.map_or(Verdict::Unknown, Verdict::Disputed)
+    disputed.map_or(CheckResult::Unknown, CheckResult::Disputed)
 }
 
 /// Adds the hashes at indexes that are missing.
@@ -354,31 +359,34 @@ mod tests {
         digests.iter().map(hash).collect()
     }
 
-    /// The verdict on a member with digest 7 at index 512, given the number of voters and the hashes of the others.
-    fn of(voters: usize, votes: bool, others: &[&[(u64, u32)]]) -> Verdict {
+    /// The result on a member with digest 7 at index 512, given the number of voters and the hashes of the others.
+    fn of(voters: usize, votes: bool, others: &[&[(u64, u32)]]) -> CheckResult {
         let others: Vec<Vec<StateDigest>> = others.iter().map(|it| hashes(it)).collect();
         let others: Vec<&[StateDigest]> = others.iter().map(Vec::as_slice).collect();
-        verdict(&hashes(&[(256, 1), (512, 7)]), votes, voters, &others)
+        result(&hashes(&[(256, 1), (512, 7)]), votes, voters, &others)
     }
 
     #[test]
     fn a_majority_of_the_voters_decides() {
         let (same, other, third) = (&[(512, 7)][..], &[(512, 8)][..], &[(512, 9)][..]);
-        assert_eq!(of(3, true, &[same, other]), Verdict::Sound);
-        assert_eq!(of(3, true, &[other, other]), Verdict::Corrupt(512));
-        assert_eq!(of(3, true, &[other]), Verdict::Disputed(512));
-        assert_eq!(of(3, true, &[other, third]), Verdict::Disputed(512));
-        assert_eq!(of(2, true, &[other]), Verdict::Disputed(512));
-        assert_eq!(of(5, true, &[same, other, other]), Verdict::Disputed(512));
+        assert_eq!(of(3, true, &[same, other]), CheckResult::Sound);
+        assert_eq!(of(3, true, &[other, other]), CheckResult::Corrupt(512));
+        assert_eq!(of(3, true, &[other]), CheckResult::Disputed(512));
+        assert_eq!(of(3, true, &[other, third]), CheckResult::Disputed(512));
+        assert_eq!(of(2, true, &[other]), CheckResult::Disputed(512));
+        assert_eq!(
+            of(5, true, &[same, other, other]),
+            CheckResult::Disputed(512)
+        );
         assert_eq!(
             of(5, true, &[same, other, other, other]),
-            Verdict::Corrupt(512)
+            CheckResult::Corrupt(512)
         );
-        assert_eq!(of(5, true, &[same, same, other, other]), Verdict::Sound);
+        assert_eq!(of(5, true, &[same, same, other, other]), CheckResult::Sound);
         // A learner does not count.
-        assert_eq!(of(1, false, &[other]), Verdict::Corrupt(512));
-        assert_eq!(of(3, false, &[same, other]), Verdict::Disputed(512));
-        assert_eq!(of(3, false, &[same, same, other]), Verdict::Sound);
+        assert_eq!(of(1, false, &[other]), CheckResult::Corrupt(512));
+        assert_eq!(of(3, false, &[same, other]), CheckResult::Disputed(512));
+        assert_eq!(of(3, false, &[same, same, other]), CheckResult::Sound);
     }
 
     #[test]
@@ -387,34 +395,37 @@ mod tests {
         // The leader is wrong: first as the leader sees it, then as the more advanced follower does.
         assert_eq!(
             of(3, true, &[&[(256, 2), (512, 8)], &behind(2)]),
-            Verdict::Corrupt(256)
+            CheckResult::Corrupt(256)
         );
         assert_eq!(
             of(3, true, &[&[(256, 2), (512, 8)], &behind(1)]),
-            Verdict::Sound
+            CheckResult::Sound
         );
         // All agreed at the index before, which says nothing about the later one.
         assert_eq!(
             of(3, true, &[&[(256, 1), (512, 8)], &behind(1)]),
-            Verdict::Disputed(512)
+            CheckResult::Disputed(512)
         );
         assert_eq!(
             of(5, true, &[&[(256, 1), (512, 7)], &behind(2), &behind(2)]),
-            Verdict::Disputed(256)
+            CheckResult::Disputed(256)
         );
     }
 
     #[test]
     fn only_hashes_at_the_same_index_count_and_the_newest_first() {
-        assert_eq!(of(3, true, &[]), Verdict::Unknown);
-        assert_eq!(of(3, true, &[&[(768, 8)], &[(768, 8)]]), Verdict::Unknown);
+        assert_eq!(of(3, true, &[]), CheckResult::Unknown);
+        assert_eq!(
+            of(3, true, &[&[(768, 8)], &[(768, 8)]]),
+            CheckResult::Unknown
+        );
         assert_eq!(
             of(3, true, &[&[(256, 2)], &[(256, 2)]]),
-            Verdict::Corrupt(256)
+            CheckResult::Corrupt(256)
         );
         assert_eq!(
             of(3, true, &[&[(256, 2), (512, 7)], &[(256, 2)]]),
-            Verdict::Sound
+            CheckResult::Sound
         );
     }
 }

@@ -45,7 +45,7 @@ pub(super) struct LeaseRequests {
 /// A lease request without a response.
 pub(super) struct PendingLeaseRequest {
     pub(super) client: Client,
-    pub(super) question: LeaseRequestKind,
+    pub(super) kind: LeaseRequestKind,
     pub(super) deadline: Duration,
 }
 
@@ -73,18 +73,13 @@ impl LeaseRequests {
     }
 
     /// A request of this member's client. Any member can list the leases, all else needs the leader.
-    pub(super) fn handle_request(
-        &mut self,
-        cx: &mut Context,
-        token: u64,
-        question: LeaseRequestKind,
-    ) {
+    pub(super) fn handle_request(&mut self, cx: &mut Context, token: u64, kind: LeaseRequestKind) {
         let request = PendingLeaseRequest {
             client: Client::Local(token),
-            question,
+            kind,
             deadline: cx.request_deadline(),
         };
-        if question == LeaseRequestKind::List {
+        if kind == LeaseRequestKind::List {
             self.ready.push(request);
         } else if cx.published.reads_need_no_quorum || cx.is_leader() {
             self.confirm(cx, request);
@@ -103,13 +98,13 @@ impl LeaseRequests {
         requests: Vec<LeaseRequest>,
     ) {
         let deadline = cx.request_deadline();
-        for LeaseRequest { token, question } in requests {
+        for LeaseRequest { token, kind } in requests {
             let request = PendingLeaseRequest {
                 client: Client::Remote {
                     member,
                     number: token,
                 },
-                question,
+                kind,
                 deadline,
             };
             if cx.is_leader() {
@@ -260,7 +255,7 @@ impl LeaseRequests {
 
     /// An injected fault.
     fn renew_without_leader(&mut self, cx: &mut Context, request: PendingLeaseRequest) {
-        let LeaseRequestKind::Renew(id) = request.question else {
+        let LeaseRequestKind::Renew(id) = request.kind else {
             return self.forward(cx, request);
         };
         let ttl_seconds = {
@@ -300,7 +295,7 @@ impl LeaseRequests {
                 forwarded.sent_to = Some(leader);
                 requests.push(LeaseRequest {
                     token: *number,
-                    question: forwarded.request.question,
+                    kind: forwarded.request.kind,
                 });
             }
             next = next.min(forwarded.send_at);
@@ -366,7 +361,7 @@ impl LeaseRequests {
         list: &mut Option<Arc<[i64]>>,
     ) {
         let client = request.client;
-        let response = match request.question {
+        let response = match request.kind {
             LeaseRequestKind::List => {
                 let list = list.get_or_insert_with(|| self.list(cx).into());
                 LeaseResponse::List(Arc::clone(list))
@@ -458,7 +453,7 @@ impl From<Renewal> for PendingLeaseRequest {
     fn from(renewal: Renewal) -> Self {
         Self {
             client: renewal.client,
-            question: LeaseRequestKind::Renew(renewal.id),
+            kind: LeaseRequestKind::Renew(renewal.id),
             deadline: renewal.deadline,
         }
     }

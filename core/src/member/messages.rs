@@ -162,7 +162,7 @@ impl Member {
         named.is_some_and(|term| term > own().saturating_add(TERMS_AHEAD_MAX))
     }
 
-    /// A message to another member may not have arrived, though it may have. Questions are repeated after a while. Forwarded
+    /// A message to another member may not have arrived, though it may have. Read index requests are repeated after a while. Forwarded
     /// proposals are not: they must not be proposed twice.
     pub(super) fn handle_unreachable(&mut self, message: PeerMessage, reason: String) {
         match message.body {

@@ -29,7 +29,7 @@ struct Status {
     term: u64,
     leader: Option<u64>,
     reads_need_no_quorum: bool,
-    refusal: Option<RequestError>,
+    rejection: Option<RequestError>,
 }
 
 impl Status {
@@ -40,7 +40,7 @@ impl Status {
             term: published.term,
             leader: published.leader,
             reads_need_no_quorum: published.reads_need_no_quorum,
-            refusal: published.refusal.clone(),
+            rejection: published.rejection.clone(),
         }
     }
 }
@@ -85,7 +85,7 @@ impl Member {
             term: status.term,
             leader: status.leader,
             reads_need_no_quorum: status.reads_need_no_quorum,
-            refusal: status.refusal,
+            rejection: status.rejection,
             members,
             committed_members,
             compactions: Arc::clone(kv.compactions()),
@@ -158,7 +158,7 @@ impl Member {
                 && leader == Some(self.cx.id)
                 && has_applied_term
                 && !self.corruption_check.is_corrupt(),
-            refusal: self.error_for_all_clients(&raft.membership, leader),
+            rejection: self.error_for_all_clients(&raft.membership, leader),
         }
     }
 

@@ -7,10 +7,10 @@ use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
 };
 
+use super::compaction::CompactionCursor;
 use super::hash::Compaction;
 use super::keyspace::Keyspace;
 use super::record::RecordPacker;
-use super::sweep::CompactionCursor;
 use super::view::NEVER_COMPACTED;
 use super::write::Write;
 use super::{Changes, View, header};

@@ -1,4 +1,4 @@
-//! The keys of locks and elections. Each client has one key below the name, attached to its lease; this is its claim.
+//! The keys of locks and elections. Each client has one key below the name, attached to its lease; this is its lock key.
 //! The oldest key owns the name. When it is deleted, the next oldest key does.
 
 use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -18,7 +18,7 @@ use crate::mvcc::View;
 /// The key of one client in the queue for a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LockKey {
-    /// The prefix of all claims on the name.
+    /// The prefix of all lock keys on the name.
     pub prefix: Vec<u8>,
     /// The key.
     pub key: Vec<u8>,
@@ -28,20 +28,20 @@ pub struct LockKey {
     pub revision: i64,
 }
 
-/// The position of a claim in the queue.
+/// The position of a lock key in the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueuePosition {
-    /// It is the oldest claim and owns the name.
+    /// It is the oldest lock key and owns the name.
     Owner,
-    /// It waits. The next older claim has this key.
+    /// It waits. The next older lock key has this key.
     WaitingFor(Vec<u8>),
     /// Its key was deleted, by a client or because its lease ended.
     Lost,
 }
 
 impl LockKey {
-    /// Reads the response to the transaction that claims the name. Returns the claim, and the record of its key if the
-    /// same lease had claimed the name before. `revision` is the revision of the response.
+    /// Reads the response to the transaction that campaigns for the name. Returns the lock key, and the record of its key if the
+    /// same lease had campaigned for the name before. `revision` is the revision of the response.
     pub fn from_response(
         name: &[u8],
         lease: i64,
@@ -53,16 +53,16 @@ impl LockKey {
             Some(Done::ResponseRange(range)) => range.kvs.into_iter().next(),
             _ => None,
         });
-        let claim = Self {
+        let lock_key = Self {
             prefix: prefix(name),
             key: key(name, lease),
             lease,
             revision: found.as_ref().map_or(revision, |kv| kv.create_revision),
         };
-        (claim, found)
+        (lock_key, found)
     }
 
-    /// The position of the claim in a view. The view must not be older than the response to the claim.
+    /// The position of the lock key in a view. The view must not be older than the response to its creation.
     ///
     /// # Errors
     /// Never, because the ranges read the newest revision of the view.
@@ -83,7 +83,7 @@ impl LockKey {
         Ok(before.map_or(QueuePosition::Owner, |kv| QueuePosition::WaitingFor(kv.key)))
     }
 
-    /// The watches for deletes of the next older claim and of this one, from revision `from` on.
+    /// The watches for deletes of the next older lock key and of this one, from revision `from` on.
     pub fn watches(&self, before: &[u8], from: i64) -> [WatchCreateRequest; 2] {
         [before, &self.key].map(|key| WatchCreateRequest {
             key: key.to_vec(),
@@ -94,8 +94,8 @@ impl LockKey {
     }
 }
 
-/// Claims a name with a lease. If the lease has a claim already, reads it.
-pub fn claim_key(name: &[u8], lease: i64, value: Vec<u8>) -> TxnRequest {
+/// Campaigns for a name with a lease. If the lease has a lock key already, reads it.
+pub fn create_key(name: &[u8], lease: i64, value: Vec<u8>) -> TxnRequest {
     let key = key(name, lease);
     let get = RangeRequest {
         key: key.clone(),
@@ -107,7 +107,7 @@ pub fn claim_key(name: &[u8], lease: i64, value: Vec<u8>) -> TxnRequest {
     }
 }
 
-/// Changes the value of a claim, if its key still has this create revision.
+/// Changes the value of a lock key, if it still has this create revision.
 pub fn update_value(key: &[u8], revision: i64, lease: i64, value: Vec<u8>) -> TxnRequest {
     let put = PutRequest {
         key: key.to_vec(),
@@ -122,9 +122,9 @@ pub fn update_value(key: &[u8], revision: i64, lease: i64, value: Vec<u8>) -> Tx
     }
 }
 
-/// Writes a claim again without changes, if its key still has this create revision.
+/// Writes a lock key again without changes, if it still has this create revision.
 ///
-/// Clients must do this with a claim that an earlier call of the same lease made. That call may have been cancelled. Then
+/// Clients must do this with a lock key that an earlier call of the same lease made. That call may have been cancelled. Then
 /// it does not delete the key any more, because the key has a new mod revision.
 pub fn touch_key(key: &[u8], revision: i64) -> TxnRequest {
     let put = PutRequest {
@@ -140,7 +140,7 @@ pub fn touch_key(key: &[u8], revision: i64) -> TxnRequest {
     }
 }
 
-/// Deletes a claim, if its key still has this create revision.
+/// Deletes a lock key, if it still has this create revision.
 pub fn delete_key(key: &[u8], revision: i64) -> TxnRequest {
     TxnRequest {
         compare: vec![created_at(key, revision)],
@@ -149,7 +149,7 @@ pub fn delete_key(key: &[u8], revision: i64) -> TxnRequest {
     }
 }
 
-/// Deletes the claim of a cancelled call, if its key still has this mod revision.
+/// Deletes the lock key of a cancelled call, if it still has this mod revision.
 pub fn delete_unchanged_key(key: &[u8], written: i64) -> TxnRequest {
     let unwritten = Compare {
         target: CompareTarget::Mod.into(),
@@ -163,7 +163,7 @@ pub fn delete_unchanged_key(key: &[u8], written: i64) -> TxnRequest {
     }
 }
 
-/// Reads the oldest or the newest claim below a prefix.
+/// Reads the oldest or the newest lock key below a prefix.
 pub fn first_by_creation(prefix: &[u8], order: SortOrder) -> RangeRequest {
     RangeRequest {
         key: prefix.to_vec(),
@@ -175,7 +175,7 @@ pub fn first_by_creation(prefix: &[u8], order: SortOrder) -> RangeRequest {
     }
 }
 
-/// The prefix of all claims on a name.
+/// The prefix of all lock keys on a name.
 pub fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
@@ -189,7 +189,7 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// The key of a lease's claim on a name.
+/// The lock key of a lease for a name.
 pub fn key(name: &[u8], lease: i64) -> Vec<u8> {
     [&prefix(name)[..], hexadecimal(lease).as_bytes()].concat()
 }
@@ -231,21 +231,21 @@ mod tests {
     use crate::mvcc::{Changes, Store};
 
     #[test]
-    fn the_key_of_a_claim_is_the_name_and_the_lease_in_hexadecimal() {
+    fn a_lock_key_is_the_name_and_the_lease_in_hexadecimal() {
         assert_eq!(key(b"name", 0x3269_57F0), b"name/326957f0");
         assert_eq!(key(b"name", -255), b"name/-ff");
         assert_eq!(hexadecimal(i64::MIN), "-8000000000000000");
     }
 
     #[test]
-    fn the_range_of_claims_ends_before_other_names() {
+    fn the_range_of_lock_keys_ends_before_other_names() {
         let (prefix, end) = (prefix(b"a"), prefix_end(&prefix(b"a")));
         assert!(prefix.as_slice() <= b"a/ffff".as_slice() && b"a/ffff".as_slice() < end.as_slice());
         assert!(end.as_slice() <= b"a0/1".as_slice());
     }
 
     #[test]
-    fn a_claim_renewed_by_another_call_is_not_retracted() {
+    fn a_lock_key_renewed_by_another_call_is_not_retracted() {
         let mut store = Store::new();
         store
             .grant_lease(1, &LeaseGrantRequest { id: 7, ttl: 60 })
@@ -261,14 +261,14 @@ mod tests {
             let left = left.expect("the newest").kvs.pop();
             (response.succeeded, revision, left)
         };
-        let (made, created, _) = txn(&claim_key(b"n", 7, b"v".to_vec()));
+        let (made, created, _) = txn(&create_key(b"n", 7, b"v".to_vec()));
         assert!(made);
-        // The same lease claims the name again and finds its claim.
-        let (made, _, left) = txn(&claim_key(b"n", 7, Vec::new()));
-        let found = left.expect("a claim");
+        // The same lease campaigns for the name again and finds its lock key.
+        let (made, _, left) = txn(&create_key(b"n", 7, Vec::new()));
+        let found = left.expect("a lock key");
         assert_eq!((made, found.create_revision), (false, created));
         let (still, written, left) = txn(&touch_key(&found.key, created));
-        let renewed = left.expect("a claim");
+        let renewed = left.expect("a lock key");
         assert!(still && written > created);
         assert_eq!(
             (renewed.create_revision, renewed.lease, &renewed.value[..]),
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_ordered_by_create_revision() {
+    fn lock_keys_are_ordered_by_create_revision() {
         let mut store = Store::new();
         let mut put = |key: &[u8]| {
             let request = PutRequest {
@@ -293,7 +293,7 @@ mod tests {
             put.expect("a valid put");
             store.view()
         };
-        let claim = |lease, revision| LockKey {
+        let lock_key = |lease, revision| LockKey {
             prefix: prefix(b"n"),
             key: key(b"n", lease),
             lease,
@@ -301,13 +301,13 @@ mod tests {
         };
         let before = put(b"n/2");
         let after = put(b"n/1");
-        assert_eq!(claim(2, 2).place(&before), Ok(QueuePosition::Owner));
+        assert_eq!(lock_key(2, 2).place(&before), Ok(QueuePosition::Owner));
         assert_eq!(
-            claim(1, 3).place(&after),
+            lock_key(1, 3).place(&after),
             Ok(QueuePosition::WaitingFor(b"n/2".to_vec()))
         );
-        assert_eq!(claim(2, 2).place(&after), Ok(QueuePosition::Owner));
-        assert_eq!(claim(3, 4).place(&after), Ok(QueuePosition::Lost));
-        assert_eq!(claim(1, 2).place(&after), Ok(QueuePosition::Lost));
+        assert_eq!(lock_key(2, 2).place(&after), Ok(QueuePosition::Owner));
+        assert_eq!(lock_key(3, 4).place(&after), Ok(QueuePosition::Lost));
+        assert_eq!(lock_key(1, 2).place(&after), Ok(QueuePosition::Lost));
     }
 }

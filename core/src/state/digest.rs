@@ -25,12 +25,12 @@ impl Digest {
         &mut self,
         store: &Store,
         changes: &Changes,
-        outcome: &Result<CommandResponse, ApplyError>,
+        result: &Result<CommandResponse, ApplyError>,
     ) {
         for change in changes {
             self.add_record(&change.record);
         }
-        self.add_outcome(store, outcome);
+        self.add_result(store, result);
     }
 
     /// Adds one record written by an entry.
@@ -39,14 +39,14 @@ impl Digest {
     }
 
     /// Adds the revisions and the result of an entry, after all its records.
-    pub(super) fn add_outcome(
+    pub(super) fn add_result(
         &mut self,
         store: &Store,
-        outcome: &Result<CommandResponse, ApplyError>,
+        result: &Result<CommandResponse, ApplyError>,
     ) {
         self.update(&store.revision().to_le_bytes());
         self.update(&store.compact_revision().to_le_bytes());
-        match outcome {
+        match result {
             Ok(CommandResponse::LeaseGranted(response)) => {
                 self.update(&response.id.to_le_bytes());
                 self.update(&response.ttl.to_le_bytes());

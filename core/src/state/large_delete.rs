@@ -57,13 +57,13 @@ impl State {
         large: LargeDelete,
     ) -> Result<CommandResponse, ApplyError> {
         self.skip(index);
-        let outcome = Ok(match self.kv.finish_delete(large.delete) {
+        let result = Ok(match self.kv.finish_delete(large.delete) {
             BulkDeleteResponse::Range(response) => CommandResponse::DeleteRange(response),
             BulkDeleteResponse::Lease(response) => CommandResponse::LeaseRevoked(response),
         });
         self.digest = large.digest;
-        self.digest.add_outcome(&self.kv, &outcome);
-        outcome
+        self.digest.add_result(&self.kv, &result);
+        result
     }
 }
 
@@ -148,14 +148,14 @@ mod tests {
             let index = at_once.applied().map_or(0, |applied| applied + 1);
             let command = Command::from(last);
             let before = in_steps.hash();
-            let outcome = at_once.apply(index, &command);
+            let result = at_once.apply(index, &command);
             match in_steps.begin_large_delete(&command, true, keys) {
                 Some(mut large) => {
                     while large.delete_some(keys) {}
                     prop_assert_eq!(in_steps.hash(), before, "an unfinished delete is not visible");
-                    prop_assert_eq!(in_steps.finish_large_delete(index, large), outcome);
+                    prop_assert_eq!(in_steps.finish_large_delete(index, large), result);
                 }
-                None => prop_assert_eq!(in_steps.apply(index, &command), outcome),
+                None => prop_assert_eq!(in_steps.apply(index, &command), result),
             }
             in_steps.validate();
             prop_assert_eq!(in_steps.hash(), at_once.hash());

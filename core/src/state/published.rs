@@ -31,7 +31,7 @@ pub struct Published {
     /// write is acknowledged before it is in a published view.
     pub reads_need_no_quorum: bool,
     /// The error for all client requests, including serializable reads. `None` if they are served.
-    pub refusal: Option<RequestError>,
+    pub rejection: Option<RequestError>,
     /// The members that this one talks to, by id: those in the newest membership of the log, committed or not, and
     /// those that others have announced before the log has them.
     pub members: Arc<[MemberInfo]>,
@@ -56,7 +56,7 @@ impl Published {
             term: 0,
             leader: None,
             reads_need_no_quorum: false,
-            refusal: None,
+            rejection: None,
             members: Arc::new([]),
             committed_members: Arc::new([]),
             compactions: Arc::new([]),

@@ -1,8 +1,8 @@
 //! Tests of the configuration. Every case goes through `parse`.
 
 mod config_file;
+mod errors;
 mod flags;
-mod refusals;
 mod values;
 
 use super::*;

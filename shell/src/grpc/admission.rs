@@ -46,7 +46,7 @@ impl Context {
             return Err(status::invalid_client_api_version());
         }
         let published = self.published();
-        if let Some(error) = &published.refusal
+        if let Some(error) = &published.rejection
             && !SERVED_WITHOUT_DATA.iter().any(|it| path.starts_with(it))
         {
             return Err(status::from_request_error(error));

@@ -88,7 +88,7 @@ impl HeldKey {
     ) -> Result<CreatedKey, Status> {
         let call = KeyCall::new(&context, concurrency::key(name, lease));
         loop {
-            let request = concurrency::claim_key(name, lease, value.clone().unwrap_or_default());
+            let request = concurrency::create_key(name, lease, value.clone().unwrap_or_default());
             let response = execute_without_timeout(&context, request).await?;
             let header = response.header.unwrap_or_default();
             let (key, found) =
@@ -235,6 +235,6 @@ fn txn_response(context: &Context, outcome: CommandResponse) -> Result<TxnRespon
             Ok(response)
         }
         CommandResponse::TxnWithoutResponse { .. } => Err(status::response_too_large()),
-        _ => Err(status::unexpected_outcome("a transaction")),
+        _ => Err(status::unexpected_response("a transaction")),
     }
 }

@@ -125,7 +125,7 @@ impl Kv for KvService {
                 self.context.complete(&mut response.header);
                 large_response::of_write(response, 1).await
             }
-            _ => Err(status::unexpected_outcome("a put")),
+            _ => Err(status::unexpected_response("a put")),
         }
     }
 
@@ -140,7 +140,7 @@ impl Kv for KvService {
                 let entries = response.prev_kvs.len();
                 large_response::of_write(response, entries).await
             }
-            _ => Err(status::unexpected_outcome("a delete")),
+            _ => Err(status::unexpected_response("a delete")),
         }
     }
 
@@ -161,7 +161,7 @@ impl Kv for KvService {
                 large_response::of_write(response, entries).await
             }
             CommandResponse::TxnWithoutResponse { .. } => Err(status::response_too_large()),
-            _ => Err(status::unexpected_outcome("a transaction")),
+            _ => Err(status::unexpected_response("a transaction")),
         }
     }
 
@@ -175,7 +175,7 @@ impl Kv for KvService {
                 self.context.complete(&mut response.header);
                 Ok(Response::new(response))
             }
-            _ => Err(status::unexpected_outcome("a compaction")),
+            _ => Err(status::unexpected_response("a compaction")),
         }
     }
 }

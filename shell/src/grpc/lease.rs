@@ -58,7 +58,7 @@ impl Lease for LeaseService {
                 self.context.complete(&mut response.header);
                 Ok(Response::new(response))
             }
-            _ => Err(status::unexpected_outcome("a revocation")),
+            _ => Err(status::unexpected_response("a revocation")),
         }
     }
 
@@ -89,7 +89,7 @@ impl Lease for LeaseService {
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let query = LeaseRequestKind::TimeToLive { id, keys };
         let LeaseResponse::TimeToLive(status) = lease_request(&self.context, query).await? else {
-            return Err(status::unexpected_outcome("a time-to-live request"));
+            return Err(status::unexpected_response("a time-to-live request"));
         };
         let mut response = LeaseTimeToLiveResponse {
             header: Some(self.context.current_header()),
@@ -122,7 +122,7 @@ impl Lease for LeaseService {
         Call::current().wait_for_read_turn(0).await;
         let LeaseResponse::List(ids) = lease_request(&self.context, LeaseRequestKind::List).await?
         else {
-            return Err(status::unexpected_outcome("a list of leases"));
+            return Err(status::unexpected_response("a list of leases"));
         };
         Call::current().reserve_response(size_of_val(&*ids))?;
         let header = Some(self.context.current_header());
@@ -144,7 +144,7 @@ async fn grant(context: &Context, id: i64, ttl: i64) -> Result<LeaseGrantRespons
             context.complete(&mut response.header);
             Ok(response)
         }
-        _ => Err(status::unexpected_outcome("a grant")),
+        _ => Err(status::unexpected_response("a grant")),
     }
 }
 
@@ -175,7 +175,7 @@ async fn keep_alive(context: &Context, id: i64) -> Result<LeaseKeepAliveResponse
     let header = context.current_header();
     let response = lease_request(context, LeaseRequestKind::Renew(id)).await?;
     let LeaseResponse::Renewed { ttl_seconds } = response else {
-        return Err(status::unexpected_outcome("a keep-alive"));
+        return Err(status::unexpected_response("a keep-alive"));
     };
     Ok(LeaseKeepAliveResponse {
         header: Some(header),

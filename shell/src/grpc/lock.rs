@@ -44,7 +44,7 @@ impl LockService {
                     header: response.header,
                 })
             }
-            _ => Err(status::unexpected_outcome("a deletion")),
+            _ => Err(status::unexpected_response("a deletion")),
         }
     }
 }

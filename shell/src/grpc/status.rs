@@ -29,7 +29,7 @@ pub(crate) fn request_too_large() -> Status {
 }
 
 /// The outcome belongs to another kind of request, so a member of the cluster has a bug.
-pub(crate) fn unexpected_outcome(what: &str) -> Status {
+pub(crate) fn unexpected_response(what: &str) -> Status {
     Status::internal(format!("{what} got the answer to another kind of request"))
 }
 

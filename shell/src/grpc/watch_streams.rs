@@ -153,7 +153,7 @@ impl ThreadWatches {
 
     /// Handles new views and timeouts. The streams of a corrupt member end.
     fn poll(&mut self) {
-        let is_corrupt = self.streams.source().newest().refusal == Some(RequestError::Corrupt);
+        let is_corrupt = self.streams.source().newest().rejection == Some(RequestError::Corrupt);
         if is_corrupt {
             self.streams.end();
         }

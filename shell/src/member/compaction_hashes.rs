@@ -137,7 +137,7 @@ mod tests {
                 revision,
                 physical: true,
             };
-            store.compact(&request).expect("a later boundary");
+            store.compact(&request).expect("a later revision");
             let now = published(&store);
             hasher.record(&before, &now);
             hasher.record(&now, &now);

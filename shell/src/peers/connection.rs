@@ -392,7 +392,7 @@ impl PeerConnection {
         }
     }
 
-    /// Judges the connection by how long the receiver has owed an acknowledgement.
+    /// Rates the connection by how long the receiver has owed an acknowledgement.
     fn check_health(&self, losses: u64) -> Health {
         let election_timeout = self.peer.local.election_timeout;
         let suspect = self.peer.losses.get() != losses;

@@ -11,7 +11,7 @@ use std::net::SocketAddrV4;
 ///
 /// If there is none, or the kernel has no socket diagnosis.
 pub(crate) fn inode(local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<u32> {
-    let question = question(local, remote);
+    let query = query(local, remote);
     let mut response = [0_u8; 512];
     // SAFETY: each call is given a buffer and its length, and the descriptor is closed before the function returns.
     let length = unsafe {
@@ -23,7 +23,7 @@ pub(crate) fn inode(local: SocketAddrV4, remote: SocketAddrV4) -> io::Result<u32
         if socket < 0 {
             return Err(io::Error::last_os_error());
         }
-        let sent = libc::send(socket, question.as_ptr().cast(), question.len(), 0);
+        let sent = libc::send(socket, query.as_ptr().cast(), query.len(), 0);
         let length = match sent {
             ..0 => sent,
             _ => libc::recv(socket, response.as_mut_ptr().cast(), response.len(), 0),
@@ -54,7 +54,7 @@ pub(crate) fn open_in(pid: u32) -> Vec<u32> {
 }
 
 /// A request of the kernel's socket diagnosis (`sock_diag(7)`): the header, the request, and the two addresses.
-fn question(local: SocketAddrV4, remote: SocketAddrV4) -> Vec<u8> {
+fn query(local: SocketAddrV4, remote: SocketAddrV4) -> Vec<u8> {
     const LENGTH: u32 = 72;
     let mut message = Vec::with_capacity(LENGTH as usize);
     message.extend(LENGTH.to_ne_bytes());

@@ -145,7 +145,7 @@ impl fmt::Display for Ending {
             }
             (Ending::Transferred, _) => f.write_str("it leads"),
             (Ending::NoSpace, _) => f.write_str("there is no space"),
-            (Ending::Refused(refusal), _) => refusal.fmt(f),
+            (Ending::Refused(rejection), _) => rejection.fmt(f),
             (Ending::Lost, _) => f.write_str("lost with its process"),
         }
     }

@@ -20,7 +20,7 @@ pub struct RevisionHistory {
     /// The revisions after the base, in order.
     revisions: Vec<Revision>,
     /// All compact revisions, each with the time when it was first published.
-    boundaries: BTreeMap<i64, Duration>,
+    compact_revisions: BTreeMap<i64, Duration>,
 }
 
 impl Default for RevisionHistory {
@@ -30,7 +30,7 @@ impl Default for RevisionHistory {
             base: 1,
             base_keys: Keys::new(),
             revisions: Vec::new(),
-            boundaries: BTreeMap::new(),
+            compact_revisions: BTreeMap::new(),
         }
     }
 }
@@ -68,8 +68,8 @@ impl RevisionHistory {
             self.base = self.last();
             self.revisions.clear();
         }
-        let newest = self.boundaries.pop_last();
-        self.boundaries = newest.into_iter().collect();
+        let newest = self.compact_revisions.pop_last();
+        self.compact_revisions = newest.into_iter().collect();
     }
 
     /// A revision. None for that of the empty store and for unpublished ones.
@@ -87,25 +87,25 @@ impl RevisionHistory {
     }
 
     /// All published compact revisions, ascending.
-    pub fn boundaries(&self) -> impl Iterator<Item = i64> + '_ {
-        self.boundaries.keys().copied()
+    pub fn compact_revisions(&self) -> impl Iterator<Item = i64> + '_ {
+        self.compact_revisions.keys().copied()
     }
 
     /// Whether a compact revision of at least `least` was published by a time.
     pub fn compacted_by(&self, least: i64, time: Duration) -> bool {
-        let mut enough = self.boundaries.range(least..);
+        let mut enough = self.compact_revisions.range(least..);
         enough.any(|(_, since)| *since <= time)
     }
 
     /// Whether a compact revision of at least `least` was published before a time.
     pub fn compacted_before(&self, least: i64, time: Duration) -> bool {
-        let mut enough = self.boundaries.range(least..);
+        let mut enough = self.compact_revisions.range(least..);
         enough.any(|(_, since)| *since < time)
     }
 
     /// Adds a compact revision that a member acknowledged or may have applied.
     pub fn compacted(&mut self, revision: i64, since: Duration) {
-        let known = self.boundaries.entry(revision).or_insert(since);
+        let known = self.compact_revisions.entry(revision).or_insert(since);
         *known = since.min(*known);
     }
 

@@ -1,4 +1,4 @@
-//! The guarantees of etcd's watch API, for every watcher on every member.
+//! The guarantees of etcd's watch API, forevery watcher on every member.
 
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub struct RequestedWatch {
 #[derive(Clone, Debug, Default)]
 pub struct Notes {
     /// The compact revision of the member at each response.
-    pub boundaries: Vec<i64>,
+    pub compact_revisions: Vec<i64>,
     /// The time of each response.
     pub times: Vec<Duration>,
     /// When the stream was silent, in order.
@@ -86,10 +86,10 @@ pub struct QuietPeriod {
 impl Notes {
     /// The notes for the responses at these positions.
     fn of(&self, places: &[usize]) -> Self {
-        let all = |at: &usize| self.boundaries.get(*at).copied();
+        let all = |at: &usize| self.compact_revisions.get(*at).copied();
         let times = |at: &usize| self.times.get(*at).copied();
         Self {
-            boundaries: places.iter().map_while(all).collect(),
+            compact_revisions: places.iter().map_while(all).collect(),
             times: places.iter().map_while(times).collect(),
             silences: guarantees::silences_of(places, &self.silences),
             ..self.clone()
@@ -206,7 +206,7 @@ impl Stream {
             let ended = responses.last().is_some_and(|last| last.canceled);
             let watched = Watched {
                 revision_at_creation: Some(requested.revision_at_creation),
-                compact_revisions: &notes.boundaries,
+                compact_revisions: &notes.compact_revisions,
                 silences: &notes.silences,
                 complete_to: (self.to_the_end && !ended).then(|| history.revision()),
                 ..Watched::of(create, &responses)
@@ -242,7 +242,7 @@ impl WatchSession {
         };
         let watched = Watched {
             revision_at_creation: self.revision_at_creation,
-            compact_revisions: &self.notes.boundaries,
+            compact_revisions: &self.notes.compact_revisions,
             silences: &self.notes.silences,
             complete_to: self.to_the_end.then(|| history.revision()),
             ..Watched::of(&self.create, &self.responses)
@@ -343,8 +343,8 @@ fn history_of(revision_history: &RevisionHistory) -> History {
             .collect();
         history.commit(&events);
     }
-    for boundary in revision_history.boundaries() {
-        history.compact(boundary);
+    for compact_revision in revision_history.compact_revisions() {
+        history.compact(compact_revision);
     }
     history
 }

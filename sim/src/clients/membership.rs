@@ -216,7 +216,7 @@ pub(crate) async fn remove(client: &mut Client, id: u64) -> bool {
     let gone = RequestError::Membership(MembershipError::NotFound);
     match change_membership(client, MembershipChange::Remove { id }).await {
         Ending::Changed(_) => true,
-        Ending::Refused(refusal) => refusal == gone,
+        Ending::Refused(rejection) => rejection == gone,
         _ => false,
     }
 }

@@ -210,8 +210,8 @@ impl WatchClient {
         }
         self.responses.push(response);
         self.notes.times.push(now());
-        let boundary = self.process.published.borrow().view.compact_revision();
-        self.notes.boundaries.push(boundary);
+        let compact_revision = self.process.published.borrow().view.compact_revision();
+        self.notes.compact_revisions.push(compact_revision);
     }
 
     fn shown(&self) -> i64 {

@@ -157,7 +157,7 @@ impl OpenStream {
 
     /// A watcher with a start revision that is prone to bugs, and with random options.
     fn random_request(&self, client: &mut Client) -> WatchCreateRequest {
-        let (revision, boundary) = {
+        let (revision, compact_revision) = {
             let published = self.process.published.borrow();
             (published.view.revision(), published.view.compact_revision())
         };
@@ -169,11 +169,11 @@ impl OpenStream {
         let rng = &mut client.rng;
         let near = i64::try_from(rng.between(1, 20)).unwrap_or(1);
         let start_revision = match rng.index(6) {
-            0 => boundary.max(1),
-            1 => (boundary - 1).max(1),
+            0 => compact_revision.max(1),
+            1 => (compact_revision - 1).max(1),
             2 => revision + near,
             3 => (revision - near).max(1),
-            4 => (boundary + 1).max(1),
+            4 => (compact_revision + 1).max(1),
             _ => 0,
         };
         let start_revision = match start_revision {

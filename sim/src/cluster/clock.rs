@@ -81,11 +81,11 @@ mod tests {
         for _ in 0..1000 {
             let clock = Clock::draw(&mut rng, 100_000);
             let world = Duration::from_nanos(rng.between(0, 1 << 40));
-            let alarm = clock.at(world) + Duration::from_nanos(rng.between(0, 1 << 33));
-            let rings = clock.when(alarm);
-            assert!(clock.at(rings) >= alarm && rings >= world, "{clock:?}");
+            let timeout = clock.at(world) + Duration::from_nanos(rng.between(0, 1 << 33));
+            let rings = clock.when(timeout);
+            assert!(clock.at(rings) >= timeout && rings >= world, "{clock:?}");
             let early = rings.saturating_sub(Duration::from_nanos(2));
-            assert!(clock.at(early) < alarm || early < world, "{clock:?}");
+            assert!(clock.at(early) < timeout || early < world, "{clock:?}");
         }
     }
 
@@ -99,9 +99,12 @@ mod tests {
         assert_eq!(clock.at(second(14)), before);
         clock.resume(second(15));
         assert_eq!(clock.at(second(15)), before);
-        let alarm = before + Duration::from_millis(500);
-        let rings = clock.when(alarm);
-        assert!(clock.at(rings) >= alarm && rings > second(15), "{clock:?}");
+        let timeout = before + Duration::from_millis(500);
+        let rings = clock.when(timeout);
+        assert!(
+            clock.at(rings) >= timeout && rings > second(15),
+            "{clock:?}"
+        );
         assert!(rings < second(16), "{clock:?}");
     }
 }

@@ -88,8 +88,8 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
         if removed {
             return cluster.leave(&process);
         }
-        let alarm = member.poll_timeout().map(|at| process.clock.when(at));
-        let first = process.inbox.recv_until(alarm).await;
+        let timeout = member.poll_timeout().map(|at| process.clock.when(at));
+        let first = process.inbox.recv_until(timeout).await;
         let mut calls: Vec<Call> = first.into_iter().collect();
         while cluster.is_paused(process.id) && process.alive.get() {
             calls.push(process.inbox.recv().await);

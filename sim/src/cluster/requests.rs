@@ -100,13 +100,13 @@ fn enqueue(
             }
             _ => batch.request(token, ClientRequest::Propose(command)),
         }
-    } else if let Some(question) = op.lease_query() {
-        batch.request(token, ClientRequest::Lease(question));
+    } else if let Some(kind) = op.lease_query() {
+        batch.request(token, ClientRequest::Lease(kind));
     } else if let Some(request) = cluster_request(op) {
         batch.request(token, request);
         respond_to_change_early(cluster, process, &pending);
-    } else if let Some(refusal) = process.published.borrow().refusal.clone() {
-        return pending.answer.push(Ending::Refused(refusal));
+    } else if let Some(rejection) = process.published.borrow().rejection.clone() {
+        return pending.answer.push(Ending::Refused(rejection));
     } else if skips_read_index(cluster, process, op) {
         let older = cluster.world.injected_fault == Some(InjectedFault::ReadsOlderView)
             && token.is_multiple_of(5);

@@ -45,7 +45,7 @@ enum Event {
     Arrives(u64, Call),
     /// The member's thread handles its inbox.
     Step(u64),
-    Alarm(u64),
+    Timeout(u64),
     Synced(u64),
     /// Records that do not need a sync are written.
     Flush(u64),
@@ -68,7 +68,7 @@ struct Node {
     /// Until when its thread is busy.
     busy_until: Duration,
     step_at: Option<Duration>,
-    alarm: Option<Duration>,
+    timeout: Option<Duration>,
     next_token: u64,
     pending: BTreeMap<u64, usize>,
     log: Log,
@@ -126,7 +126,7 @@ impl Cluster {
                 inbox: Vec::new(),
                 busy_until: Duration::ZERO,
                 step_at: None,
-                alarm: None,
+                timeout: None,
                 next_token: 0,
                 pending: BTreeMap::new(),
                 log: Log::default(),
@@ -229,8 +229,8 @@ impl Cluster {
                 }
             }
             Event::Step(id) => self.step(id),
-            Event::Alarm(id) => {
-                let rings = |node: &Node| node.alarm.is_some_and(|at| at <= time);
+            Event::Timeout(id) => {
+                let rings = |node: &Node| node.timeout.is_some_and(|at| at <= time);
                 if self.nodes.get(&id).is_some_and(rings) {
                     self.arrive(id, Call::Tick);
                 }
@@ -281,13 +281,13 @@ impl Cluster {
                 outputs.push(output);
             }
         }
-        node.alarm = node.member.poll_timeout();
-        let alarm = node.alarm;
+        node.timeout = node.member.poll_timeout();
+        let timeout = node.timeout;
         for output in outputs {
             self.perform(id, ready, output);
         }
-        if let Some(at) = alarm {
-            self.at(at.max(ready), Event::Alarm(id));
+        if let Some(at) = timeout {
+            self.at(at.max(ready), Event::Timeout(id));
         }
         self.write(id, false);
     }

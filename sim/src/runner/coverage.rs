@@ -101,7 +101,7 @@ pub(crate) fn ended(
         }
         Ending::Listed(_) => some.saw_if(knows_of_a_change(process), ListedInChange),
         Ending::Transferred => some.saw_if(has_writes(process), TransferredWithWrites),
-        Ending::Refused(refusal) => refused(some, &pending.op, refusal),
+        Ending::Refused(rejection) => refused(some, &pending.op, rejection),
         Ending::TimeToLive(_)
         | Ending::Leases { .. }
         | Ending::Changed(_)
@@ -119,8 +119,8 @@ fn knows_of_a_change(process: &Process) -> bool {
     newest > process.seen_membership.get().applied()
 }
 
-fn refused(some: &Sometimes, op: &Op, refusal: &RequestError) {
-    match refusal {
+fn refused(some: &Sometimes, op: &Op, rejection: &RequestError) {
+    match rejection {
         RequestError::LeaderChanged => some.saw_if(writes(op), OutcomeUnknown),
         RequestError::TimedOut
         | RequestError::TimedOutLeaderLost
@@ -337,11 +337,11 @@ pub(crate) fn watches(cluster: &Cluster, client: u64, process: &Process, newest:
     let compacted = newest.view.compact_revision();
     let here = (process.id, newest.leader, compacted);
     let before = cluster.coverage.watched.borrow_mut().insert(client, here);
-    let Some((member, leader, boundary)) = before else {
+    let Some((member, leader, compact_revision)) = before else {
         return;
     };
     let some = &cluster.sometimes;
-    some.saw_if(compacted > boundary, ResumedAcrossCompaction);
+    some.saw_if(compacted > compact_revision, ResumedAcrossCompaction);
     let moved = leader.is_some() && newest.leader.is_some() && leader != newest.leader;
     some.saw_if(moved && member != process.id, ResumedAcrossLeaders);
 }

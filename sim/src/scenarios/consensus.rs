@@ -174,7 +174,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         coverage: transactions_refused_as_compacted,
     },
     Scenario {
-        name: "a_barrier_from_before_a_pause_serves_no_read",
+        name: "a_read_index_from_before_a_pause_serves_no_read",
         bug: "A process was paused while the others elected a leader. Afterwards it answered reads as if it still led.",
         etcd_issues: &[20418, 21417],
         seeds: 1..=8,

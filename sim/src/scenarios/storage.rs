@@ -314,27 +314,30 @@ pub(super) const SCENARIOS: &[Scenario] = &[
 fn compactions_at_a_double_change(cluster: &Cluster) -> u64 {
     let checkers = cluster.checkers.borrow();
     let history = &checkers.revision_history;
-    let twice = |boundary: &i64| {
-        let changes = history.revision(*boundary).map(|it| &it.changes);
+    let twice = |compact_revision: &i64| {
+        let changes = history.revision(*compact_revision).map(|it| &it.changes);
         let changed = |key: &Key| {
             let all = changes.into_iter().flatten();
             all.filter(|(other, _)| other == key).count()
         };
         let mut keys = changes.into_iter().flatten().map(|(key, _)| key);
         let again = |key: &Key| {
-            let mut later = (boundary + 1..=history.last()).filter_map(|it| history.revision(it));
+            let mut later =
+                (compact_revision + 1..=history.last()).filter_map(|it| history.revision(it));
             later.any(|it| it.changes.iter().any(|(other, _)| other == key))
         };
         keys.any(|key| changed(key) > 1 && again(key))
     };
-    history.boundaries().filter(twice).count() as u64
+    history.compact_revisions().filter(twice).count() as u64
 }
 
 /// How often a revision of deletions alone became the compact revision, or how many crashes there were, if those are fewer.
 fn compacted_deletions_and_crashes(cluster: &Cluster) -> u64 {
     let checkers = cluster.checkers.borrow();
     let history = &checkers.revision_history;
-    let compacted = history.boundaries().filter_map(|it| history.revision(it));
+    let compacted = history
+        .compact_revisions()
+        .filter_map(|it| history.revision(it));
     let deletions = compacted.filter(|it| it.changes.iter().all(|(_, record)| record.is_none()));
     (deletions.count() as u64).min(cluster.counts.crashes.get())
 }

@@ -113,7 +113,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         },
     },
     Scenario {
-        name: "a_watch_from_the_boundary_on_is_complete",
+        name: "a_watch_from_the_compact_revision_on_is_complete",
         bug: "A watcher that started at the compact revision missed the events of that revision.",
         etcd_issues: &[19179],
         seeds: 1..=8,

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::Place;
 use super::joiner::Joiner;
+use super::results::Ended;
 use super::server::Server;
-use super::verdict::Ended;
 use crate::command::{Child, Failure, Outcome};
 use crate::python::Python;
 use crate::tools;

@@ -1,8 +1,8 @@
 //! Scenarios of our own, driven through the Node package `etcd3`.
 
 use super::Place;
+use super::results::{Ended, got_through};
 use super::server::Server;
-use super::verdict::{Ended, got_through};
 use crate::command::{Child, Failure};
 
 pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use super::Place;
+use super::results::{Ended, got_through};
 use super::server::Server;
-use super::verdict::{Ended, got_through};
 use crate::command::{Child, Failure, at_root};
 use crate::python::Python;
 use crate::tools;

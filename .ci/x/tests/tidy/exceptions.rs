@@ -24,7 +24,7 @@ pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
         77,
     ),
     (
-        "shell/src/config/tests/refusals.rs::settings_that_would_be_dangerous_to_ignore_are_refused_by_name",
+        "shell/src/config/tests/errors.rs::settings_that_would_be_dangerous_to_ignore_are_refused_by_name",
         93,
     ),
     (

@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(count("#[cfg_attr(miri, ignore)]\nfn a() {}"), 1);
         assert_eq!(count("#[ignore = \"\"]\nfn a() {}"), 1);
         assert_eq!(
-            count("#[ignore = \"measures, does not judge\"]\nfn a() {}"),
+            count("#[ignore = \"measures, checks nothing\"]\nfn a() {}"),
             0
         );
         assert_eq!(count("// #[ignore]\n#[arg(ignore_case)]\nfn a() {}"), 0);

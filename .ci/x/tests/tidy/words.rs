@@ -49,6 +49,14 @@ const OLD_WORDS: &[(&str, &str)] = &[
     ("sift", "reject"),
     ("replica", "state machine data"),
     ("swept", "compacted"),
+    ("sweep", "background compaction"),
+    ("boundary", "compact revision"),
+    ("barrier", "read index"),
+    ("refusal", "error"),
+    ("judge", "checker"),
+    ("stranger", "non-member"),
+    ("ledger", "event log"),
+    ("mailbox", "queue"),
 ];
 
 /// Names and comments of Rust that contain an old word, alone or as a part of a name.

@@ -37,7 +37,7 @@ pub(super) fn read(tokens: Vec<u64>) -> Input {
 
 pub(super) fn lease(requests: Vec<LeaseRequest>) -> Input {
     input(requests, |it| {
-        (LEASE | it.token, ClientRequest::Lease(it.question))
+        (LEASE | it.token, ClientRequest::Lease(it.kind))
     })
 }
 

@@ -123,7 +123,7 @@ fn a_physical_compaction_waits_for_the_background_compaction_before_it() {
     let limit = cluster.now + Duration::from_secs(1);
     while !cluster.is_compaction_done(1) {
         assert_eq!(cluster.answers.get(&2001), None, "at {:?}", cluster.now);
-        assert!(cluster.now < limit, "the sweep comes to its end");
+        assert!(cluster.now < limit, "the compaction comes to its end");
         cluster.pass(Duration::from_micros(100));
     }
     assert!(matches!(

@@ -198,7 +198,7 @@ fn a_corrupt_member_is_found_without_new_writes() {
         cluster.pass(Duration::from_secs(12));
         assert_eq!(cluster.corrupt, [wrong]);
         assert_eq!(
-            cluster.members[&wrong].published().refusal,
+            cluster.members[&wrong].published().rejection,
             Some(RequestError::Corrupt)
         );
         cluster.assert_rejects_requests(wrong);

@@ -30,8 +30,8 @@ impl Cluster {
         self.propose(at, token, Request::Put(put));
     }
 
-    fn ask(&mut self, at: u64, token: u64, question: LeaseRequestKind) {
-        self.handle(at, client::lease(vec![LeaseRequest { token, question }]));
+    fn ask(&mut self, at: u64, token: u64, kind: LeaseRequestKind) {
+        self.handle(at, client::lease(vec![LeaseRequest { token, kind }]));
     }
 
     /// Seconds left, as the lessor says.
@@ -41,7 +41,7 @@ impl Cluster {
             Some(Ok(LeaseResponse::TimeToLive(status))) => {
                 status.as_ref().map(|status| status.remaining_seconds)
             }
-            other => panic!("a question was answered {other:?}"),
+            other => panic!("a request was answered {other:?}"),
         }
     }
 
@@ -101,19 +101,19 @@ fn an_id_in_use_a_long_time_and_an_unknown_lease_are_refused() {
     cluster.grant(1, 2, -7, 10);
     cluster.grant(1, 3, 8, 9_000_000_001);
     cluster.propose(1, 4, Request::LeaseRevoke(LeaseRevokeRequest { id: 9 }));
-    let refusal = |token| cluster.answers.get(&token).cloned();
+    let rejection = |token| cluster.answers.get(&token).cloned();
     let in_use = cluster.members[&1].published().bytes_in_use;
     assert_eq!(in_use, LEASE_BYTES, "one lease counts against the quota");
     assert_eq!(
-        refusal(2),
+        rejection(2),
         Some(Err(RequestError::Lease(LeaseError::Exists)))
     );
     assert_eq!(
-        refusal(3),
+        rejection(3),
         Some(Err(RequestError::Lease(LeaseError::TtlTooLarge)))
     );
     assert_eq!(
-        refusal(4),
+        rejection(4),
         Some(Err(RequestError::Lease(LeaseError::NotFound)))
     );
 }
@@ -348,7 +348,7 @@ fn leases_are_listed_once_for_all_who_ask_together() {
     cluster.grant(1, 1, 9, 30);
     let ask = |token| LeaseRequest {
         token,
-        question: LeaseRequestKind::List,
+        kind: LeaseRequestKind::List,
     };
     cluster.handle(1, client::lease(vec![ask(4), ask(5)]));
     let lists = [4, 5].map(|token| match cluster.lease_answers.get(&token) {
@@ -444,7 +444,7 @@ fn where_nothing_changed_nothing_is_published_though_leases_live() {
     let member = cluster.members.get_mut(&1).expect("it runs");
     let renew = LeaseRequest {
         token: 2,
-        question: LeaseRequestKind::Renew(7),
+        kind: LeaseRequestKind::Renew(7),
     };
     let mut answered = 0;
     for input in [Input::Tick, client::lease(vec![renew])] {
@@ -490,10 +490,10 @@ fn responses_about_leases_with_many_keys_do_not_delay_heartbeats() {
     }
     cluster.pass(Duration::from_millis(200));
     let ask = |keys| -> Vec<LeaseRequest> {
-        let question = LeaseRequestKind::TimeToLive { id: 7, keys };
+        let kind = LeaseRequestKind::TimeToLive { id: 7, keys };
         let first = if keys { 10_000 } else { 20_000 };
         (first..first + 20)
-            .map(|token| LeaseRequest { token, question })
+            .map(|token| LeaseRequest { token, kind })
             .collect()
     };
     cluster.lease_responses.clear();
@@ -519,7 +519,7 @@ fn responses_about_leases_with_many_keys_do_not_delay_heartbeats() {
             Some(Ok(LeaseResponse::TimeToLive(Some(status)))) => {
                 assert_eq!(status.keys.iter().count(), keys);
             }
-            other => panic!("a question was answered {other:?}"),
+            other => panic!("a request was answered {other:?}"),
         }
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::api::membership::MembershipChange;
 
 /// An id that no member has ever had.
-const STRANGER: u64 = 99;
+const NON_MEMBER: u64 = 99;
 
 impl Cluster {
     fn say(&mut self, from: u64, to: u64, call: u64, body: Body) {
@@ -72,7 +72,7 @@ fn messages_of_unknown_senders_change_nothing() {
     let term = cluster.members[&leader].published().term;
     let sent = cluster.members[&leader].published().members.len();
     for to in 1..=3 {
-        cluster.say_all(STRANGER, to);
+        cluster.say_all(NON_MEMBER, to);
         // Messages with the id of the receiver do not count either.
         cluster.say_all(to, to);
     }
@@ -82,7 +82,7 @@ fn messages_of_unknown_senders_change_nothing() {
     for member in cluster.members.values() {
         assert_eq!(member.published().term, term);
         assert_eq!(member.published().members.len(), sent);
-        assert_eq!(member.published().refusal, None);
+        assert_eq!(member.published().rejection, None);
     }
     cluster.assert_serves(1);
 }
@@ -90,9 +90,9 @@ fn messages_of_unknown_senders_change_nothing() {
 #[test]
 fn a_single_member_ignores_all_senders() {
     let mut cluster = Cluster::new(1);
-    cluster.say_all(STRANGER, 1);
+    cluster.say_all(NON_MEMBER, 1);
     cluster.pass(Duration::from_secs(10));
-    cluster.say_all(STRANGER, 1);
+    cluster.say_all(NON_MEMBER, 1);
     cluster.pass(Duration::from_secs(1));
     assert_eq!(cluster.removed, []);
     assert!(cluster.members[&1].published().reads_need_no_quorum);
@@ -199,8 +199,8 @@ fn a_member_rejects_clients_until_a_majority_confirms_its_removal() {
     cluster.start(gone, 5, 1);
     cluster.pass(Duration::from_secs(5));
     assert_eq!(cluster.removed, [], "one of four is not enough");
-    let refusal = &cluster.members[&gone].published().refusal;
-    assert_eq!(*refusal, Some(RequestError::Stopped));
+    let rejection = &cluster.members[&gone].published().rejection;
+    assert_eq!(*rejection, Some(RequestError::Stopped));
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(2));
     assert_eq!(cluster.removed, [gone]);
@@ -261,7 +261,7 @@ fn a_joining_member_accepts_the_members_that_the_operator_named() {
     cluster.add(1, 4, false);
     cluster.cut_off = vec![1, 2, 3];
     cluster.join_knowing_others(4);
-    cluster.say_all(STRANGER, 4);
+    cluster.say_all(NON_MEMBER, 4);
     assert_eq!(cluster.members[&4].published().term, 0);
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(3));

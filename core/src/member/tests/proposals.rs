@@ -137,9 +137,9 @@ fn a_duplicate_request_is_handled_once() {
 fn requests_of_a_restarted_member_are_handled_whatever_its_incarnations() {
     let (mut cluster, leader, follower) = Cluster::led();
     let mut token = 0;
-    for life in [900, 7, 4_000_000_000, 8] {
+    for incarnation in [900, 7, 4_000_000_000, 8] {
         cluster.members.remove(&follower);
-        cluster.start(follower, 3, life);
+        cluster.start(follower, 3, incarnation);
         cluster.pass(Duration::from_millis(500));
         assert_eq!(cluster.leader(), Some(leader));
         // More requests than the receiver remembers.
@@ -148,7 +148,7 @@ fn requests_of_a_restarted_member_are_handled_whatever_its_incarnations() {
             cluster.put(follower, token, "k");
             assert!(
                 cluster.is_answered(token),
-                "request {token}, incarnation {life}"
+                "request {token}, incarnation {incarnation}"
             );
         }
     }

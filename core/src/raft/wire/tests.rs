@@ -224,13 +224,12 @@ fn forwarded() -> impl Strategy<Value = PeerMessage> {
         any::<[u64; 3]>(),
         prop::result::maybe_err(Just(()), request_error()),
     );
-    let question = prop_oneof![
+    let kind = prop_oneof![
         any::<i64>().prop_map(LeaseRequestKind::Renew),
         any::<(i64, bool)>().prop_map(|(id, keys)| LeaseRequestKind::TimeToLive { id, keys }),
         Just(LeaseRequestKind::List),
     ];
-    let query =
-        (any::<u64>(), question).prop_map(|(token, question)| LeaseRequest { token, question });
+    let query = (any::<u64>(), kind).prop_map(|(token, kind)| LeaseRequest { token, kind });
     let response = (
         any::<u64>(),
         prop::result::maybe_err(lease_response(), request_error()),

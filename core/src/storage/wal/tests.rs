@@ -262,10 +262,10 @@ fn a_zeroed_header_before_a_later_batch_is_damage() {
 
 #[test]
 fn a_payload_that_looks_like_a_batch_does_not_make_a_torn_tail_damage() {
-    let stranger = SegmentHeader { nonce: 1, ..HEADER };
+    let foreign = SegmentHeader { nonce: 1, ..HEADER };
     let mut encoder = Encoder::new();
     encoder.push(RecordRef::Opened).unwrap();
-    let decoy = encoder.seal(18, &stranger, 0).to_vec();
+    let decoy = encoder.seal(18, &foreign, 0).to_vec();
     let (mut bytes, bounds) =
         segment_with(&[vec![Record::Opened], vec![entry(1, &decoy.repeat(8))]]);
     bytes[bounds[1]] ^= 1;

@@ -170,7 +170,7 @@ fn observe_sends_nothing_before_there_is_a_leader() {
     });
 }
 
-/// A client that vanished must not wait for ever and own the lock in the end.
+/// A client that vanished must not wait forever and own the lock in the end.
 #[test]
 fn a_wait_for_a_lock_ends_at_its_deadline() {
     let mut server = ServerProcess::metastore(&[]);

@@ -124,8 +124,8 @@ fn outputs(seed: u64) -> String {
             1 => Input::Tick,
             2 if workload.below(4) == 0 => {
                 token += 1;
-                let question = LeaseRequestKind::Renew(workload.lease());
-                Input::Requests(vec![(token, ClientRequest::Lease(question))])
+                let kind = LeaseRequestKind::Renew(workload.lease());
+                Input::Requests(vec![(token, ClientRequest::Lease(kind))])
             }
             _ => {
                 let proposals = (0..workload.below(5)).map(|_| {

@@ -27,17 +27,17 @@ pub(super) fn check_error(
         Op::Compact { revision, .. } => revision,
         _ => record.op.reads_at(),
     };
-    let boundary = |least| revision_history.compacted_by(least, ended.time);
+    let compact_revision = |least| revision_history.compacted_by(least, ended.time);
     let check_error = match error {
         // The newest revision can always be read, and a request without a revision cannot name a missing one.
         _ if at == 0 => false,
         KvError::Compacted if matches!(record.op, Op::Compact { .. }) => {
             // Not by this request itself: then it would have been applied twice.
-            boundary(at + 1)
+            compact_revision(at + 1)
                 || revision_history.compacted_before(at, record.begun.time)
-                || boundary(at) && compactions.other_may_have(record, at)
+                || compact_revision(at) && compactions.other_may_have(record, at)
         }
-        KvError::Compacted => boundary(at + 1),
+        KvError::Compacted => compact_revision(at + 1),
         // The checker of monotonic reads says whether this member had that revision before.
         KvError::FutureRevision => at > floor || record.op.is_serializable(),
         _ => false,

@@ -116,29 +116,29 @@ fn a_committed_change_without_a_request_or_after_a_rejection_is_noticed() {
 
 #[test]
 fn a_rejection_without_a_reason_is_noticed() {
-    let refusal = |change, error| {
+    let rejection = |change, error| {
         let ending = Ending::Refused(RequestError::Membership(error));
         let mut history = honest();
         history.push(record(Op::Change(change), 50, 55, ending));
         verdict(&history)
     };
     let remove = |id| MembershipChange::Remove { id };
-    assert_eq!(refusal(remove(9), MembershipError::NotFound), Ok(()));
+    assert_eq!(rejection(remove(9), MembershipError::NotFound), Ok(()));
     assert_eq!(
-        refusal(remove(1), MembershipError::NotFound),
+        rejection(remove(1), MembershipError::NotFound),
         Err("changes")
     );
-    assert_eq!(refusal(add(), MembershipError::IdExists), Ok(()));
-    assert_eq!(refusal(add(), MembershipError::NotFound), Err("changes"));
+    assert_eq!(rejection(add(), MembershipError::IdExists), Ok(()));
+    assert_eq!(rejection(add(), MembershipError::NotFound), Err("changes"));
     assert_eq!(
-        refusal(remove(1), MembershipError::NotInSync),
+        rejection(remove(1), MembershipError::NotInSync),
         Err("changes")
     );
 }
 
 #[test]
 fn a_rejection_because_of_lagging_members_needs_such_members() {
-    let refusal = |change, error| {
+    let rejection = |change, error| {
         let ending = Ending::Refused(RequestError::Membership(error));
         let mut history = honest();
         history.push(record(Op::Change(change), 50, 55, ending));
@@ -148,9 +148,13 @@ fn a_rejection_because_of_lagging_members_needs_such_members() {
     let promote = |id| MembershipChange::Promote { id };
     let remove = |id| MembershipChange::Remove { id };
     for error in [NotInSync, NotEnoughStarted] {
-        assert_eq!(refusal(promote(3), error), Ok(()));
-        assert_eq!(refusal(promote(1), error), Ok(()), "that it votes is last");
-        assert_eq!(refusal(promote(9), error), Err("changes"), "nobody");
+        assert_eq!(rejection(promote(3), error), Ok(()));
+        assert_eq!(
+            rejection(promote(1), error),
+            Ok(()),
+            "that it votes is last"
+        );
+        assert_eq!(rejection(promote(9), error), Err("changes"), "nobody");
     }
     let voter = MembershipChange::Add {
         id: 4,
@@ -158,13 +162,13 @@ fn a_rejection_because_of_lagging_members_needs_such_members() {
         learner: false,
     };
     for error in [NotEnoughStarted, Unhealthy] {
-        assert_eq!(refusal(voter.clone(), error), Ok(()));
-        assert_eq!(refusal(remove(1), error), Ok(()));
+        assert_eq!(rejection(voter.clone(), error), Ok(()));
+        assert_eq!(rejection(remove(1), error), Ok(()));
     }
-    assert_eq!(refusal(remove(9), NotEnoughStarted), Ok(()));
-    assert_eq!(refusal(remove(9), Unhealthy), Err("changes"), "nobody");
-    assert_eq!(refusal(add(), Unhealthy), Ok(()));
-    assert_eq!(refusal(add(), NotEnoughStarted), Err("changes"));
+    assert_eq!(rejection(remove(9), NotEnoughStarted), Ok(()));
+    assert_eq!(rejection(remove(9), Unhealthy), Err("changes"), "nobody");
+    assert_eq!(rejection(add(), Unhealthy), Ok(()));
+    assert_eq!(rejection(add(), NotEnoughStarted), Err("changes"));
     let alone = committed(vec![configuration(0, &[&[1]], &[1])]);
     let alone = alone.expect("a cluster of one");
     let refused = Ending::Refused(RequestError::Membership(Unhealthy));

@@ -55,7 +55,7 @@ impl Op {
                 OpRequest::RequestRange(read_request(key, end, 0)),
             ),
             Op::Campaign { name, lease, value } => {
-                Request::Txn(concurrency::claim_key(name, *lease, value.clone()))
+                Request::Txn(concurrency::create_key(name, *lease, value.clone()))
             }
             Op::Resign { claim, revision } => {
                 Request::Txn(concurrency::delete_key(claim, *revision))

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runner_that_died_midway_is_not_judged_on_what_had_ended() {
+    fn a_runner_that_died_midway_is_not_rated_on_what_had_ended() {
         let all = |text| Ended::all(text).map(|ended| ended.len());
         assert_eq!(all("passed a\nfailed b\nended 2\n"), Ok(2));
         for wrong in [
