@@ -5,6 +5,7 @@
 //! Unsynced watchers read older revisions from the same log, or from the histories of their keys.
 
 mod catch_up;
+mod config;
 pub(crate) mod event;
 mod hub;
 mod index;
@@ -15,7 +16,8 @@ mod streams;
 mod view_queue;
 mod watcher;
 
-pub use hub::{Hub, HubConfig, Next, StreamKey};
+pub use config::HubConfig;
+pub use hub::{Hub, Next, StreamKey};
 pub use response::{Content, Events, Response};
 pub use streams::{StreamsEnded, ViewSource, WatchStreams};
 pub use view_queue::ViewQueue;

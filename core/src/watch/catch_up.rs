@@ -1,7 +1,7 @@
 //! Catch-up: reads the history for an unsynced watcher, one step at a time.
 
+use super::config::HubConfig;
 use super::event::{Event, previous_of};
-use super::hub::HubConfig;
 use super::response::Parts;
 use super::watcher::Watcher;
 use crate::failpoint::Failpoint;
@@ -15,14 +15,19 @@ pub(super) struct CatchUp {
 }
 
 /// Reads whole revisions from the next revision of the watcher on. Stops when a response is full, the maximum number of
-/// changes is reached, or the view ends.
-pub(super) fn read(view: &View, watcher: &Watcher, settings: &HubConfig) -> CatchUp {
+/// changes is reached, or the view ends. `streams` is the number of streams that share the hub.
+pub(super) fn read(
+    view: &View,
+    watcher: &Watcher,
+    settings: &HubConfig,
+    streams: usize,
+) -> CatchUp {
     assert!(
         watcher.next >= view.compact_revision(),
         "compacted revisions are not read"
     );
     let mut batch = Batch {
-        bytes_max: settings.stream_bytes_max,
+        bytes_max: settings.stream_share(streams),
         newest_as_previous: settings.failpoints().is(Failpoint::NewestAsPrevious),
         forgets_previous: settings.failpoints().is(Failpoint::OmitsPrevious),
         ..Batch::default()

@@ -7,13 +7,14 @@ use metastore_proto::etcdserverpb::WatchCreateRequest;
 use slab::Slab;
 
 use super::catch_up::{self, CatchUp};
+use super::config::HubConfig;
 use super::event::{EncodedEvent, Event, previous_of};
 use super::index::Index;
 use super::intervals::split_mix;
 use super::response::{Content, Events, Parts, Response};
 use super::stream::Stream;
 use super::watcher::{WatchOptions, Watcher, range_of};
-use crate::failpoint::{Failpoint, Failpoints};
+use crate::failpoint::Failpoint;
 use crate::mvcc::{Record, View};
 
 /// Serves watch streams from published views.
@@ -46,53 +47,6 @@ pub struct Hub {
     serial: u64,
     /// Buffer that is reused for each revision.
     found: Vec<u32>,
-}
-
-/// The configuration of a hub.
-#[derive(Clone, Copy, Debug)]
-pub struct HubConfig {
-    /// The interval of progress notifications. Only watchers without events in between get them.
-    pub progress_interval: Duration,
-    /// Responses are fragmented at this size, if the watcher allows it.
-    pub fragment_bytes: usize,
-    /// Maximum size of queued responses for one stream, in bytes. Above it, live events are not queued and their
-    /// watchers read the history. One response may exceed it, because a revision is never split.
-    pub stream_bytes_max: usize,
-    /// Number of log revisions, or changes of a key, that one step through the history reads.
-    pub changes_per_step: u32,
-    /// Maximum number of events of one revision, summed over all watchers, that are queued. Above it, all watchers read
-    /// the revision from the history. Many changes for many watchers would need too much memory.
-    pub events_per_revision_max: usize,
-    /// The injected fault.
-    #[cfg(feature = "failpoints")]
-    pub failpoints: Failpoints,
-}
-
-impl HubConfig {
-    /// A configuration with limits for a server. A step through the history takes a few hundred microseconds at most.
-    pub fn new(progress_interval: Duration, fragment_bytes: usize) -> Self {
-        Self {
-            progress_interval,
-            fragment_bytes,
-            stream_bytes_max: 256 << 10,
-            changes_per_step: 4096,
-            events_per_revision_max: 1 << 18,
-            #[cfg(feature = "failpoints")]
-            failpoints: Failpoints::default(),
-        }
-    }
-
-    /// The failpoints of this hub.
-    #[cfg(feature = "failpoints")]
-    pub(super) fn failpoints(&self) -> Failpoints {
-        self.failpoints
-    }
-
-    /// The failpoints of this hub.
-    #[cfg(not(feature = "failpoints"))]
-    pub(super) fn failpoints(&self) -> Failpoints {
-        Failpoints::default()
-    }
 }
 
 /// Identifies an open stream of a hub.
@@ -298,7 +252,7 @@ impl Hub {
         }
         for id in notified_ids {
             // If the reader is behind, another progress notification is useless.
-            if self.streams[stream.0].has_room(self.settings.stream_bytes_max) {
+            if self.streams[stream.0].has_room(self.settings.stream_share(self.streams.len())) {
                 self.respond(stream, id, Content::Progress);
             }
         }
@@ -439,8 +393,9 @@ impl Hub {
         let watcher = &mut self.watchers[key as usize];
         watcher.quiet = false;
         let stream = watcher.stream;
+        let share = self.settings.stream_share(self.streams.len());
         let open = &mut self.streams[stream.0];
-        if open.has_room(self.settings.stream_bytes_max) {
+        if open.has_room(share) {
             let events = Events::new(parts, watcher.options.fragments);
             open.put(Response::new(watcher.id, revision, Content::Events(events)));
         } else {
@@ -508,7 +463,8 @@ impl Hub {
             let content = Content::Compacted { compact_revision };
             return Some(Next::Response(Response::new(id, 0, content)));
         }
-        let CatchUp { events, next } = catch_up::read(view, watcher, &self.settings);
+        let CatchUp { events, next } =
+            catch_up::read(view, watcher, &self.settings, self.streams.len());
         watcher.next = next;
         watcher.unsynced = next <= self.tail;
         let open = &mut self.streams[stream.0];

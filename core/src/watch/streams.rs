@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 
-use super::hub::{Hub, HubConfig, Next, StreamKey};
+use super::config::HubConfig;
+use super::hub::{Hub, Next, StreamKey};
 use super::response::Response;
 use crate::failpoint::Failpoint;
 use crate::mvcc::View;

@@ -31,6 +31,7 @@ const SETTINGS: HubConfig = HubConfig {
     progress_interval: Duration::from_secs(600),
     fragment_bytes: 100,
     stream_bytes_max: 256 << 10,
+    hub_bytes_max: usize::MAX,
     changes_per_step: 100,
     events_per_revision_max: 100_000,
 };

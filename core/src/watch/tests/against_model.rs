@@ -26,6 +26,7 @@ const SETTINGS: HubConfig = HubConfig {
     progress_interval: Duration::from_secs(10),
     fragment_bytes: 120,
     stream_bytes_max: 500,
+    hub_bytes_max: usize::MAX,
     changes_per_step: 3,
     events_per_revision_max: 5,
 };

@@ -130,3 +130,20 @@ fn a_revision_with_too_many_events_is_read_from_the_history() {
     };
     assert_eq!([0, 1, 2, 3, 4].map(events), [5, 5, 5, 5, 2]);
 }
+
+#[test]
+fn many_streams_share_the_memory_of_the_hub_and_miss_nothing() {
+    let settings = HubConfig {
+        hub_bytes_max: 100_000,
+        ..SETTINGS
+    };
+    let mut scenario = Scenario::with(settings).run("watch burst");
+    for _ in 1..100 {
+        scenario.hub.open();
+    }
+    scenario.run_without_reading("burst 500; advance");
+    assert!(scenario.hub.waiting_bytes(scenario.stream) < 1200);
+    scenario.read();
+    let events = scenario.responses.iter().map(|it| it.events.len());
+    assert_eq!(events.sum::<usize>(), 500);
+}
