@@ -26,6 +26,7 @@ mod status_encoding;
 mod until_stopped;
 mod watch;
 pub(crate) mod watch_streams;
+mod write_turn;
 mod yielding_stream;
 
 use std::convert::Infallible;
@@ -109,9 +110,8 @@ pub(crate) fn admit_call<B>(
     const HEADER_OVERHEAD_BYTES: usize = 128;
     let (uri, headers) = (request.uri(), request.headers());
     let kind = match uri.path() {
-        "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive" => {
-            CallKind::Bidirectional
-        }
+        "/etcdserverpb.Watch/Watch" => CallKind::Watch,
+        "/etcdserverpb.Lease/LeaseKeepAlive" => CallKind::KeepAlive,
         "/etcdserverpb.KV/RangeStream"
         | "/v3lockpb.Lock/Lock"
         | "/v3electionpb.Election/Campaign"

@@ -8,5 +8,5 @@ mod call;
 mod connection;
 
 pub(crate) use budget::{Budgets, LoadLimits, Overloaded};
-pub(crate) use call::{Call, CallKind};
+pub(crate) use call::{Call, CallKind, FREE_BYTES, Unsent};
 pub(crate) use connection::{ConnectionLoad, READ_CLASSES, parallel_reads};

@@ -2,17 +2,13 @@
 
 use http::HeaderMap;
 use metastore_core::api::command::{Command, Request};
-use metastore_core::api::error::KvError;
 use metastore_core::member::admission::{Admission, AdmissionError, Operation};
-use metastore_core::mvcc::work::{BYTES_PER_UNIT, Work};
-use metastore_core::mvcc::{View, txn};
 use metastore_proto::etcdserverpb::TxnRequest;
 use tonic::Status;
 
 use super::context::Context;
 use super::quota::QuotaReservation;
-use super::{blocking_read, status};
-use crate::overload::Call;
+use super::status;
 
 /// The calls that a learner serves; of ranges only the serializable ones.
 const SERVED_BY_LEARNERS: [&str; 3] = [
@@ -88,74 +84,6 @@ impl Context {
         }
         let read_index = self.member.read_index().await;
         read_index.map_err(|error| status::from_request_error(&error))
-    }
-
-    /// Waits until a write of the KV service has its turn on its connection, and reserves memory for its response.
-    pub(super) async fn wait_for_write_turn(&self, command: &Command) -> Result<(), Status> {
-        let call = Call::current();
-        let work = self.write_cost(command).await?;
-        if work == Work::ENTRY_MAX && matches!(command.request(), Request::Txn(_)) {
-            Box::pin(self.reject_expensive_txn(command)).await?;
-        }
-        let bytes = usize::try_from(work * BYTES_PER_UNIT).unwrap_or(usize::MAX);
-        if !call
-            .wait_for_write_turn(bytes.max(command.encoded_len()))
-            .await
-        {
-            return Err(status::deadline_exceeded());
-        }
-        let returns_records = match command.request() {
-            Request::Put(put) => put.prev_kv,
-            Request::DeleteRange(delete) => delete.prev_kv,
-            _ => true,
-        };
-        if returns_records {
-            call.reserve_response(bytes.saturating_sub(command.encoded_len()))?;
-        }
-        Ok(())
-    }
-
-    /// The estimated work of a write, at most [`Work::ENTRY_MAX`].
-    async fn write_cost(&self, command: &Command) -> Result<u64, Status> {
-        // Without ranges, counting is one lookup for each operation, however large the values are.
-        let max = match command.request() {
-            Request::DeleteRange(delete) if !delete.range_end.is_empty() => {
-                blocking_read::WORK_HERE_MAX
-            }
-            Request::Txn(request) if txn::may_be_expensive(request) => blocking_read::WORK_HERE_MAX,
-            _ => Work::ENTRY_MAX,
-        };
-        let work = &mut Work::at_most(max);
-        if let Ok(work) = self.published().view.write_cost(command.request(), work) {
-            return Ok(work);
-        }
-        let command = command.clone();
-        let count =
-            move |view: &View, work: &mut Work| match view.write_cost(command.request(), work) {
-                _ if work.done() > Work::ENTRY_MAX => Ok(Work::ENTRY_MAX),
-                counted => counted,
-            };
-        Box::pin(blocking_read::run_from(self, 0, count)).await
-    }
-
-    /// Rejects a transaction that does too much work, as far as the published view tells. Once it is in the log, every
-    /// member has to count its work.
-    async fn reject_expensive_txn(&self, command: &Command) -> Result<(), Status> {
-        let count = || {
-            let command = command.clone();
-            blocking_read::run(self, move |view, work| {
-                work.add(Work::ENTRY_MAX)?;
-                Ok(view.txn_exceeds(txn_of(&command), Work::ENTRY_MAX))
-            })
-        };
-        if count().await? {
-            // This member may be behind, and have keys that were deleted through another member before.
-            self.admit_read(LINEARIZABLE).await?;
-            if count().await? {
-                return Err(status::from_kv(&KvError::TooManyOperations));
-            }
-        }
-        Ok(())
     }
 }
 

@@ -18,6 +18,7 @@ use tonic::Status;
 use super::key_cleanup::KeyCall;
 use super::watch_streams::WatchStream;
 use super::{Context, lease, status};
+use crate::overload::Call;
 
 /// A key that a handler holds for its client. If the handler is dropped because the client left, the key is deleted,
 /// unless another client uses it.
@@ -68,7 +69,10 @@ impl HeldKey {
         let (client, created) = oneshot::channel();
         let (context, name) = (context.clone(), name.to_vec());
         let timeout = context.limits.request_timeout + TIMEOUT_MARGIN;
+        let call = Call::try_current();
         tokio::spawn(async move {
+            // The call counts for as long as the task holds its request.
+            let _call = call;
             let created = Self::create_for(&client, context, &name, lease, value).await;
             // If the client has left, this drops the key.
             drop(client.send(created));

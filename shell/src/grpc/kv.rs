@@ -43,6 +43,7 @@ impl KvService {
     async fn write(&self, request: ReplicatedRequest) -> Result<CommandResponse, Status> {
         let command = Command::from(request);
         let _reservation = self.context.admit(Operation::Command(&command))?;
+        Call::current().request_decoded(command.encoded_len())?;
         self.context.wait_for_write_turn(&command).await?;
         self.context.propose_admitted(command).await
     }
@@ -103,7 +104,7 @@ impl Kv for KvService {
         if request.count_only || !is_in_key_order(&request) {
             // Such a stream has one chunk.
             let message = self.select(request).await?.into_message();
-            Call::current().end_turn();
+            Call::current().end_read_turn();
             let response = large_response::of_read(message.nested(TAG_RANGE_RESPONSE))?;
             return Ok(response.map(|empty| stream::iter([Ok(empty)]).boxed()));
         }
@@ -112,7 +113,7 @@ impl Kv for KvService {
         };
         let chunks = blocking_read::run(&self.context, open).await?;
         // A client may pause a stream while it makes other calls.
-        Call::current().end_turn();
+        Call::current().end_read_turn();
         let responses = stream::iter(RangeChunks::new(chunks, self.context.clone()));
         let responses = YieldingStream::new(responses, chunk_bytes);
         Ok(Response::new(Box::pin(responses)))
@@ -148,7 +149,7 @@ impl Kv for KvService {
         let compressed = is_response_compressed(&request);
         let command = Command::from(ReplicatedRequest::Txn(request.into_inner()));
         let (admission, _reservation) = self.context.admit(Operation::Command(&command))?;
-        Call::current().reserve_request(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
+        Call::current().request_decoded(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
         if admission != Admission::Propose {
             self.context.prepare_read(admission).await?;
             return self.read_txn(command, compressed).await;

@@ -10,17 +10,24 @@ use tokio::time::{Sleep, sleep_until};
 use tonic::Status;
 
 use super::status;
-use crate::overload::{Call, CallKind};
+use crate::overload::Call;
 
 /// A message begins with a flag for compression, and its length in four bytes.
 const PREFIX_BYTES: usize = 5;
 
+/// Deflate expands by at most this factor. The size that gzip itself states cannot be trusted.
+const EXPANSION_MAX: usize = 1032;
+
 pub(crate) struct RequestBody {
     body: Incoming,
     call: Arc<Call>,
-    sizes: MessageSizes,
+    parser: MessageParser,
     /// The gRPC library rejects longer messages.
     message_max: usize,
+    /// The end of a single request waits here for the end of the body. The library would decode the message, and keep
+    /// it uncounted while it decodes whatever follows.
+    last_piece: Option<Bytes>,
+    is_ended: bool,
     /// Set once the body has to be waited for. Most bodies arrive with their headers.
     timer: Option<Pin<Box<Sleep>>>,
 }
@@ -30,10 +37,56 @@ impl RequestBody {
         Self {
             body,
             call,
-            sizes: MessageSizes::default(),
+            parser: MessageParser::default(),
             message_max,
+            last_piece: None,
+            is_ended: false,
             timer: None,
         }
+    }
+
+    /// Counts the messages in these bytes. Returns what the library may have now.
+    fn count(&mut self, mut data: Bytes) -> Result<Option<Bytes>, Status> {
+        let mut parsed = 0;
+        while parsed < data.len() {
+            let end = self.parser.parse(&data[parsed..]);
+            let MessageParser {
+                is_compressed,
+                length,
+                ..
+            } = self.parser;
+            let factor = if is_compressed && end.is_some() {
+                EXPANSION_MAX
+            } else {
+                1
+            };
+            self.call
+                .reserve_request(length.saturating_mul(factor).min(self.message_max))?;
+            let Some(end) = end else { break };
+            parsed += end;
+            if !self.call.kind.has_request_stream() {
+                data.truncate(parsed);
+                self.last_piece = Some(data);
+                return Ok(None);
+            }
+        }
+        Ok(Some(data))
+    }
+
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        while !self.is_ended {
+            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
+                self.is_ended = true;
+                break;
+            };
+            let frame = frame.map_err(|error| Status::from_error(error.into()))?;
+            if let (Ok(data), None) = (frame.into_data(), &self.last_piece)
+                && let Some(data) = self.count(data)?
+            {
+                return Poll::Ready(Ok(Some(data)));
+            }
+        }
+        Poll::Ready(Ok(self.last_piece.take()))
     }
 }
 
@@ -46,62 +99,50 @@ impl Body for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
-        match Pin::new(&mut this.body).poll_frame(cx) {
-            Poll::Ready(None) => Poll::Ready(None),
-            Poll::Ready(Some(frame)) => {
-                let frame = frame.map_err(|error| Status::from_error(error.into()))?;
-                let largest = frame.data_ref().map_or(0, |data| this.sizes.largest(data));
-                this.call.reserve_request(largest.min(this.message_max))?;
-                Poll::Ready(Some(Ok(frame)))
-            }
-            Poll::Pending if this.call.kind == CallKind::Bidirectional => Poll::Pending,
-            Poll::Pending => {
-                let start = || Box::pin(sleep_until(this.call.deadline()));
-                ready!(this.timer.get_or_insert_with(start).as_mut().poll(cx));
-                Poll::Ready(Some(Err(status::deadline_exceeded())))
-            }
+        let polled = this.poll_data(cx);
+        if polled.is_pending() && !this.call.kind.has_request_stream() {
+            let start = || Box::pin(sleep_until(this.call.deadline()));
+            ready!(this.timer.get_or_insert_with(start).as_mut().poll(cx));
+            return Poll::Ready(Some(Err(status::deadline_exceeded())));
         }
+        polled.map(Result::transpose).map_ok(Frame::data)
     }
 }
 
-/// Finds the sizes of the messages in a body.
+/// Finds where the messages of a body end.
 #[derive(Default)]
-struct MessageSizes {
+struct MessageParser {
+    prefix: [u8; PREFIX_BYTES],
     prefix_read: usize,
+    /// What the last complete prefix says.
     is_compressed: bool,
-    /// Bytes of the present message that have yet to come.
+    length: usize,
+    /// Bytes of that message that have yet to come.
     left: usize,
-    /// The last four bytes: the length at the end of a prefix, the uncompressed size at the end of gzip (RFC 1952).
-    last: u32,
 }
 
-impl MessageSizes {
-    /// The largest size that these next bytes announce; 0 if there is none.
-    fn largest(&mut self, mut bytes: &[u8]) -> usize {
-        let mut largest = 0;
-        while let Some(first) = bytes.first() {
-            let (taken, rest) = bytes.split_at(self.left.clamp(1, bytes.len()));
-            bytes = rest;
-            for byte in &taken[taken.len().saturating_sub(4)..] {
-                self.last = self.last << 8 | u32::from(*byte);
-            }
-            if self.left > 0 {
-                self.left -= taken.len();
-                if self.left == 0 && self.is_compressed {
-                    largest = largest.max(self.last.swap_bytes() as usize);
-                }
-                continue;
-            }
-            if self.prefix_read == 0 {
-                self.is_compressed = *first != 0;
-            }
-            self.prefix_read = (self.prefix_read + 1) % PREFIX_BYTES;
-            if self.prefix_read == 0 {
-                self.left = self.last as usize;
-                largest = largest.max(self.left);
+impl MessageParser {
+    /// Reads up to the end of a message, and returns its offset. `None` if the bytes end first.
+    fn parse(&mut self, bytes: &[u8]) -> Option<usize> {
+        let mut offset = 0;
+        while self.prefix_read < PREFIX_BYTES {
+            self.prefix[self.prefix_read] = *bytes.get(offset)?;
+            self.prefix_read += 1;
+            offset += 1;
+            if self.prefix_read == PREFIX_BYTES {
+                let [flag, length @ ..] = self.prefix;
+                self.is_compressed = flag != 0;
+                self.length = u32::from_be_bytes(length) as usize;
+                self.left = self.length;
             }
         }
-        largest
+        let taken = self.left.min(bytes.len() - offset);
+        self.left -= taken;
+        if self.left > 0 {
+            return None;
+        }
+        self.prefix_read = 0;
+        Some(offset + taken)
     }
 }
 
@@ -110,19 +151,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_found_wherever_the_body_is_cut() {
-        let (empty, plain) = ([0; 5], [0, 0, 0, 0, 4, 9, 9, 9, 9]);
-        let compressed = [1, 0, 0, 0, 6, 9, 9, 0x10, 0x27, 0, 0];
-        for (body, expected) in [
-            ([&empty[..], &plain].concat(), 4),
-            ([&plain[..], &compressed, &plain].concat(), 10_000),
-            ([&plain[..], &[0, 0, 1, 0, 0]].concat(), 65_536),
-        ] {
-            for piece in 1..=body.len() {
-                let mut sizes = MessageSizes::default();
-                let largest = body.chunks(piece).map(|it| sizes.largest(it)).max();
-                assert_eq!(largest, Some(expected), "pieces of {piece}");
+    fn messages_are_found_wherever_the_body_is_cut() {
+        let body = [
+            &[0; 5][..],
+            &[1, 0, 0, 0, 2, 9, 9],
+            &[0, 0, 0, 0, 1, 9],
+            &[0, 0, 1, 0, 0, 9],
+        ]
+        .concat();
+        for size in 1..=body.len() {
+            let (mut parser, mut found) = (MessageParser::default(), Vec::new());
+            for mut piece in body.chunks(size) {
+                while let Some(end) = parser.parse(piece) {
+                    found.push((parser.is_compressed, parser.length));
+                    piece = &piece[end..];
+                }
             }
+            assert_eq!(found, [(false, 0), (true, 2), (false, 1)]);
+            assert_eq!(parser.length, 65_536);
         }
     }
 }

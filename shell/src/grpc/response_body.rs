@@ -15,7 +15,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::status_encoding::encode_status;
-use crate::overload::{Call, CallKind};
+use crate::overload::{Call, CallKind, Unsent};
 
 /// A stream whose connection has used up its share looks again after a pause, which doubles up to the second value.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -38,8 +38,7 @@ pub(crate) struct ResponseBody {
 /// Bytes of a response. The HTTP layer reads them when flow control and the socket let it write them.
 pub(crate) struct Chunk {
     content: Content,
-    call: Arc<Call>,
-    counted: usize,
+    unsent: Unsent,
 }
 
 enum Content {
@@ -82,12 +81,8 @@ impl ResponseBody {
             Some(message) => (message.memory_bytes(), Content::Lazy(Box::new(message))),
             None => (data.len(), Content::Encoded(data)),
         };
-        let counted = call.chunk_queued(bytes);
-        Chunk {
-            content,
-            call,
-            counted,
-        }
+        let unsent = Unsent::new(call, bytes);
+        Chunk { content, unsent }
     }
 }
 
@@ -134,7 +129,7 @@ impl Buf for Chunk {
     }
 
     fn advance(&mut self, count: usize) {
-        self.call.chunk_advanced();
+        self.unsent.advanced();
         match &mut self.content {
             Content::Encoded(bytes) => bytes.advance(count),
             Content::Lazy(message) => message.advance(count),
@@ -144,7 +139,6 @@ impl Buf for Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        self.call.chunk_dropped(self.counted);
         if let Content::Lazy(message) = &mut self.content
             && message.memory_bytes() > DROPPED_HERE_BYTES_MAX
             && let Ok(runtime) = Handle::try_current()

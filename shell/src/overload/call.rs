@@ -13,7 +13,14 @@ use super::budget::{Overloaded, Share};
 use super::connection::{ConnectionLoad, WRITE_WINDOW_BYTES};
 
 /// So many bytes of a request, and of a response, are part of the fixed cost of a call. The number of calls limits them.
-const FREE_BYTES: usize = 4 << 10;
+pub(crate) const FREE_BYTES: usize = 4 << 10;
+
+/// About the memory of an open stream, in bytes. A long call counts as one more stream for so many bytes of its request.
+/// It may keep them forever, so they must not come out of the budget that puts need.
+const STREAM_BYTES: usize = 16 << 10;
+
+/// The memory of a queued chunk beside its bytes.
+const CHUNK_OVERHEAD_BYTES: usize = 512;
 
 /// Encoded responses that may wait for a connection, in bytes. Others are encoded while they are sent.
 const ENCODED_BYTES_MAX: usize = 1 << 20;
@@ -32,7 +39,15 @@ pub(crate) enum CallKind {
     /// One request. The call lasts for as long as its client, or the owner of a lock, likes.
     LongLived,
     /// Any number of requests and responses.
-    Bidirectional,
+    Watch,
+    /// The same, but it must go on when other streams of its connection are held back, or leases would expire.
+    KeepAlive,
+}
+
+impl CallKind {
+    pub(crate) fn has_request_stream(self) -> bool {
+        matches!(self, Self::Watch | Self::KeepAlive)
+    }
 }
 
 /// An admitted call.
@@ -50,8 +65,12 @@ pub(crate) struct Call {
 struct Held {
     request_bytes: usize,
     response_bytes: usize,
-    /// Its part of the write window, or its place among the long reads.
-    turn: Option<OwnedSemaphorePermit>,
+    /// What the messages of a long call count for.
+    extra_streams: usize,
+    /// Chunks of the response that are not written yet.
+    chunks: usize,
+    write_turn: Option<OwnedSemaphorePermit>,
+    read_turn: Option<OwnedSemaphorePermit>,
 }
 
 impl Call {
@@ -112,17 +131,38 @@ impl Call {
 
     /// Reserves memory for a message of the client. The largest one counts: the buffer of a stream never shrinks.
     pub(crate) fn reserve_request(&self, bytes: usize) -> Result<(), Overloaded> {
-        let share = &self.connection.request_bytes;
-        raise(
-            share,
-            &mut self.held().request_bytes,
-            self.metadata_bytes + bytes,
-        )
+        let (bytes, held) = (self.metadata_bytes + bytes, &mut *self.held());
+        match self.kind {
+            CallKind::Unary => raise(
+                &self.connection.request_bytes,
+                &mut held.request_bytes,
+                bytes.saturating_sub(FREE_BYTES),
+            ),
+            _ => raise(
+                &self.connection.streams,
+                &mut held.extra_streams,
+                bytes / STREAM_BYTES,
+            ),
+        }
+    }
+
+    /// Replaces the reservation for the message by the size of the decoded request.
+    pub(crate) fn request_decoded(&self, bytes: usize) -> Result<(), Overloaded> {
+        self.reserve_request(bytes)?;
+        let mut held = self.held();
+        let surplus = held
+            .request_bytes
+            .saturating_sub(self.metadata_bytes + bytes);
+        held.request_bytes -= surplus;
+        self.connection.request_bytes.release(surplus);
+        Ok(())
     }
 
     /// Reserves memory for the response. A large one counts as [`Call::response_bytes_max`], or it could never be sent.
     pub(crate) fn reserve_response(&self, bytes: usize) -> Result<(), Overloaded> {
-        let bytes = bytes.min(self.response_bytes_max());
+        let bytes = bytes
+            .min(self.response_bytes_max())
+            .saturating_sub(FREE_BYTES);
         raise(
             &self.connection.response_bytes,
             &mut self.held().response_bytes,
@@ -144,67 +184,49 @@ impl Call {
     /// Whether a stream may produce its next message.
     pub(crate) fn may_produce(&self) -> bool {
         self.connection.response_bytes.has_room()
+            || self.kind == CallKind::KeepAlive && self.held().chunks == 0
     }
 
-    /// Waits until the write window has room for a write of this cost in bytes. False if the deadline comes first.
-    pub(crate) async fn wait_for_write_turn(&self, cost: usize) -> bool {
-        self.end_turn();
-        let cost = u32::try_from(cost.max(FREE_BYTES))
-            .unwrap_or(u32::MAX)
-            .min(WRITE_WINDOW_BYTES);
-        let window = || Arc::clone(&self.connection.write_window);
-        let mut turn = window().try_acquire_many_owned(cost).ok();
-        if turn.is_none() {
-            let waiting =
-                tokio::time::timeout_at(self.deadline(), window().acquire_many_owned(cost));
-            turn = Box::pin(waiting).await.ok().and_then(Result::ok);
-            turn = turn.filter(|_| Instant::now() < self.deadline());
+    /// When a write is no longer begun. It would probably time out, and its client would not know the result.
+    pub(crate) fn start_deadline(&self) -> Instant {
+        self.deadline()
+            .min(self.arrived + self.connection.limits.request_timeout * 7 / 8)
+    }
+
+    /// Whether the write window has room now for a write of this cost in bytes. The call keeps that room.
+    pub(crate) fn try_write_turn(&self, cost: usize) -> bool {
+        let (turn, cost) = (&mut self.held().write_turn, window_part(cost));
+        // A cost that has grown a little is no reason to queue again.
+        if turn
+            .as_ref()
+            .is_none_or(|it| 2 * it.num_permits() < cost as usize)
+        {
+            *turn = None;
+            *turn = Arc::clone(&self.connection.write_window)
+                .try_acquire_many_owned(cost)
+                .ok();
         }
-        let has_turn = turn.is_some();
-        self.held().turn = turn;
-        has_turn
+        turn.is_some()
+    }
+
+    /// Waits for that room, after [`Call::try_write_turn`] has found none.
+    pub(crate) async fn wait_for_write_turn(&self, cost: usize) {
+        let window = Arc::clone(&self.connection.write_window);
+        let turn = window.acquire_many_owned(window_part(cost)).await;
+        self.held().write_turn = Some(turn.expect("it is never closed"));
     }
 
     /// Waits until earlier long reads of this connection and class are sent.
     pub(crate) async fn wait_for_read_turn(&self, class: usize) {
-        self.end_turn();
+        self.end_read_turn();
         let reads = Arc::clone(&self.connection.long_reads[class]);
         let turn = reads.acquire_owned().await.expect("it is never closed");
-        self.held().turn = Some(turn);
+        self.held().read_turn = Some(turn);
     }
 
-    /// Lets the next call go on before this one ends.
-    pub(crate) fn end_turn(&self) {
-        self.held().turn = None;
-    }
-
-    /// Counts a piece of the response that takes so much memory. Returns the argument for [`Call::chunk_dropped`].
-    pub(crate) fn chunk_queued(&self, bytes: usize) -> usize {
-        if self.kind == CallKind::Unary {
-            self.connection.unsent.fetch_add(1, Relaxed);
-        }
-        let bytes = bytes.min(self.response_bytes_max());
-        let unreserved = bytes.saturating_sub(FREE_BYTES + self.held().response_bytes);
-        if unreserved > 0 {
-            self.connection.response_bytes.add(unreserved);
-        }
-        unreserved
-    }
-
-    /// Some bytes of the response were written.
-    pub(crate) fn chunk_advanced(&self) {
-        self.connection.written.fetch_add(1, Relaxed);
-        if self.kind == CallKind::Unary {
-            self.connection.progress.fetch_add(1, Relaxed);
-        }
-    }
-
-    /// A piece of the response is written, or never will be.
-    pub(crate) fn chunk_dropped(&self, counted: usize) {
-        if self.kind == CallKind::Unary {
-            self.connection.unsent.fetch_sub(1, Relaxed);
-        }
-        self.connection.response_bytes.release(counted);
+    /// Lets the next long read go on before this call ends.
+    pub(crate) fn end_read_turn(&self) {
+        self.held().read_turn = None;
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
@@ -215,23 +237,82 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         let held = self.held.get_mut().unwrap_or_else(PoisonError::into_inner);
-        count(&self.connection, self.kind).release(1);
+        count(&self.connection, self.kind).release(1 + held.extra_streams);
         self.connection.request_bytes.release(held.request_bytes);
         self.connection.response_bytes.release(held.response_bytes);
     }
+}
+
+/// Counts a chunk of a response until it is written, or never will be.
+pub(crate) struct Unsent {
+    call: Arc<Call>,
+    /// Its memory beyond what the call has reserved.
+    bytes: usize,
+    /// For a unary call, the period in which it last made progress.
+    period: Option<usize>,
+}
+
+impl Unsent {
+    /// A chunk that takes so many bytes of memory.
+    pub(crate) fn new(call: Arc<Call>, bytes: usize) -> Self {
+        let (connection, mut held) = (&call.connection, call.held());
+        let bytes = bytes
+            .min(call.response_bytes_max())
+            .saturating_sub(held.response_bytes);
+        let (bytes, period) = match call.kind {
+            CallKind::Unary => (
+                bytes.saturating_sub(FREE_BYTES),
+                Some(connection.enter_period()),
+            ),
+            _ => (bytes + CHUNK_OVERHEAD_BYTES, None),
+        };
+        if bytes > 0 {
+            connection.response_bytes.add(bytes);
+        }
+        held.chunks += 1;
+        drop(held);
+        Self {
+            call,
+            bytes,
+            period,
+        }
+    }
+
+    /// Some of its bytes were written.
+    pub(crate) fn advanced(&mut self) {
+        let connection = &self.call.connection;
+        connection.written.fetch_add(1, Relaxed);
+        if let Some(period) = &mut self.period {
+            connection.leave_period(std::mem::replace(period, connection.enter_period()));
+        }
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        if let Some(period) = self.period {
+            self.call.connection.leave_period(period);
+        }
+        self.call.held().chunks -= 1;
+        self.call.connection.response_bytes.release(self.bytes);
+    }
+}
+
+fn window_part(cost: usize) -> u32 {
+    u32::try_from(cost.max(FREE_BYTES)).map_or(WRITE_WINDOW_BYTES, |it| it.min(WRITE_WINDOW_BYTES))
 }
 
 /// Long calls are counted apart, so that watches and waiting locks take no places from puts and gets.
 fn count(connection: &ConnectionLoad, kind: CallKind) -> &Share {
     match kind {
         CallKind::Unary => &connection.calls,
-        CallKind::LongLived | CallKind::Bidirectional => &connection.streams,
+        CallKind::LongLived | CallKind::Watch | CallKind::KeepAlive => &connection.streams,
     }
 }
 
-/// Makes what a call holds enough for so many bytes.
-fn raise(share: &Share, held: &mut usize, bytes: usize) -> Result<(), Overloaded> {
-    let more = bytes.saturating_sub(FREE_BYTES + *held);
+/// Raises what a call holds to this amount.
+fn raise(share: &Share, held: &mut usize, amount: usize) -> Result<(), Overloaded> {
+    let more = amount.saturating_sub(*held);
     if more > 0 {
         share.take(more)?;
         *held += more;
@@ -260,7 +341,7 @@ mod tests {
     pub(super) fn connection() -> Arc<ConnectionLoad> {
         ConnectionLoad::new(&Budgets::new(LoadLimits {
             calls: 8,
-            streams: 2,
+            streams: 200,
             request_bytes: 1 << 20,
             response_bytes: 1 << 20,
             request_timeout: Duration::from_millis(5),
@@ -279,7 +360,7 @@ mod tests {
         assert_eq!(first.reserve_request(400_000), Ok(()));
         assert_eq!(second.reserve_request(400_000), Err(Overloaded));
         assert_eq!(first.reserve_response(usize::MAX), Ok(()));
-        second.chunk_dropped(second.chunk_queued(100_000));
+        drop(Unsent::new(Arc::clone(&second), 100_000));
         drop((first, second));
         let shares = [
             &connection.calls,
@@ -289,31 +370,47 @@ mod tests {
         assert_eq!(shares.map(Share::held), [0; 3]);
     }
 
-    #[tokio::test]
-    async fn a_write_waits_for_the_window_until_its_deadline() {
+    #[test]
+    fn a_write_whose_cost_has_grown_much_queues_again() {
         let connection = connection();
-        let first = unary(&connection);
-        assert!(first.wait_for_write_turn(usize::MAX).await);
-        assert!(!unary(&connection).wait_for_write_turn(1).await);
-        drop(first);
-        assert!(unary(&connection).wait_for_write_turn(1).await);
+        let (first, second) = (unary(&connection), unary(&connection));
+        assert!(first.try_write_turn(1) && second.try_write_turn(1));
+        assert!(!first.try_write_turn(usize::MAX));
+        drop(second);
+        assert!(first.try_write_turn(usize::MAX));
+        assert!(!unary(&connection).try_write_turn(1));
+    }
+
+    #[test]
+    fn watches_take_nothing_from_puts_and_do_not_stop_keep_alives() {
+        let connection = connection();
+        let [watch, keep_alive] = [CallKind::Watch, CallKind::KeepAlive]
+            .map(|kind| Call::admit(&connection, kind, 0, None).expect("room"));
+        assert_eq!(watch.reserve_request(1 << 20), Ok(()));
+        assert_eq!(
+            (connection.streams.held(), connection.request_bytes.held()),
+            (66, 0)
+        );
+        let _unread = [(); 3].map(|()| Unsent::new(Arc::clone(&watch), 200_000));
+        assert!(!watch.may_produce() && keep_alive.may_produce());
+        let _unread = Unsent::new(Arc::clone(&keep_alive), 1);
+        assert!(!keep_alive.may_produce());
     }
 
     #[tokio::test]
     async fn a_connection_stalls_only_while_a_unary_response_makes_no_progress() {
         let connection = connection();
         let mut stalled = pin!(connection.stalled());
-        let stream = Call::admit(&connection, CallKind::Bidirectional, 0, None).expect("room");
-        stream.chunk_queued(1);
+        let stream = Call::admit(&connection, CallKind::Watch, 0, None).expect("room");
+        let _paused = Unsent::new(stream, 1);
         assert!(
             timeout(Duration::from_millis(100), &mut stalled)
                 .await
                 .is_err()
         );
-        let call = unary(&connection);
-        call.chunk_queued(1);
+        let mut response = Unsent::new(unary(&connection), 1);
         for _ in 0..10 {
-            call.chunk_advanced();
+            response.advanced();
             tokio::time::sleep(Duration::from_millis(7)).await;
             assert!(poll!(&mut stalled).is_pending());
         }

@@ -1,7 +1,7 @@
 //! What one connection holds, and where its calls wait for their turn.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::sync::{Arc, LazyLock};
 
 use tokio::sync::Semaphore;
@@ -15,8 +15,8 @@ pub(super) const WRITE_WINDOW_BYTES: u32 = 1 << 20;
 /// The most work of the reads in each class, in looks at keys. A read waits only for reads of its own class.
 pub(crate) const READ_CLASSES: [u64; 4] = [1 << 15, 1 << 18, 1 << 21, u64::MAX];
 
-/// A connection is closed if it reads no waiting response for so many request timeouts.
-const STALL_TIMEOUTS: u32 = 4;
+/// A connection is closed if it reads nothing of a response in so many periods of a request timeout.
+const STALL_PERIODS: usize = 5;
 
 /// The reads of one class that run at a time. More would only take the processors from each other.
 pub(crate) fn parallel_reads() -> usize {
@@ -35,10 +35,10 @@ pub(crate) struct ConnectionLoad {
     pub(super) write_window: Arc<Semaphore>,
     /// Long reads of each class that run or wait to be sent.
     pub(super) long_reads: [Arc<Semaphore>; READ_CLASSES.len()],
-    /// Responses to unary calls that are not written completely.
-    pub(super) unsent: AtomicUsize,
-    /// How often a piece of those was written.
-    pub(super) progress: AtomicU64,
+    /// The present one of the periods that [`ConnectionLoad::stalled`] goes through.
+    period: AtomicUsize,
+    /// The number of unsent responses to unary calls, by the period of their last progress.
+    unsent: [AtomicUsize; STALL_PERIODS],
     /// Pieces of any response since [`ConnectionLoad::take_written`].
     pub(super) written: AtomicU32,
 }
@@ -53,8 +53,8 @@ impl ConnectionLoad {
             response_bytes: Share::of(&budgets.response_bytes),
             write_window: Arc::new(Semaphore::new(WRITE_WINDOW_BYTES as usize)),
             long_reads: READ_CLASSES.map(|_| Arc::new(Semaphore::new(parallel_reads()))),
-            unsent: AtomicUsize::new(0),
-            progress: AtomicU64::new(0),
+            unsent: Default::default(),
+            period: AtomicUsize::new(0),
             written: AtomicU32::new(0),
         })
     }
@@ -64,18 +64,26 @@ impl ConnectionLoad {
         self.written.swap(0, Relaxed)
     }
 
-    /// Returns when the client has stopped reading responses to unary calls. They would keep their part of the budgets,
+    /// Returns when the client has stopped reading a response to a unary call. It would keep its part of the budgets,
     /// and records that were compacted, for as long as the connection lives. Streams may pause without a limit.
     pub(crate) async fn stalled(&self) {
-        let (mut before, mut timeouts) = (None, 0);
-        while timeouts < STALL_TIMEOUTS {
+        loop {
             tokio::time::sleep(self.limits.request_timeout).await;
-            let now = (self.unsent.load(Relaxed) > 0).then(|| self.progress.load(Relaxed));
-            timeouts = match now.is_some() && now == before {
-                true => timeouts + 1,
-                false => 0,
-            };
-            before = now;
+            let oldest = (self.period.load(Relaxed) + 1) % STALL_PERIODS;
+            if self.unsent[oldest].load(Relaxed) > 0 {
+                return;
+            }
+            self.period.store(oldest, Relaxed);
         }
+    }
+
+    pub(super) fn enter_period(&self) -> usize {
+        let period = self.period.load(Relaxed);
+        self.unsent[period].fetch_add(1, Relaxed);
+        period
+    }
+
+    pub(super) fn leave_period(&self, period: usize) {
+        self.unsent[period].fetch_sub(1, Relaxed);
     }
 }

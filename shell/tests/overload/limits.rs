@@ -13,7 +13,8 @@ use super::*;
 const TOO_MANY: &str = "Unknown: etcdserver: too many requests";
 
 fn server(flags: &[&str], keys: usize) -> ServerProcess {
-    let mut server = ServerProcess::metastore(flags);
+    // Requests time out after eleven seconds, which leaves a busy machine enough time.
+    let mut server = ServerProcess::metastore(&[flags, &["--election-timeout=3000"]].concat());
     server.start();
     fill(&server, keys);
     server
@@ -102,7 +103,7 @@ fn a_cancelled_write_counts_until_the_member_has_answered_it() {
     for (puts, rejected) in [(9, 0), (1, 1)] {
         client.start_all(&RawCall::grpc("KV/Put", &put("k", 1)), puts);
         client.ping();
-        client.cancel_all();
+        client.cancel_oldest(puts);
         client.start(&get);
         client.run_until(|it| it.open_calls() == 0);
         assert_eq!(client.rejected, rejected);
@@ -159,6 +160,31 @@ fn writes_with_large_responses_wait_while_their_client_does_not_read() {
     client.open_windows();
     client.run_until(|it| it.open_calls() == 0);
     assert_eq!((client.served.len(), executed()), (20, 20));
+}
+
+#[test]
+fn a_write_that_has_waited_is_estimated_again() {
+    let server = server(&[], 0);
+    let write = |read| {
+        RawCall::grpc(
+            "KV/Txn",
+            &txn([
+                Request::RequestPut(put("count", 0)),
+                Request::RequestRange(range(read, "")),
+            ]),
+        )
+    };
+    // The sixth does not fit into the window, so those after it wait although they are cheap for now.
+    let mut client = unread(&server, &write("large"), 6);
+    client.start_all(&write("grows"), 50);
+    single_threaded_runtime().block_on(async {
+        let mut kv = server.connect().await.kv;
+        kv.put(put("grows", 600_000)).await.expect("a put");
+        client.cancel_oldest(5);
+        kv.put(put("later", 0)).await.expect("a put");
+        let found = kv.range(range("count", "")).await.expect("a range");
+        assert!(found.into_inner().kvs[0].version <= 7);
+    });
 }
 
 #[test]

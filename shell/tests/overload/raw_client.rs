@@ -152,8 +152,9 @@ impl RawClient {
         self.ping();
     }
 
-    pub(crate) fn cancel_all(&mut self) {
-        for stream in std::mem::take(&mut self.open).into_keys() {
+    pub(crate) fn cancel_oldest(&mut self, count: usize) {
+        for _ in 0..count {
+            let (stream, _) = self.open.pop_first().expect("an open call");
             self.frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
         }
         self.ping();
