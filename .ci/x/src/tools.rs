@@ -39,7 +39,9 @@ impl Tool {
     }
 
     fn install(&self) -> Outcome {
-        Child::cargo("install --locked --force")
+        // Optimising them takes minutes, and they run for seconds.
+        Child::cargo("install --locked --force --debug")
+            .variable("CARGO_PROFILE_DEV_DEBUG", "false")
             .argument(self.name)
             .arguments(&["--version".to_owned(), self.version.to_owned()])
             .arguments(&["--root".to_owned(), TOOLS.to_owned()])

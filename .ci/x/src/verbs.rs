@@ -37,6 +37,19 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
     Ok(())
 }
 
+/// The long rounds of what `.ci/run` does briefly. Each draws fresh seeds and prints them.
+pub(crate) fn nightly(arguments: &[String]) -> Outcome {
+    none(arguments)?;
+    sim(&words("--seeds 10000"))?;
+    tools::etcd()?;
+    Child::cargo("test --workspace --exclude x --test differential --test crash --test chaos -- --include-ignored --nocapture")
+        .variable("METASTORE_TEST_OPS", "250000")
+        .variable("METASTORE_TEST_CRASHES", "100")
+        .variable("METASTORE_TEST_CHAOS_SECONDS", "600")
+        .run()?;
+    crate::fuzz::fuzz(&words("all 120"))
+}
+
 pub(crate) fn bench(arguments: &[String]) -> Outcome {
     let benches = Child::cargo("bench --package metastore-bench");
     match arguments.split_first() {
