@@ -112,9 +112,7 @@ pub struct Config {
     pub max_txn_ops: u32,
     /// The largest request, in bytes.
     pub max_request_bytes: u32,
-    /// The largest number of streams of a connection.
-    pub max_concurrent_streams: u32,
-    /// The limits of all clients together.
+    /// The limits on clients.
     pub overload: OverloadConfig,
     /// Pings on client connections.
     pub grpc_keepalive: KeepaliveConfig,
@@ -162,9 +160,11 @@ pub enum ClusterState {
     Existing,
 }
 
-/// The limits of all clients together. `None` leaves a limit to the server, which chooses it by its memory.
+/// The limits on clients. `None` leaves a limit to the server, which chooses it by its memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OverloadConfig {
+    /// HTTP/2 streams of one connection.
+    pub connection_streams: u32,
     /// Unary calls in progress.
     pub calls: Option<u64>,
     /// Streams and calls that wait for locks.

@@ -8,8 +8,8 @@ use super::error::ConfigError;
 use super::value::{FlagValues, Value};
 use super::{
     AuthConfig, AuthToken, AutoCompaction, ClusterState, CompactionConfig, Config, KeepaliveConfig,
-    LogConfig, LogFormat, LogLevel, MetricsLevel, SecurityConfig, SocketOptions, TlsConfig,
-    TlsVersion, Url, duration, support,
+    LogConfig, LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, SocketOptions,
+    TlsConfig, TlsVersion, Url, duration, support,
 };
 
 /// The configuration, or its first error.
@@ -55,7 +55,6 @@ pub(super) fn assemble(
         quota_backend_bytes: quota(settings.signed("quota-backend-bytes"), warnings),
         max_txn_ops: settings.unsigned_32("max-txn-ops"),
         max_request_bytes: max_request_bytes(settings, warnings)?,
-        max_concurrent_streams: settings.unsigned_32("max-concurrent-streams"),
         overload: overload(settings),
         grpc_keepalive: keepalive(settings),
         socket_options: SocketOptions {
@@ -341,9 +340,10 @@ fn peer_tls(settings: &FlagValues) -> TlsConfig {
     }
 }
 
-fn overload(settings: &FlagValues) -> super::OverloadConfig {
+fn overload(settings: &FlagValues) -> OverloadConfig {
     let limit = |name| Some(settings.unsigned(name)).filter(|it| *it > 0);
-    super::OverloadConfig {
+    OverloadConfig {
+        connection_streams: settings.unsigned_32("max-concurrent-streams"),
         calls: limit("max-inflight-calls"),
         streams: limit("max-open-streams"),
         request_bytes: limit("max-inflight-request-bytes"),

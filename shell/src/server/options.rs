@@ -134,7 +134,7 @@ pub(super) fn connection_options(config: &Config, memory: MemoryBudget) -> Conne
     ConnectionOptions {
         budgets: Budgets::new(limits),
         health_budgets: Budgets::new(limits),
-        streams_max: config.max_concurrent_streams,
+        streams_max: config.overload.connection_streams,
         keepalive_interval: config.grpc_keepalive.interval,
         keepalive_timeout: config.grpc_keepalive.timeout.unwrap_or(FOREVER),
         stall_timeout: request_timeout(config) + Duration::from_secs(1),

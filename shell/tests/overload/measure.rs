@@ -42,98 +42,23 @@ fn beside_greedy_clients() {
         "| load | other client: p99, ms | its errors | peak memory, MiB | served /s | their p99, ms | rejected /s |"
     );
     let only = std::env::var("METASTORE_TEST_ROW").unwrap_or_default();
-    for (name, keys, connections, call, behaviour, innocent) in [
+    #[rustfmt::skip]
+    let rows = [
         ("none", 0, 0, small, Outstanding(0), usual),
-        (
-            "6,000 outstanding puts",
-            0,
-            10,
-            small,
-            Outstanding(600),
-            usual,
-        ),
-        (
-            "100,000 outstanding puts",
-            0,
-            10,
-            small,
-            Outstanding(10_000),
-            usual,
-        ),
-        (
-            "50,000 calls without a body",
-            0,
-            5,
-            no_body,
-            NoWindow(10_000),
-            usual,
-        ),
-        (
-            "5 transactions of 128 listings",
-            20_000,
-            5,
-            repeated,
-            Outstanding(1),
-            usual,
-        ),
-        (
-            "800 gets of 200 kB, no window",
-            0,
-            1,
-            large,
-            NoWindow(800),
-            usual,
-        ),
-        (
-            "800 gets of 200 kB, socket unread",
-            0,
-            1,
-            large,
-            NoReads(800),
-            usual,
-        ),
-        (
-            "50,000 unread `/health`",
-            0,
-            5,
-            health,
-            NoWindow(10_000),
-            usual,
-        ),
-        (
-            "8 listings of 300,000 keys",
-            300_000,
-            8,
-            all,
-            Outstanding(1),
-            usual,
-        ),
-        (
-            "the same; the other lists 10,000",
-            300_000,
-            8,
-            all,
-            Outstanding(1),
-            page,
-        ),
+        ("6,000 outstanding puts", 0, 10, small, Outstanding(600), usual),
+        ("100,000 outstanding puts", 0, 10, small, Outstanding(10_000), usual),
+        ("50,000 calls without a body", 0, 5, no_body, NoWindow(10_000), usual),
+        ("5 transactions of 128 listings", 20_000, 5, repeated, Outstanding(1), usual),
+        ("800 gets of 200 kB, no window", 0, 1, large, NoWindow(800), usual),
+        ("800 gets of 200 kB, socket unread", 0, 1, large, NoReads(800), usual),
+        ("50,000 unread `/health`", 0, 5, health, NoWindow(10_000), usual),
+        ("8 listings of 300,000 keys", 300_000, 8, all, Outstanding(1), usual),
+        ("the same; the other lists 10,000", 300_000, 8, all, Outstanding(1), page),
         ("pings", 0, 1, small, Pings, usual),
-        (
-            "transactions of 128 puts, 8,000 /s",
-            0,
-            4,
-            batch,
-            Rate(2000),
-            usual,
-        ),
-        (
-            "transactions of 128 puts, 80,000 /s",
-            0,
-            4,
-            batch,
-            Rate(20_000),
-            usual,
-        ),
-    ] {
+        ("transactions of 128 puts, 8,000 /s", 0, 4, batch, Rate(2000), usual),
+        ("transactions of 128 puts, 80,000 /s", 0, 4, batch, Rate(20_000), usual),
+    ];
+    for (name, keys, connections, call, behaviour, innocent) in rows {
         if name.contains(&only) {
             let mut server = ServerProcess::metastore(&[]);
             server.start();

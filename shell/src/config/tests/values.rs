@@ -30,7 +30,7 @@ fn the_defaults_are_those_users_know() {
         (config.max_txn_ops, config.max_request_bytes),
         (128, 1_572_864)
     );
-    assert_eq!(config.max_concurrent_streams, 10_000);
+    assert_eq!(config.overload.connection_streams, 10_000);
     assert_eq!(
         config.grpc_keepalive,
         KeepaliveConfig {
