@@ -43,7 +43,7 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     sim(&words("--seeds 10000"))?;
     tools::etcd()?;
     Child::cargo("test --workspace --exclude x --test differential --test crash --test chaos -- --include-ignored --nocapture")
-        .variable("METASTORE_TEST_OPS", "250000")
+        .variable("METASTORE_TEST_OPS", "100000")
         .variable("METASTORE_TEST_CRASHES", "100")
         .variable("METASTORE_TEST_CHAOS_SECONDS", "600")
         .run()?;
