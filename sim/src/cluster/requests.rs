@@ -163,13 +163,13 @@ fn skips_read_index(cluster: &Cluster, process: &Process, op: &Op) -> bool {
         Some(InjectedFault::StaleLeaderRead) => published.leader == Some(process.id),
         _ => false,
     };
-    let (txn, range) = (op.read_txn().map(|it| Request::Txn(it).into()), op.range());
+    let serializable = op.is_serializable();
+    let txn = op.read_txn().map(|it| Request::Txn(it).into());
+    let range = op.range().map(|it| RangeRequest { serializable, ..it });
     let operation = match (&txn, &range) {
         (Some(command), _) => Operation::Command(command),
         (_, Some(range)) => Operation::Range(range),
-        _ => Operation::Read {
-            serializable: op.is_serializable(),
-        },
+        _ => Operation::Read { serializable },
     };
     injected || admit(cluster, process, operation) == Some(Admission::View)
 }
