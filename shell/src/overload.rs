@@ -6,6 +6,7 @@
 mod budget;
 mod call;
 mod connection;
+mod time_slice;
 
 pub(crate) use budget::{Budgets, LoadLimits, Overloaded};
 pub(crate) use call::{Call, CallKind, FREE_BYTES, Unsent};

@@ -102,6 +102,17 @@ impl Hub {
         self.streams[stream.0].waiting_bytes()
     }
 
+    /// About the memory of the watchers of a stream, and of the ids that they have left, in bytes.
+    pub fn watcher_bytes(&self, stream: StreamKey) -> usize {
+        let open = &self.streams[stream.0];
+        open.watcher_bytes + 2 * size_of::<i64>() * open.compacted_ids.len()
+    }
+
+    /// Responds to a request for a watcher with this error, instead of [`Hub::create`].
+    pub fn reject(&mut self, stream: StreamKey, reason: &'static str) {
+        self.respond(stream, INVALID_WATCH_ID, Content::Refused(reason));
+    }
+
     /// Opens a stream.
     pub fn open(&mut self) -> StreamKey {
         StreamKey(self.streams.insert(Stream::new()))
@@ -128,7 +139,7 @@ impl Hub {
     ) {
         self.advance(view);
         match self.add_watcher(now, stream, request) {
-            Err(reason) => self.respond(stream, INVALID_WATCH_ID, Content::Refused(reason)),
+            Err(reason) => self.reject(stream, reason),
             Ok(watcher) => {
                 let Watcher {
                     id,
@@ -285,7 +296,7 @@ impl Hub {
         let entry = self.watchers.vacant_entry();
         let key = key_of(entry.key());
         let position = self.index.insert(&range, key);
-        entry.insert(Watcher {
+        let watcher = entry.insert(Watcher {
             stream,
             id,
             serial: self.serial,
@@ -297,6 +308,7 @@ impl Hub {
             quiet: true,
             options,
         });
+        open.watcher_bytes += watcher.memory_bytes();
         open.watchers.insert(id, key);
         open.latest_start = open.latest_start.max(start);
         if options.progress {
@@ -313,6 +325,7 @@ impl Hub {
     fn remove(&mut self, watcher: u32) {
         let removed = self.watchers.remove(watcher as usize);
         let open = &mut self.streams[removed.stream.0];
+        open.watcher_bytes -= removed.memory_bytes();
         open.watchers.remove(&removed.id);
         open.unsynced -= usize::from(removed.unsynced);
         if removed.options.progress {

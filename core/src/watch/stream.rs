@@ -11,6 +11,8 @@ pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, u32>,
     /// Ids of watchers that were cancelled as compacted. The client has not cancelled them yet.
     pub(super) compacted_ids: BTreeSet<i64>,
+    /// The memory of the watchers, in bytes.
+    pub(super) watcher_bytes: usize,
     /// Number of unsynced watchers.
     pub(super) unsynced: usize,
     /// Number of watchers with progress notifications.
@@ -41,6 +43,7 @@ impl Stream {
         Self {
             watchers: BTreeMap::new(),
             compacted_ids: BTreeSet::new(),
+            watcher_bytes: 0,
             unsynced: 0,
             progress_watchers: 0,
             progress_at: Duration::ZERO,

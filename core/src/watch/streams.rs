@@ -130,6 +130,16 @@ impl<S: ViewSource> WatchStreams<S> {
         self.hub.as_ref().map_or(0, |hub| hub.waiting_bytes(stream))
     }
 
+    /// See [`Hub::watcher_bytes`].
+    pub fn watcher_bytes(&self, stream: StreamKey) -> usize {
+        self.hub.as_ref().map_or(0, |hub| hub.watcher_bytes(stream))
+    }
+
+    /// See [`Hub::reject`].
+    pub fn reject(&mut self, stream: StreamKey, reason: &'static str) {
+        self.with_newest(|hub, _| hub.reject(stream, reason));
+    }
+
     /// When to call [`WatchStreams::turn`], even without new views.
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.hub.as_ref()?.poll_timeout()

@@ -43,6 +43,15 @@ pub(super) struct WatchOptions {
 }
 
 impl Watcher {
+    /// About the memory of the watcher and its entries in the indexes, in bytes. An idle one was measured with 250.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let end = match &self.range.end {
+            Some(End::Before(key)) => key.as_bytes().len(),
+            _ => 0,
+        };
+        250 + self.range.start.as_bytes().len() + end
+    }
+
     /// Whether this live event must be sent to the watcher.
     pub(super) fn matches(&self, record: &Record) -> bool {
         !self.unsynced && self.next <= record.mod_revision() && self.options.matches(record)

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Buf;
 use http::Response;
@@ -32,6 +32,7 @@ pub(crate) struct ResponseBody {
     lazy: Option<LazyMessage>,
     /// Whether the body produces messages that nothing is reserved for.
     is_stream: bool,
+    has_waited: bool,
     pause: Option<(Duration, Pin<Box<Sleep>>)>,
 }
 
@@ -57,8 +58,23 @@ impl ResponseBody {
             call,
             lazy,
             is_stream,
+            has_waited: false,
             pause: None,
         })
+    }
+
+    fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        ready!(self.poll_room(cx));
+        let is_sliced = |call: &&Arc<Call>| self.is_stream && call.kind != CallKind::KeepAlive;
+        let Some(call) = self.call.as_ref().filter(is_sliced) else {
+            return Pin::new(&mut self.body).poll_frame(cx);
+        };
+        let slice = &call.connection.time_slice;
+        ready!(slice.poll_turn(cx, &mut self.has_waited));
+        let start = Instant::now();
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        slice.spend(start.elapsed());
+        polled
     }
 
     /// Holds a stream back while the unsent responses of its connection exceed their share.
@@ -95,8 +111,7 @@ impl HttpBody for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Chunk>, Status>>> {
         let this = self.get_mut();
-        ready!(this.poll_room(cx));
-        Pin::new(&mut this.body).poll_frame(cx).map_ok(|mut frame| {
+        this.poll_body(cx).map_ok(|mut frame| {
             if let Some(trailers) = frame.trailers_mut() {
                 encode_status(trailers);
             }

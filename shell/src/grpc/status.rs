@@ -9,6 +9,8 @@ use tonic::{Code, Status};
 
 use crate::overload::Overloaded;
 
+pub(crate) const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+
 impl From<Overloaded> for Status {
     fn from(_: Overloaded) -> Self {
         from_request_error(&RequestError::TooManyRequests)
@@ -239,7 +241,7 @@ pub(crate) fn from_request_error(error: &RequestError) -> Status {
         RequestError::NotLeader { .. } => no_leader(),
         RequestError::LeaderChanged => Status::unavailable("etcdserver: leader changed"),
         // The code etcd really sends: its own table says ResourceExhausted, the wire says Unknown.
-        RequestError::TooManyRequests => Status::unknown("etcdserver: too many requests"),
+        RequestError::TooManyRequests => Status::unknown(TOO_MANY_REQUESTS),
         RequestError::TimedOut => Status::unavailable("etcdserver: request timed out"),
         RequestError::TimedOutLeaderLost => Status::unavailable(
             "etcdserver: request timed out, possibly due to previous leader failure",

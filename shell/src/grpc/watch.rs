@@ -1,6 +1,7 @@
 //! The Watch service: each call is one stream with any number of watchers.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 
 use futures_util::Stream;
@@ -19,6 +20,7 @@ use super::request_body::RequestBody;
 use super::watch_streams::WatchStream;
 use super::yielding_stream::YieldingStream;
 use super::{Context, status};
+use crate::overload::{Call, Overloaded};
 
 /// The service. It is not the generated one, because its responses are encoded before they get here.
 #[derive(Clone)]
@@ -59,6 +61,7 @@ impl StreamingService<WatchRequest> for WatchService {
 
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
         let call = WatchCall {
+            call: Call::current(),
             context: self.context.clone(),
             requests: Some(request.into_inner()),
             stream: WatchStream::open(),
@@ -72,6 +75,7 @@ impl StreamingService<WatchRequest> for WatchService {
 /// One call. One task handles its requests and its responses, so a client that takes no responses has no requests read
 /// either.
 pub(crate) struct WatchCall {
+    call: Arc<Call>,
     context: Context,
     /// `None` after the client has ended its requests. It may still take responses.
     requests: Option<Streaming<WatchRequest>>,
@@ -91,7 +95,12 @@ const REQUESTS_PER_POLL: u32 = 32;
 impl WatchCall {
     fn handle_request(&self, request: WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.stream.create(&create),
+            Some(RequestUnion::CreateRequest(create)) => {
+                match self.call.reserve_request(self.stream.watcher_bytes()) {
+                    Ok(()) => self.stream.create(&create),
+                    Err(Overloaded) => self.stream.reject(status::TOO_MANY_REQUESTS),
+                }
+            }
             Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.stream.request_progress(),
             // A request that this version does not know has no response.
@@ -217,6 +226,7 @@ mod tests {
         let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
         watch_streams::start(context.member.clone(), ViewFeed::default(), settings);
         let mut call = WatchCall {
+            call: Call::alone(),
             context,
             requests: Some(empty_requests(100)),
             stream: WatchStream::open(),

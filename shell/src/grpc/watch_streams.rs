@@ -122,6 +122,14 @@ impl WatchStream {
         });
     }
 
+    pub(crate) fn reject(&self, reason: &'static str) {
+        with_watches(|watches| watches.streams.reject(self.key, reason));
+    }
+
+    pub(crate) fn watcher_bytes(&self) -> usize {
+        with_watches(|watches| watches.streams.watcher_bytes(self.key))
+    }
+
     pub(crate) fn cancel(&self, watch_id: i64) {
         with_watches(|watches| watches.streams.cancel(self.key, watch_id));
     }

@@ -53,7 +53,7 @@ impl CallKind {
 /// An admitted call.
 pub(crate) struct Call {
     pub(crate) kind: CallKind,
-    connection: Arc<ConnectionLoad>,
+    pub(crate) connection: Arc<ConnectionLoad>,
     arrived: Instant,
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,

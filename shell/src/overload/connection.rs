@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use tokio::sync::Semaphore;
 
 use super::budget::{Budgets, LoadLimits, Share};
+use super::time_slice::TimeSlice;
 
 /// The cost of the writes of one connection that are proposed or wait to be sent, in bytes. Others wait for their turn.
 /// So the log never has a long queue from one connection, and nothing is executed for a client that does not read.
@@ -27,6 +28,7 @@ pub(crate) fn parallel_reads() -> usize {
 
 /// One connection's part of the budgets.
 pub(crate) struct ConnectionLoad {
+    pub(crate) time_slice: TimeSlice,
     pub(super) limits: LoadLimits,
     pub(super) calls: Share,
     pub(super) streams: Share,
@@ -46,6 +48,7 @@ pub(crate) struct ConnectionLoad {
 impl ConnectionLoad {
     pub(crate) fn new(budgets: &Budgets) -> Arc<Self> {
         Arc::new(Self {
+            time_slice: TimeSlice::default(),
             limits: budgets.limits,
             calls: Share::of(&budgets.calls),
             streams: Share::of(&budgets.streams),

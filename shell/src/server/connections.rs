@@ -339,8 +339,12 @@ async fn serve(
             ended = connection.as_mut() => ended,
             () = stopped(&mut stopping) => {
                 connection.as_mut().graceful_shutdown();
-                connection.await
+                tokio::select! {
+                    ended = connection => ended,
+                    never = load.time_slice.renew() => match never {},
+                }
             }
+            never = load.time_slice.renew() => match never {},
             () = load.stalled() => {
                 tracing::warn!("closing a connection whose client does not read its responses");
                 Ok(())

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
-use metastore_proto::etcdserverpb::WatchCreateRequest;
+use futures_util::{StreamExt, future::join_all, stream};
+use metastore_proto::etcdserverpb::{
+    WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
+};
 use metastore_test_support::cluster::{Cluster, status_text};
 use metastore_test_support::watch_stream::create;
 
@@ -232,6 +234,35 @@ fn streams_have_a_limit_of_their_own() {
     client.start(&put_and_get()[0]);
     client.run_until(|it| it.open_calls() <= 5);
     assert_eq!((client.rejected, client.served.len()), (15, 1));
+}
+
+#[test]
+fn watchers_beyond_the_share_are_rejected_until_others_are_cancelled() {
+    let server = server(&["--max-open-streams=10"], 0);
+    let watch = create(WatchCreateRequest {
+        key: vec![b'k'; 10_000],
+        ..WatchCreateRequest::default()
+    });
+    let cancel = WatchRequest {
+        request_union: Some(RequestUnion::CancelRequest(Default::default())),
+    };
+    let requests = [vec![watch.clone(); 9], vec![cancel, watch]].concat();
+    single_threaded_runtime().block_on(async {
+        let stream = server
+            .connect()
+            .await
+            .watch
+            .watch(stream::iter(requests))
+            .await;
+        let responses = stream.expect("a stream").into_inner().take(11);
+        let reasons: Vec<_> = responses
+            .map(|it| it.expect("a response").cancel_reason)
+            .collect()
+            .await;
+        let mut expected = [""; 11];
+        expected[8] = "etcdserver: too many requests";
+        assert_eq!(reasons, expected);
+    });
 }
 
 #[test]
