@@ -11,7 +11,7 @@ use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchRequest};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::codec::{Codec, EnabledCompressionEncodings, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, EnabledCompressionEncodings, EncodeBuf, Encoder};
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -182,7 +182,8 @@ impl Codec for WatchCodec {
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstCodec::<WatchRequest, WatchRequest>::default().decoder()
+        // Requests are short, and every open stream keeps this buffer.
+        ProstCodec::<WatchRequest, WatchRequest>::raw_decoder(BufferSettings::new(512, 0))
     }
 }
 

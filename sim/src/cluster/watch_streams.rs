@@ -164,7 +164,7 @@ fn settings(fragment_bytes: usize, failpoints: Failpoints) -> HubConfig {
         progress_interval: PROGRESS_INTERVAL,
         fragment_bytes,
         stream_bytes_max: STREAM_BYTES_MAX,
-        hub_bytes_max: usize::MAX,
+        hub_bytes_max: 2 * STREAM_BYTES_MAX,
         changes_per_step: 16,
         events_per_revision_max: 12,
         failpoints,
