@@ -53,7 +53,7 @@ pub enum Failpoint {
     NewestAsPrevious,
     /// An unsynced watcher never gets the previous value of a key.
     OmitsPrevious,
-    /// The waiter of a stream is not woken forevery seventh revision.
+    /// The waiter of a stream is not woken for every seventh revision.
     LosesWakeUps,
     /// A leader without a quorum acts as if it had one.
     LeadsWithoutQuorum,

@@ -182,7 +182,7 @@ impl State {
                 let response = self
                     .kv
                     .txn_with_limit(txn, changes, &mut work, with_response);
-                // The changes are added forevery command, so do not count them twice.
+                // The changes are added for every command, so do not count them twice.
                 self.work += work
                     .done()
                     .saturating_sub(Work::WRITE * changes.len() as u64);

@@ -38,7 +38,7 @@ impl Histogram {
             (0.0..=1.0).contains(&quantile),
             "a quantile is a share of the whole"
         );
-        // For 0 the library returns the lower end of a bucket, foreverything above it the upper end.
+        // For 0 the library returns the lower end of a bucket, for everything above it the upper end.
         let ns = self.ns.value_at_quantile(quantile.max(f64::MIN_POSITIVE));
         Duration::from_nanos(ns.min(self.max_ns))
     }

@@ -63,7 +63,7 @@ pub enum LeaseError {
     NotFound,
     /// The id is in use.
     Exists,
-    /// The time to live exceeds [`TTL_SECONDS_MAX`].
+    /// The time to live exceeds [`crate::api::lease::TTL_SECONDS_MAX`].
     TtlTooLarge,
 }
 

@@ -130,8 +130,8 @@ impl CheckQuorum {
             return false;
         };
         let timeouts = (cx.now - since).as_nanos() / cx.config.election_timeout.as_nanos();
-        let failpoints = cx.config.failpoints().is(Failpoint::LeadsWithoutQuorum);
-        SILENT.contains(&(timeouts % PERIOD)) && !failpoints
+        let is_injected = cx.config.failpoints().is(Failpoint::LeadsWithoutQuorum);
+        SILENT.contains(&(timeouts % PERIOD)) && !is_injected
     }
 
     /// A new leader sends no heartbeat at once: the first entry of its term makes it known.

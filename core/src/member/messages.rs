@@ -27,12 +27,12 @@ impl Member {
         if from == self.cx.id || self.uses_up_terms(&message) || message.has_gaps() {
             return;
         }
-        let failpoints = self
+        let is_injected = self
             .cx
             .config
             .failpoints()
             .is(Failpoint::TrustsOneRemovalNotice);
-        if failpoints && message.kind() == MessageKind::RemovalNotice {
+        if is_injected && message.kind() == MessageKind::RemovalNotice {
             return self.stop(Output::Removed);
         }
         let PeerMessage { call, body } = message;

@@ -149,7 +149,7 @@ impl History {
         })
     }
 
-    /// Removes records that a compaction at `compact` does not keep. Background compaction calls this forevery change
+    /// Removes records that a compaction at `compact` does not keep. Background compaction calls this for every change
     /// of the key, with the revision of the change in `passing`.
     ///
     /// Only the last change at or below the compact revision removes everything. Each earlier one removes at most one

@@ -33,7 +33,7 @@ pub struct LockKey {
 pub enum QueuePosition {
     /// It is the oldest lock key and owns the name.
     Owner,
-    /// It waits. The next older lock key has this key.
+    /// It waits. This is the next older lock key.
     WaitingFor(Vec<u8>),
     /// Its key was deleted, by a client or because its lease ended.
     Lost,

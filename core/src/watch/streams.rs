@@ -183,8 +183,8 @@ impl<S: ViewSource> WatchStreams<S> {
             _ => &published,
         };
         let result = act(hub, newest);
-        let failpoints = self.settings.failpoints().is(Failpoint::LosesWakeUps);
-        let loses = failpoints && newest.view.revision() % 7 == 0;
+        let is_injected = self.settings.failpoints().is(Failpoint::LosesWakeUps);
+        let loses = is_injected && newest.view.revision() % 7 == 0;
         // This call has taken the views for all streams of the thread, so it must wake the other streams.
         for ready in hub.take_ready() {
             let waker = self.wakers[ready.index()].take();

@@ -343,7 +343,7 @@ fn peer_tls(settings: &FlagValues) -> TlsConfig {
 fn overload(settings: &FlagValues) -> OverloadConfig {
     let limit = |name| Some(settings.unsigned(name)).filter(|it| *it > 0);
     OverloadConfig {
-        connection_streams: settings.unsigned_32("max-concurrent-streams"),
+        connection_streams: unless_zero(settings.unsigned_32("max-concurrent-streams"), u32::MAX),
         calls: limit("max-inflight-calls"),
         streams: limit("max-open-streams"),
         request_bytes: limit("max-inflight-request-bytes"),

@@ -163,7 +163,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("backend-batch-limit", COUNT, "0", Inert, "Most operations before etcd's storage commits a batch."),
         flag("max-txn-ops", COUNT_32, "128", Supported, "Most operations in one transaction."),
         flag("max-request-bytes", COUNT_32, "1572864", Supported, "Largest request in bytes."),
-        flag("max-concurrent-streams", COUNT_32, "10000", Supported, "Most streams of one client connection."),
+        flag("max-concurrent-streams", COUNT_32, "10000", Supported, "Most streams of one client connection; 0 is no limit."),
         flag("max-inflight-calls", COUNT_32, "0", Supported, "Most unary calls of all clients; 0 is 8192, or less by memory. Not in etcd."),
         flag("max-open-streams", COUNT_32, "0", Supported, "Most streams and lock waits of all clients; 0 is 32768, or less by memory. Not in etcd."),
         flag("max-inflight-request-bytes", COUNT, "0", Supported, "Memory for requests in progress; 0 is 256 MiB, or less by memory. Not in etcd."),

@@ -43,7 +43,7 @@ pub(super) struct LastSegment {
     pub(super) last_index: Option<u64>,
     /// The least length that the file durably has.
     pub(super) file_bytes: u64,
-    /// Where the last batch begins, and its bytes, followed by zeros foreverything that was cut off.
+    /// Where the last batch begins, and its bytes, followed by zeros for everything that was cut off.
     pub(super) tail_offset: u64,
     pub(super) tail: Vec<u8>,
     /// Where the next batch goes, and its sequence.

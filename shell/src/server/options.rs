@@ -154,7 +154,7 @@ fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
         streams: size(or(set.streams, 32_768).max(2)),
         // One connection gets half, and the largest request has to fit when it is decoded.
         request_bytes: size(or(set.request_bytes, 256 << 20).max(4 * message_max)),
-        response_bytes: size(or(set.response_bytes, 256 << 20)),
+        response_bytes: size(or(set.response_bytes, 256 << 20).max(512 << 10)),
         request_timeout: request_timeout(config),
     }
 }
@@ -206,6 +206,21 @@ mod tests {
             known_members: Arc::new([]),
         };
         member_settings(config, &bootstrap)
+    }
+
+    #[test]
+    fn no_limit_is_so_low_that_nothing_is_served() {
+        let config = config_of(
+            "--max-concurrent-streams=0 --max-inflight-calls=1 --max-open-streams=1 \
+             --max-inflight-request-bytes=1 --max-inflight-response-bytes=1",
+        );
+        assert_eq!(config.overload.connection_streams, u32::MAX);
+        let limits = load_limits(&config, MemoryBudget::unlimited());
+        assert_eq!((limits.calls, limits.streams), (2, 2));
+        assert_eq!(
+            (limits.request_bytes, limits.response_bytes),
+            (8 << 20, 512 << 10)
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A proxy forevery link between two members. It can cut, delay or throttle each direction.
+//! A proxy for every link between two members. It can cut, delay or throttle each direction.
 //!
 //! Members advertise the addresses of these proxies. The kernel's socket table tells which member opened a
 //! connection.

@@ -13,7 +13,7 @@ use crate::load::{balance, put};
 /// The acknowledged writes of all rounds.
 #[derive(Default)]
 pub(crate) struct AcknowledgedWrites {
-    /// By key, forevery key that was ever written.
+    /// By key, for every key that was ever written.
     keys: BTreeMap<Vec<u8>, Known>,
     /// Every acknowledged put by its revision, to read old revisions.
     puts: BTreeMap<i64, Write>,

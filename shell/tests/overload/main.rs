@@ -1,4 +1,4 @@
-//! Clients that send without end, ask foreverything or read nothing, beside one that behaves.
+//! Clients that send without end, ask for everything or read nothing, beside one that behaves.
 
 #![forbid(unsafe_code)]
 

@@ -202,7 +202,7 @@ fn check_not_early(
     ))
 }
 
-/// A response that says that a lease does not exist must be true forevery grant that was acknowledged before the
+/// A response that says that a lease does not exist must be true for every grant that was acknowledged before the
 /// request.
 fn check_gone(
     histories: &BTreeMap<i64, LeaseHistory<'_>>,

@@ -1,4 +1,4 @@
-//! The guarantees of etcd's watch API, forevery watcher on every member.
+//! The guarantees of etcd's watch API, for every watcher on every member.
 
 use std::time::Duration;
 

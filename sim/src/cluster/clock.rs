@@ -82,9 +82,12 @@ mod tests {
             let clock = Clock::draw(&mut rng, 100_000);
             let world = Duration::from_nanos(rng.between(0, 1 << 40));
             let timeout = clock.at(world) + Duration::from_nanos(rng.between(0, 1 << 33));
-            let rings = clock.when(timeout);
-            assert!(clock.at(rings) >= timeout && rings >= world, "{clock:?}");
-            let early = rings.saturating_sub(Duration::from_nanos(2));
+            let fires_at = clock.when(timeout);
+            assert!(
+                clock.at(fires_at) >= timeout && fires_at >= world,
+                "{clock:?}"
+            );
+            let early = fires_at.saturating_sub(Duration::from_nanos(2));
             assert!(clock.at(early) < timeout || early < world, "{clock:?}");
         }
     }
@@ -100,11 +103,11 @@ mod tests {
         clock.resume(second(15));
         assert_eq!(clock.at(second(15)), before);
         let timeout = before + Duration::from_millis(500);
-        let rings = clock.when(timeout);
+        let fires_at = clock.when(timeout);
         assert!(
-            clock.at(rings) >= timeout && rings > second(15),
+            clock.at(fires_at) >= timeout && fires_at > second(15),
             "{clock:?}"
         );
-        assert!(rings < second(16), "{clock:?}");
+        assert!(fires_at < second(16), "{clock:?}");
     }
 }

@@ -468,7 +468,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::InjectedFault;
-    use crate::runner::child::NO_VERDICT;
+    use crate::runner::child::NO_RESULT;
 
     #[test]
     fn every_injected_fault_is_found_by_its_name() {
@@ -496,7 +496,7 @@ mod tests {
         for mutant in InjectedFault::ALL {
             assert!(!mutant.checkers.is_empty(), "{}", mutant.name);
             // An assertion is no checker, and a run without a result proves nothing.
-            let by_nobody = ["invariant", NO_VERDICT];
+            let by_nobody = ["invariant", NO_RESULT];
             assert!(by_nobody.iter().all(|it| !mutant.checkers.contains(it)));
         }
         let checkers: BTreeSet<&str> = InjectedFault::ALL

@@ -230,8 +230,8 @@ impl Cluster {
             }
             Event::Step(id) => self.step(id),
             Event::Timeout(id) => {
-                let rings = |node: &Node| node.timeout.is_some_and(|at| at <= time);
-                if self.nodes.get(&id).is_some_and(rings) {
+                let is_due = |node: &Node| node.timeout.is_some_and(|at| at <= time);
+                if self.nodes.get(&id).is_some_and(is_due) {
                     self.arrive(id, Call::Tick);
                 }
             }

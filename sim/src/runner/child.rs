@@ -29,7 +29,7 @@ pub(crate) fn checker_of(report: &str) -> Option<&str> {
     match report.lines().find(|line| verdict(line)) {
         Some(line) if line.starts_with("ok ") => None,
         Some(line) => line.split_whitespace().nth(1),
-        None => Some(NO_VERDICT),
+        None => Some(NO_RESULT),
     }
 }
 
@@ -54,7 +54,7 @@ fn end(mut command: Command, timeout: Duration) -> io::Result<Ran> {
     let errors = errors_read.join().unwrap_or_default();
     let disagrees = match checker_of(&text) {
         None => !status.success(),
-        Some(checker) => checker == NO_VERDICT || status.success(),
+        Some(checker) => checker == NO_RESULT || status.success(),
     };
     let text = match late || disagrees {
         false => text,
@@ -63,7 +63,7 @@ fn end(mut command: Command, timeout: Duration) -> io::Result<Ran> {
                 true => format!(" without an end within {}s,", timeout.as_secs()),
                 false => String::new(),
             };
-            format!("FAILED {NO_VERDICT}{late} it ended with {status}\n{text}")
+            format!("FAILED {NO_RESULT}{late} it ended with {status}\n{text}")
         }
     };
     Ok(Ran {
@@ -88,7 +88,7 @@ fn timeout(words: &[String]) -> Duration {
 }
 
 /// The name that stands for the checker of a run without a result.
-pub(crate) const NO_VERDICT: &str = "no-result";
+pub(crate) const NO_RESULT: &str = "no-result";
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// For each hour of virtual time.
 const TIMEOUT_PER_HOUR: Duration = Duration::from_secs(300);
@@ -119,14 +119,14 @@ mod tests {
             "echo world",
             "exit 1",
         ] {
-            assert_eq!(check(wrong).as_deref(), Some(NO_VERDICT), "{wrong}");
+            assert_eq!(check(wrong).as_deref(), Some(NO_RESULT), "{wrong}");
         }
     }
 
     #[test]
     fn a_run_that_does_not_end_is_killed_and_fails() {
         let ran = shell("echo ok seed=1; exec sleep 60", Duration::from_millis(200));
-        assert_eq!(checker_of(&ran.text), Some(NO_VERDICT));
+        assert_eq!(checker_of(&ran.text), Some(NO_RESULT));
         assert!(ran.text.contains("without an end"), "{}", ran.text);
         assert!(!ran.status.success());
     }
@@ -146,6 +146,6 @@ mod tests {
         let verdict = "FAILED durable seed=1 t=2s";
         assert_eq!(checker_of(&format!("world\n{verdict}\n")), Some("durable"));
         assert_eq!(checker_of("world\nok seed=1"), None);
-        assert_eq!(checker_of("world\n"), Some(NO_VERDICT));
+        assert_eq!(checker_of("world\n"), Some(NO_RESULT));
     }
 }

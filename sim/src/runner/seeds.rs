@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::faults::injected::{InjectedFault, Mutant};
-use crate::runner::child::{self, NO_VERDICT, Ran, checker_of};
+use crate::runner::child::{self, NO_RESULT, Ran, checker_of};
 use crate::runner::sometimes::{COVERED, Situation, Tally, without_counts};
 use crate::runner::world::Options;
 use crate::scenarios::{self, Scenario};
@@ -162,7 +162,7 @@ fn seeds_needed(mutant: &Mutant, checker: &str) -> io::Result<Option<u64>> {
         words
     };
     let (name, seeds) = (mutant.name, mutant.seeds);
-    let ends = |text: &str| checker_of(text).is_some_and(|by| by == checker || by == NO_VERDICT);
+    let ends = |text: &str| checker_of(text).is_some_and(|by| by == checker || by == NO_RESULT);
     let swarm = SeedRuns::run(1, Limit::Seeds(seeds), &words, &ends, false)?;
     let others: Vec<String> = swarm
         .objections

@@ -11,6 +11,7 @@ mod lengths;
 mod names;
 mod safety;
 mod source;
+mod test_filters;
 mod tree;
 mod words;
 
@@ -63,6 +64,11 @@ fn the_tree_that_is_looked_at_is_the_whole_project() {
     }
     assert!(tree.rust().count() > 40, "too few files of Rust are seen");
     assert_eq!(tree.paths().find(|path| path.contains("target/")), None);
+}
+
+#[test]
+fn the_commands_of_documents_find_their_tests() {
+    expect_none(&test_filters::findings(&Tree::read()));
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl Decoder {
         }
     }
 
-    /// Decodes a complete header block. Calls `field(name, value)` forevery field, in order.
+    /// Decodes a complete header block. Calls `field(name, value)` for every field, in order.
     pub(crate) fn decode(
         &mut self,
         mut block: &[u8],

@@ -10,7 +10,7 @@ use crate::api::key::KeyRange;
 use crate::mvcc::work::Work;
 use crate::mvcc::{Record, View};
 
-/// Whether the condition is true forevery existing key in its range. If there is none, all numbers compare as 0.
+/// Whether the condition is true for every existing key in its range. If there is none, all numbers compare as 0.
 ///
 /// # Errors
 /// If the total cost exceeds the limit.

@@ -47,7 +47,7 @@ fn all_keys() -> RangeRequest {
     }
 }
 
-/// True forevery existing key.
+/// True for every existing key.
 fn all_are_old() -> Compare {
     Compare {
         key: b"k".to_vec(),

@@ -118,7 +118,7 @@ fn rejected(reason: &str) -> WatchResponse {
     }
 }
 
-/// Revisions 2 to 6 over the keys a, b and c; the watcher is created at 4 and asks foreverything.
+/// Revisions 2 to 6 over the keys a, b and c; the watcher is created at 4 and asks for everything.
 fn good() -> Run {
     let history = history_of([
         vec![put("a", "1")],
