@@ -23,13 +23,13 @@ fn a_shrunk_injected_fault_is_smaller_and_still_fails() {
     let checker = verdict.and_then(|line| line.split_whitespace().nth(1));
     let checker = checker.unwrap_or_else(|| panic!("no verdict: {report}"));
 
-    let limits = report.lines().find_map(|line| line.split_once("weight "));
-    let (_, limits) = limits.unwrap_or_else(|| panic!("no limits: {report}"));
-    let numbers: Vec<u64> = limits
+    let sizes = report.lines().find_map(|line| line.split_once("weight "));
+    let (_, sizes) = sizes.unwrap_or_else(|| panic!("no sizes: {report}"));
+    let numbers: Vec<u64> = sizes
         .split(|it: char| !it.is_ascii_digit())
         .filter_map(|word| word.parse().ok())
         .collect();
-    assert!(numbers[0] * 2 < numbers[1], "{limits}");
+    assert!(numbers[0] * 2 < numbers[1], "{sizes}");
     assert!(report.contains("        shape: |world| {"));
 
     let replay = report

@@ -110,12 +110,12 @@ mod tests {
             checker_of(&ran.text).map(str::to_owned)
         };
         assert_eq!(check("echo ok seed=1"), None);
-        let failed = check("echo world; echo FAILED sum seed=1; exit 1");
+        let failed = check("echo world; echo FAILED bank seed=1; exit 1");
         assert_eq!(failed.as_deref(), Some("bank"));
         for wrong in [
             "echo ok seed=1; exit 3",
             "echo ok seed=1; kill -ABRT $$",
-            "echo FAILED sum seed=1",
+            "echo FAILED bank seed=1",
             "echo world",
             "exit 1",
         ] {

@@ -192,7 +192,9 @@ fn truncated_lost_and_swapped_files_are_refused_by_name() {
             disk.crash();
         }
         let what = disk.lose_files(&mut Rng::new(seed, "files"));
-        how.extend(["goes", "change names", "is cut"].map(|it| what.contains(it).then_some(it)));
+        how.extend(
+            ["is lost", "are swapped", "is truncated"].map(|it| what.contains(it).then_some(it)),
+        );
         let damage = disk.remaining_damage().expect("it stays");
         let refused = disk.read_log().expect_err(&what);
         assert!(
