@@ -15,6 +15,14 @@ const ROOTS: [&str; 6] = [
 ];
 /// What members say to each other, which is no part of the API.
 const PEER: &str = "peer.proto";
+/// Messages with a password, its hash or a token. `lib.rs` has their `Debug`.
+const WITH_SECRETS: [&str; 5] = [
+    ".authpb.User",
+    ".etcdserverpb.AuthenticateRequest",
+    ".etcdserverpb.AuthenticateResponse",
+    ".etcdserverpb.AuthUserAddRequest",
+    ".etcdserverpb.AuthUserChangePasswordRequest",
+];
 const PROTO_DIR: &str = "proto";
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -35,6 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             .btree_map(".")
             // A message is read where it arrived, and nothing of it is kept.
             .bytes(".metastore.peer.v1.MessageBatch")
+            .skip_debug(WITH_SECRETS)
             .compile_fds(descriptors)?;
     }
 

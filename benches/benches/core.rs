@@ -13,10 +13,16 @@ use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput};
+use metastore_core::api::auth::{AuthChange, Caller, Credential, UserPassword};
+use metastore_core::api::key::KeyRange;
+use metastore_core::auth::{Access, AuthStore, ROOT};
+use metastore_core::mvcc::leases::Leases;
 use metastore_core::mvcc::{Changes, CompactionProgress, Store};
 use metastore_core::storage::snapshot::{Decoder, Encoder};
+use metastore_proto::authpb::Permission;
 use metastore_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::request_op::Request;
+use metastore_proto::etcdserverpb::{AuthRoleGrantPermissionRequest, AuthUserGrantRoleRequest};
 use metastore_proto::etcdserverpb::{
     CompactionRequest, Compare, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
@@ -320,6 +326,62 @@ fn memory(order: KeyOrder) {
     assert_eq!(copy.revision(), store.revision());
 }
 
+/// The whole check of a read, for a user with 100 roles of 100 prefixes each. The keys jump over all of them.
+fn rights(criterion: &mut Criterion) {
+    let mut store = AuthStore::default();
+    let mut apply = |change| store.apply(&change).expect("a valid change");
+    let give = |user: &str, role| {
+        AuthChange::UserGrantRole(AuthUserGrantRoleRequest {
+            user: user.into(),
+            role,
+        })
+    };
+    let key = |number: usize, end| {
+        format!("/teams/{:02}/app-{:02}{end}", number / 100, number % 100).into_bytes()
+    };
+    for name in [ROOT, "alice"] {
+        apply(AuthChange::UserAdd(UserPassword {
+            name: name.into(),
+            hash: None,
+        }));
+    }
+    apply(give(ROOT, ROOT.into()));
+    apply(AuthChange::SetEnabled(true));
+    for role in 0..100 {
+        apply(AuthChange::RoleAdd(role.to_string()));
+        for number in role * 100..(role + 1) * 100 {
+            let perm = Some(Permission {
+                perm_type: 0,
+                key: key(number, "/"),
+                range_end: key(number, "0"),
+            });
+            apply(AuthChange::RoleGrantPermission(
+                AuthRoleGrantPermissionRequest {
+                    name: role.to_string(),
+                    perm,
+                },
+            ));
+        }
+        apply(give("alice", role.to_string()));
+    }
+    let (caller, leases) = (
+        Caller::User("alice".into(), Credential::Login(store.revision())),
+        Leases::default(),
+    );
+    let keys: Vec<_> = (0..10_000)
+        .map(|it| key(it * 7919 % 10_000, "/config"))
+        .collect();
+    let mut keys = keys.iter().cycle();
+    criterion.bench_function("rights/100x100", |bencher| {
+        bencher.iter(|| {
+            let read = Access::Read(KeyRange::One(keys.next().expect("no end")));
+            store
+                .authorize(std::hint::black_box(&caller), read, &leases)
+                .expect("it is granted");
+        });
+    });
+}
+
 fn main() {
     let words: Vec<String> = std::env::args().collect();
     match words.iter().position(|word| word == "memory") {
@@ -332,6 +394,7 @@ fn main() {
             puts(&mut criterion);
             reads(&mut criterion);
             txns(&mut criterion);
+            rights(&mut criterion);
             compactions(&mut criterion);
             snapshots(&mut criterion);
             criterion.final_summary();

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::client::request::{PreparedRequest, RangeOptions};
+use crate::client::security::Security;
 use crate::client::session::Target;
 use crate::workloads::driver::Plan;
 use crate::workloads::kv::{KeySpace, RequestKind, Workload};
@@ -19,6 +20,8 @@ pub(crate) mod streams;
 #[derive(Parser)]
 #[command(version)]
 pub(crate) struct Arguments {
+    #[command(flatten)]
+    pub(crate) security: Security,
     #[command(subcommand)]
     pub(crate) command: Command,
 }

@@ -5,6 +5,7 @@ pub(crate) mod fake_server;
 pub(crate) mod http2;
 pub(crate) mod pool;
 pub(crate) mod request;
+pub(crate) mod security;
 pub(crate) mod session;
 pub(crate) mod status;
 pub(crate) mod unary;

@@ -22,7 +22,8 @@ use crate::workloads::driver;
 use crate::workloads::kv::Workload;
 
 fn main() -> ExitCode {
-    match perform(Arguments::parse().command) {
+    let Arguments { security, command } = Arguments::parse();
+    match security.install().and_then(|()| perform(command)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

@@ -61,6 +61,10 @@ pub enum Failpoint {
     ShowsPartialDeletes,
     /// The quota still counts what background compaction has freed.
     CountsCompactedBytes,
+    /// Rights are checked only when a write arrives, and not when it is applied.
+    SkipsAuthAtApply,
+    /// A watcher goes on after its user has lost the right.
+    KeepsDeniedWatchers,
 }
 
 /// The faults that are injected into one member or watch hub. Always none in a release build.

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`api`] | requests, responses, errors, keys |
 //! | [`mvcc`] | the multi-version store: keys, leases attached to them, transactions |
+//! | [`auth`] | users, roles, and what each request needs |
 //! | [`storage`] | write-ahead log and snapshot as bytes |
 //! | [`state`] | the replicated state: a function of the log |
 //! | [`config`] | the configuration of a member |
@@ -22,6 +23,7 @@
 compile_error!("injected faults are for simulations; no release build has them");
 
 pub mod api;
+pub mod auth;
 pub mod config;
 pub mod failpoint;
 pub mod member;

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use sha1::{Digest as _, Sha1};
 
+use crate::api::auth::AuthRequest;
 use crate::api::command::{Command, MemberAttributes, Request};
-use crate::api::error::{ApplyError, MembershipError};
+use crate::api::error::{ApplyError, AuthError, MembershipError};
 use crate::api::lease::LeaseTerms;
 use crate::api::response::CommandResponse;
+use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
 use crate::mvcc::work::Work;
 use crate::mvcc::{Changes, CompactionProgress, NEVER_COMPACTED, Store, View};
@@ -26,9 +28,13 @@ pub mod quota;
 pub use digest::Digest;
 pub(crate) use large_delete::LargeDelete;
 
+/// A change of a role may merge thousands of permissions, so it counts like a large transaction.
+const AUTH_CHANGE_WORK: u64 = 1000 * Work::WRITE;
+
 /// The replicated state of a cluster at one log index.
 pub struct State {
     kv: Store,
+    auth: Arc<AuthStore>,
     members: BTreeMap<u64, MemberAttributes>,
     /// The ids of all removed members. Shared with the views.
     removed: Arc<BTreeSet<u64>>,
@@ -48,6 +54,8 @@ pub struct StateView {
     pub bytes_in_use: u64,
     /// The leases with their keys.
     pub leases: Leases,
+    /// The users and roles.
+    pub auth: Arc<AuthStore>,
     /// The published attributes of the members, by member id.
     pub members: BTreeMap<u64, MemberAttributes>,
     /// The ids of all removed members.
@@ -62,6 +70,8 @@ pub struct StateMetadata<'a> {
     pub members: Vec<MemberAttributes>,
     /// The leases without their keys.
     pub leases: &'a [LeaseTerms],
+    /// The users and roles.
+    pub auth: AuthStore,
     /// The ids of all removed members.
     pub removed: Vec<u64>,
     /// The checksum of the effects of all entries so far.
@@ -79,6 +89,7 @@ impl State {
     pub fn new() -> Self {
         Self {
             kv: Store::new(),
+            auth: Arc::default(),
             members: BTreeMap::new(),
             removed: Arc::default(),
             digest: Digest::default(),
@@ -100,6 +111,7 @@ impl State {
         let members = rest.members.into_iter().map(|m| (m.member_id, m));
         Ok(Self {
             kv,
+            auth: Arc::new(rest.auth),
             members: members.collect(),
             removed: Arc::new(rest.removed.into_iter().collect()),
             digest: rest.digest,
@@ -114,6 +126,7 @@ impl State {
         kv.leases = view.leases.clone();
         Self {
             kv,
+            auth: Arc::clone(&view.auth),
             members: view.members.clone(),
             removed: Arc::clone(&view.removed),
             digest: view.digest,
@@ -172,6 +185,7 @@ impl State {
         changes: &mut Changes,
         with_response: bool,
     ) -> Result<CommandResponse, ApplyError> {
+        self.authorize(command)?;
         match command.request() {
             Request::Put(put) => Ok(CommandResponse::Put(self.kv.put(put, changes)?)),
             Request::DeleteRange(delete) => Ok(CommandResponse::DeleteRange(
@@ -221,7 +235,31 @@ impl State {
                 self.kv.record_remaining(times);
                 Ok(CommandResponse::LeaseRemainingRecorded)
             }
+            Request::Auth(request) => Ok(self.change_auth(request)?),
+            Request::Login(_) => Ok(CommandResponse::LoggedIn { index }),
         }
+    }
+
+    /// The rights may have changed since the request arrived. Those at its index decide.
+    fn authorize(&self, command: &Command) -> Result<(), AuthError> {
+        self.auth.authorize(
+            command.caller(),
+            Access::Execute(command.request()),
+            self.kv.leases(),
+        )
+    }
+
+    fn change_auth(&mut self, request: &AuthRequest) -> Result<CommandResponse, AuthError> {
+        let change = request
+            .change
+            .as_ref()
+            .ok_or(AuthError::InvalidManagement)?;
+        Arc::make_mut(&mut self.auth).apply(change)?;
+        self.work += AUTH_CHANGE_WORK;
+        Ok(CommandResponse::AuthChanged {
+            auth_revision: self.auth.revision(),
+            revision: self.kv.revision(),
+        })
     }
 
     /// Skips an entry without a command, such as a blank or membership entry.
@@ -285,6 +323,7 @@ impl State {
             kv: self.kv.view(),
             bytes_in_use: self.kv.bytes_in_use(),
             leases: self.kv.leases().clone(),
+            auth: Arc::clone(&self.auth),
             members: self.members.clone(),
             removed: Arc::clone(&self.removed),
             digest: self.digest,
@@ -300,6 +339,12 @@ impl State {
         for terms in self.kv.leases().terms() {
             bytes.extend(prost::Message::encode_length_delimited_to_vec(&terms));
         }
+        bytes.extend(
+            self.auth
+                .encode()
+                .iter()
+                .flat_map(prost::Message::encode_to_vec),
+        );
         bytes.extend(self.removed.iter().flat_map(|id| id.to_le_bytes()));
         bytes.extend(self.digest.value().to_le_bytes());
         let digest = Sha1::digest(&bytes);

@@ -21,6 +21,7 @@ pub use hub::{Hub, Next, StreamKey};
 pub use response::{Content, Events, Response};
 pub use streams::{StreamsEnded, ViewSource, WatchStreams};
 pub use view_queue::ViewQueue;
+pub use watcher::requested_range;
 
 #[cfg(test)]
 mod tests;

@@ -96,7 +96,9 @@ fn admitted(command: &Command) -> bool {
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)
         | Request::LeaseExpire(_)
-        | Request::LeaseRemaining(_) => true,
+        | Request::LeaseRemaining(_)
+        | Request::Auth(_)
+        | Request::Login(_) => true,
     }
 }
 

@@ -55,3 +55,22 @@ pub mod peer {
 /// An encoded `google.protobuf.FileDescriptorSet` of every package of the API, imports before their
 /// users, without source positions. It holds the exact field names that JSON needs.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Prints only the name of a message, because it holds a secret.
+macro_rules! debug_without_fields {
+    ($($package:ident::$message:ident),*) => {$(
+        impl std::fmt::Debug for $package::$message {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.debug_struct(stringify!($message)).finish_non_exhaustive()
+            }
+        }
+    )*};
+}
+
+debug_without_fields!(
+    authpb::User,
+    etcdserverpb::AuthenticateRequest,
+    etcdserverpb::AuthenticateResponse,
+    etcdserverpb::AuthUserAddRequest,
+    etcdserverpb::AuthUserChangePasswordRequest
+);

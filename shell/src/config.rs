@@ -12,6 +12,7 @@ mod error;
 mod feature_gates;
 pub mod flag_table;
 mod help;
+mod security;
 mod support;
 mod url;
 mod value;
@@ -30,6 +31,7 @@ pub use error::{ConfigError, Setting, SettingOrigin};
 pub use feature_gates::{FEATURES, FeatureGates};
 pub use help::{ETCD_VERSION, usage, version_text};
 pub use metastore_core::config::AutoCompaction;
+pub use security::Side;
 pub use url::{Endpoint, Scheme, Url, UrlError};
 
 /// The result of reading the configuration.

@@ -6,7 +6,7 @@
 pub mod checkpoint_file;
 pub(crate) mod checkpoint_thread;
 pub mod data_dir;
-mod directories;
+pub(crate) mod directories;
 pub mod files;
 pub mod log_stats;
 pub mod log_thread;

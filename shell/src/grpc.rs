@@ -3,6 +3,7 @@
 
 mod admission;
 mod auth;
+mod authorization;
 mod blocking_read;
 mod cluster;
 mod concurrency;
@@ -16,6 +17,7 @@ mod large_response;
 mod lease;
 mod lock;
 mod maintenance;
+pub mod methods;
 mod quota;
 mod range_chunks;
 mod request_body;
@@ -42,9 +44,9 @@ use metastore_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use metastore_proto::health::health_server::HealthServer;
 use metastore_proto::v3electionpb::election_server::ElectionServer;
 use metastore_proto::v3lockpb::lock_server::LockServer;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::{Code, Status};
 use tower_service::Service;
 
 pub(crate) use context::{Context, HeaderIds, RequestLimits};
@@ -52,6 +54,7 @@ pub(crate) use key_cleanup::KeyCleanup;
 pub(crate) use response_body::ResponseBody;
 
 use self::request_body::RequestBody;
+use crate::auth::ConnectionAuth;
 use crate::overload::{Call, CallKind, ConnectionLoad, Overloaded};
 
 /// Calls whose response goes on for as long as the client likes.
@@ -109,16 +112,7 @@ pub(crate) fn admit_call<B>(
     /// The memory of a header beside its text, in bytes.
     const HEADER_OVERHEAD_BYTES: usize = 128;
     let (uri, headers) = (request.uri(), request.headers());
-    let kind = match uri.path() {
-        "/etcdserverpb.Watch/Watch" => CallKind::Watch,
-        "/etcdserverpb.Lease/LeaseKeepAlive" => CallKind::KeepAlive,
-        "/etcdserverpb.KV/RangeStream"
-        | "/v3lockpb.Lock/Lock"
-        | "/v3electionpb.Election/Campaign"
-        | "/v3electionpb.Election/Observe"
-        | "/grpc.health.v1.Health/Watch" => CallKind::LongLived,
-        _ => CallKind::Unary,
-    };
+    let kind = methods::find(uri.path()).map_or(CallKind::Unary, |method| method.kind);
     let fields = headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
@@ -172,43 +166,46 @@ impl Services {
     pub(crate) async fn call(
         &self,
         call: &Arc<Call>,
+        connection: &ConnectionAuth,
         request: Request<Incoming>,
     ) -> Response<Body> {
         let request =
             request.map(|body| RequestBody::new(body, Arc::clone(call), self.0.message_max));
         let timeout = deadline::requested_timeout(request.uri().path(), request.headers());
         // Pinned here, so that the futures around it hold a pointer and not copies of it.
-        let serving = std::pin::pin!(self.serve(request));
+        let serving = std::pin::pin!(self.serve(connection, request));
         let served = call.scope(deadline::with_timeout(timeout, serving)).await;
-        served.unwrap_or_else(Status::into_http)
+        served.flatten().unwrap_or_else(Status::into_http)
     }
 
-    async fn serve(&self, request: Request<RequestBody>) -> Response<Body> {
-        let path = request.uri().path();
-        let context = &self.0.context;
-        let requires_leader = require_leader::is_required(request.headers());
-        if let Err(status) = context.admit_call(path, request.headers(), requires_leader) {
-            return status.into_http();
-        }
-        match requires_leader && ENDLESS_STREAMS.contains(&path) {
-            true => {
-                Box::pin(require_leader::end_without_leader(
-                    self.route(request),
-                    context,
-                ))
-                .await
-            }
-            false => self.route(request).await,
-        }
+    async fn serve(
+        &self,
+        connection: &ConnectionAuth,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Body>, Status> {
+        let (path, headers, context) = (request.uri().path(), request.headers(), &self.0.context);
+        let method = methods::find(path).ok_or_else(|| methods::unknown(path))?;
+        let requires_leader = require_leader::is_required(headers);
+        context.admit_call(path, headers, requires_leader)?;
+        let caller = context
+            .authenticate(method.right, headers, connection)
+            .await?;
+        let handler = std::pin::pin!(authorization::scope(
+            caller,
+            self.route(method.path, request)
+        ));
+        Ok(
+            match requires_leader && ENDLESS_STREAMS.contains(&method.path) {
+                true => Box::pin(require_leader::end_without_leader(handler, context)).await,
+                false => handler.await,
+            },
+        )
     }
 
     /// Gives the call to its service.
-    async fn route(&self, mut request: Request<RequestBody>) -> Response<Body> {
-        let uri = request.uri().clone();
-        let path = uri.path().get(1..).unwrap_or_default();
-        let (service, method) = path.split_once('/').unwrap_or((path, ""));
+    async fn route(&self, path: &str, mut request: Request<RequestBody>) -> Response<Body> {
         compress_like_request(request.headers_mut());
-        let response = match service {
+        let response = match methods::split(path).0 {
             "etcdserverpb.KV" => self.0.kv.clone().call(request).await,
             "etcdserverpb.Lease" => self.0.lease.clone().call(request).await,
             "etcdserverpb.Cluster" => self.0.cluster.clone().call(request).await,
@@ -218,24 +215,12 @@ impl Services {
             "v3lockpb.Lock" => self.0.lock.clone().call(request).await,
             "v3electionpb.Election" => self.0.election.clone().call(request).await,
             "grpc.health.v1.Health" => self.0.health.clone().call(request).await,
-            unknown => Ok(Status::unimplemented(format!("unknown service {unknown}")).into_http()),
+            _ => Ok(methods::unknown(path).into_http()),
         };
         let mut response = response.unwrap_or_else(|never: Infallible| match never {});
-        let headers = response.headers_mut();
-        replace_transport_error(headers);
-        if is_unknown_method(headers) {
-            return Status::unimplemented(format!("unknown method {method} for service {service}"))
-                .into_http();
-        }
+        replace_transport_error(response.headers_mut());
         response
     }
-}
-
-/// Whether the service has no such method. Only then the error has no text.
-fn is_unknown_method(headers: &HeaderMap) -> bool {
-    let code = headers.get("grpc-status").map(HeaderValue::as_bytes);
-    code.is_some_and(|code| Code::from_bytes(code) == Code::Unimplemented)
-        && !headers.contains_key("grpc-message")
 }
 
 /// Replaces an error of the gRPC library by the one that etcd's clients know.
@@ -255,6 +240,8 @@ fn replace_transport_error(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code;
+
     use super::*;
 
     #[test]

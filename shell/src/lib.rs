@@ -3,10 +3,12 @@
 //! | folder | what is in it | may use |
 //! |---|---|---|
 //! | `server` | start and stop, the threads, the connections of clients | all |
-//! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member`, `overload` |
+//! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member`, `overload`, `auth` |
 //! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
-//! | `peers` | the connections from and to other members | `member`, `transport` |
-//! | `member` | the thread of the core, and the queues to and from it | `disk`, `overload` |
+//! | `peers` | the connections from and to other members | `member`, `transport`, `tls` |
+//! | `member` | the thread of the core, and the queues to and from it | `disk`, `overload`, `auth` |
+//! | `auth` | passwords and tokens | |
+//! | `tls` | certificates and handshakes | `transport`, `disk` |
 //! | `overload` | the shares of each connection and call | |
 //! | `disk` | the data directory, the log, checkpoints | |
 //! | `transport` | sockets and their limits | |
@@ -23,6 +25,7 @@ pub mod server;
 pub mod signals;
 pub mod transport;
 
+mod auth;
 mod background;
 mod cluster;
 mod grpc;
@@ -31,3 +34,6 @@ mod member;
 mod memory;
 mod overload;
 mod peers;
+mod tls;
+
+pub use grpc::methods;

@@ -94,7 +94,11 @@ fn report_ready(config: &Config) {
     let http = config.listen_client_http_urls.iter();
     for (traffic, url) in clients.chain(http.map(|url| ("http", url))) {
         tracing::info!("ready to serve client requests");
-        tracing::warn!(traffic, address = %url, "serving client traffic insecurely; this is strongly discouraged!");
+        let how = match url.scheme.is_tls() {
+            true => "securely",
+            false => "insecurely; this is strongly discouraged!",
+        };
+        tracing::info!(traffic, address = %url, "serving client traffic {how}");
     }
     match notify::ready() {
         None => {}

@@ -9,6 +9,7 @@
 //! told at its start. From other senders it accepts only short messages. It responds at the URLs that they name, for
 //! example to tell a former member that it was removed.
 
+mod address_check;
 mod connection;
 mod connectivity;
 mod dial;
@@ -40,8 +41,9 @@ use self::connection::PeerConnections;
 use crate::member::handle::MemberCall;
 use crate::member::outbound_queue::{OutboundMessage, OutboundQueue};
 use crate::member::queue::CallQueue;
+use crate::tls::Tls;
 use crate::transport::connection_limits::PeerConnectionLimits;
-use crate::transport::listeners::Listener;
+use crate::transport::listeners::{Encryption, Listener};
 
 pub(crate) use connectivity::PeerConnectivity;
 
@@ -54,6 +56,7 @@ pub(crate) struct LocalMember {
     pub(crate) peer_urls: Vec<String>,
     /// How long a leader may be silent.
     pub(crate) election_timeout: Duration,
+    pub(crate) tls: Option<Tls>,
 }
 
 /// The running thread.
@@ -95,7 +98,7 @@ impl PeerThread {
     /// Starts the thread. `initial` are the members to connect to until the member thread says who the members are.
     pub(crate) fn start(
         local: LocalMember,
-        listeners: Vec<Listener>,
+        listeners: Vec<(Listener, Encryption)>,
         limits: PeerConnectionLimits,
         calls: CallQueue,
         initial: Arc<[MemberInfo]>,

@@ -14,6 +14,8 @@
 //! | `conn-N` | serve the connections of clients, see `server/connections.rs` |
 //! | tokio's own | run expensive reads, see `grpc/blocking_read.rs`, and DNS lookups |
 //! | `peers` | has the connections from and to other members, see `peers.rs` |
+//! | `tls-client`, `tls-peer` | do the TLS handshakes, see `tls.rs` |
+//! | `bcrypt`, `jwt` | hash one password, or sign one token, see `auth/worker.rs` |
 //! | `signals` | turns signals into messages |
 //! | `last-words` | logs that a second signal ends the process, which does not wait for it |
 
@@ -34,8 +36,9 @@ use metastore_core::state::published::Published;
 
 use self::connections::{Connections, ThreadQueues};
 use self::threads::MemberThread;
+use crate::auth::Authenticator;
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
-use crate::config::{Config, Url};
+use crate::config::{Config, Side, Url};
 use crate::disk::data_dir::{DataDir, DataDirError};
 use crate::disk::files::RealFiles;
 use crate::disk::log_stats::LogStats;
@@ -48,6 +51,7 @@ use crate::member::handle::{MemberCall, MemberHandle};
 use crate::member::queue::{self, CallQueue};
 use crate::memory::MemoryBudget;
 use crate::peers::PeerThread;
+use crate::tls::Tls;
 use crate::transport::connection_limits::{self, TooFewFiles};
 use crate::transport::listeners::{self, ListenError};
 
@@ -60,6 +64,9 @@ pub enum StartError {
     /// The configuration does not describe a cluster that can be founded or joined.
     #[error("{0}")]
     Bootstrap(String),
+    /// A certificate or a key cannot be used.
+    #[error("{0}")]
+    Security(String),
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
@@ -134,12 +141,14 @@ impl Server {
         let limits = connection_limits::raise_file_limit()?;
         let memory = MemoryBudget::find();
         let origin = Instant::now();
-        let (data, bootstrap, opened) = open_data(config)?;
+        let mut data = DataDir::open(&config.data_dir)?;
+        let (auth, client_tls, peer_tls) = load_keys(config).map_err(StartError::Security)?;
+        let (bootstrap, opened) = open_data(config, &mut data, peer_tls.as_ref())?;
         let identity = &bootstrap.identity;
 
         let (calls, receiver) = queue::new();
         let peers = PeerThread::start(
-            options::local_member(config, identity),
+            options::local_member(config, identity, peer_tls),
             peer_listeners,
             limits.peers,
             calls.clone(),
@@ -161,11 +170,16 @@ impl Server {
             queues: queues.clone(),
             outbound: peers.outbound(),
             attributes: options::member_attributes(config, identity, memory.state_bytes),
+            tokens: Arc::clone(&auth.tokens),
             ready,
         };
         let member = member.spawn(stop)?;
         let published = wait_until_ready(&readiness, &stopped)?;
+        if let Some(warning) = config.exposure(published.load().auth.is_enabled()) {
+            tracing::warn!("{warning}");
+        }
         let context = Context {
+            auth: Arc::new(auth),
             member: MemberHandle::new(calls.clone(), published),
             ids: HeaderIds::new(identity),
             limits: options::request_limits(config),
@@ -180,7 +194,7 @@ impl Server {
             limits,
             queues,
             &context,
-            &options::connection_options(config, memory),
+            &options::connection_options(config, memory, client_tls),
             options::watch_settings(config),
         )?;
         signals_end_at_once.store(false, Ordering::Relaxed);
@@ -277,11 +291,23 @@ fn first_failure(stopped: &Receiver<Stopped>) -> String {
     }
 }
 
-/// Opens the data directory and its data. A new directory gets the identity of this member last, when the log is there.
-fn open_data(config: &Config) -> Result<(DataDir, Bootstrap, OpenedData), StartError> {
-    let mut data = DataDir::open(&config.data_dir)?;
+/// The keys of tokens, and the TLS of clients and of members.
+fn load_keys(config: &Config) -> Result<(Authenticator, Option<Tls>, Option<Tls>), String> {
+    Ok((
+        Authenticator::new(&config.auth)?,
+        Tls::start(config, Side::Client)?,
+        Tls::start(config, Side::Peer)?,
+    ))
+}
+
+/// Opens the data. A new directory gets the identity of this member last, when the log is there.
+fn open_data(
+    config: &Config,
+    data: &mut DataDir,
+    tls: Option<&Tls>,
+) -> Result<(Bootstrap, OpenedData), StartError> {
     let fresh = data.identity().is_none();
-    let mut bootstrap = bootstrap(config, data.identity())
+    let mut bootstrap = bootstrap(config, data.identity(), tls)
         .map_err(|error| StartError::Bootstrap(error.to_string()))?;
     let identity = bootstrap.identity.clone();
     if let Some(path) = &config.wal_dir {
@@ -299,7 +325,7 @@ fn open_data(config: &Config) -> Result<(DataDir, Bootstrap, OpenedData), StartE
         let urls = urls.map(Url::to_string).collect();
         opened.force_new_cluster(identity.member_id, urls)?;
     } else if opened.has_empty_log() {
-        bootstrap.repeat_first_start(config);
+        bootstrap.repeat_first_start(config, tls);
     }
-    Ok((data, bootstrap, opened))
+    Ok((bootstrap, opened))
 }

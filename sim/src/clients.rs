@@ -8,6 +8,7 @@ use madsim::task::spawn_local;
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
 
+pub(crate) mod auth;
 pub(crate) mod client;
 pub(crate) mod keys;
 pub(crate) mod leases;
@@ -61,6 +62,12 @@ pub(crate) fn begin(cluster: &Rc<Cluster>) {
     }
     for number in 1..=world.watch_resume_clients {
         spawn(Box::pin(watch_resume::run(client(700 + number))));
+    }
+    for number in 1..=world.auth_clients {
+        spawn(Box::pin(auth::run(
+            client(650 + number),
+            client(675 + number),
+        )));
     }
     for number in 1..=world.sticky_read_clients {
         spawn(Box::pin(sticky_reads::run(client(600 + number))));

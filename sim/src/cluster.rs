@@ -128,6 +128,7 @@ impl Cluster {
             + world.membership_clients
             + world.lock_clients
             + world.sticky_read_clients
+            + 2 * world.auth_clients
             + leases::lease_query_clients(&world)
             + operators;
         Rc::new(Self {

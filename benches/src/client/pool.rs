@@ -1,6 +1,6 @@
 //! The sockets of a run: connects, writes requests, reads responses.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -8,6 +8,7 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::fd::OwnedFd;
 
 use crate::client::http2::{Connection, Receiver};
+use crate::client::security::Encryption;
 
 /// Connections to one or more servers, identified by index.
 pub(crate) struct ConnectionPool {
@@ -27,6 +28,7 @@ pub(crate) struct ClosedConnection {
 
 struct PooledConnection {
     socket: TcpStream,
+    encryption: Encryption,
     connection: Connection,
     /// Has new bytes to write.
     dirty: bool,
@@ -63,13 +65,16 @@ impl ConnectionPool {
             buffer: vec![0; READ_BYTES].into_boxed_slice(),
         };
         for (index, (endpoint, window)) in endpoints.iter().enumerate() {
-            let socket = TcpStream::connect_timeout(endpoint, timeout)?;
+            let mut socket = TcpStream::connect_timeout(endpoint, timeout)?;
             socket.set_nodelay(true)?;
+            socket.set_read_timeout(Some(timeout))?;
+            let encryption = Encryption::begin(&mut socket)?;
             socket.set_nonblocking(true)?;
             let data = EventData::new_u64(index as u64);
             epoll::add(&pool.epoll, &socket, data, EventFlags::IN)?;
             pool.connections.push(PooledConnection {
                 socket,
+                encryption,
                 connection: Connection::new(*window),
                 dirty: true,
                 blocked: false,
@@ -146,7 +151,7 @@ impl ConnectionPool {
             }
             entry.dirty = false;
             match entry.write() {
-                Ok(()) if entry.connection.outbound().is_empty() => {}
+                Ok(()) if !entry.has_unwritten() => {}
                 Ok(()) => {
                     entry.blocked = true;
                     self.interest(index)?;
@@ -192,7 +197,7 @@ impl ConnectionPool {
         if !entry.open {
             return Ok(());
         }
-        let lost = match entry.socket.read(&mut self.buffer) {
+        let lost = match entry.encryption.read(&mut entry.socket, &mut self.buffer) {
             Ok(0) => Some("closed by the server".to_owned()),
             Ok(length) => {
                 receiver.received_at(Instant::now());
@@ -246,10 +251,17 @@ impl ConnectionPool {
 }
 
 impl PooledConnection {
+    fn has_unwritten(&self) -> bool {
+        !self.connection.outbound().is_empty() || self.encryption.has_unwritten()
+    }
+
     /// Writes until nothing is left or the socket's buffer is full.
     fn write(&mut self) -> io::Result<()> {
-        while !self.connection.outbound().is_empty() {
-            match self.socket.write(self.connection.outbound()) {
+        while self.has_unwritten() {
+            match self
+                .encryption
+                .write(&mut self.socket, self.connection.outbound())
+            {
                 Ok(length) => self.connection.wrote(length),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -203,6 +203,9 @@ pub(crate) fn headers(authority: &str, path: &str) -> Vec<u8> {
     hpack::literal(&mut headers, ":authority", authority);
     hpack::literal(&mut headers, "content-type", "application/grpc");
     hpack::literal(&mut headers, "te", "trailers");
+    if let Some(token) = super::security::token() {
+        hpack::literal(&mut headers, "token", token);
+    }
     headers
 }
 

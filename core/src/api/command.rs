@@ -12,9 +12,10 @@ use metastore_proto::etcdserverpb::{
     TxnRequest,
 };
 use prost::Message;
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{WireType, decode_key, decode_varint, encode_varint, encoded_len_varint};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::api::auth::{AuthChange, AuthRequest, Caller, Credential, Login};
 use crate::api::lease::{LeaseExpiry, RemainingTimes};
 
 /// A request to the replicated state.
@@ -49,6 +50,20 @@ pub enum Request {
     /// Records the remaining time of leases.
     #[prost(message, tag = "9")]
     LeaseRemaining(RemainingTimes),
+    /// Changes users and roles.
+    #[prost(message, tag = "10")]
+    Auth(AuthRequest),
+    /// Announces a simple token.
+    #[prost(message, tag = "11")]
+    Login(Login),
+}
+
+impl From<AuthChange> for Request {
+    fn from(change: AuthChange) -> Self {
+        Self::Auth(AuthRequest {
+            change: Some(change),
+        })
+    }
 }
 
 /// The attributes that a member publishes when it starts.
@@ -94,8 +109,14 @@ impl std::error::Error for CommandError {}
 /// The payload of a log entry. Clones share the request.
 #[derive(Clone, PartialEq)]
 pub struct Command {
-    request: Arc<Request>,
+    body: Arc<Body>,
     origin: Option<Origin>,
+}
+
+#[derive(PartialEq)]
+struct Body {
+    request: Request,
+    caller: Caller,
 }
 
 /// The member whose client sent the request, if another member proposed it. It gets the result by applying the entry
@@ -109,9 +130,22 @@ pub struct Origin {
 }
 
 impl Command {
+    /// A request of this caller, whose rights are checked when the entry is applied.
+    pub fn new(request: Request, caller: Caller) -> Self {
+        Self {
+            body: Arc::new(Body { request, caller }),
+            origin: None,
+        }
+    }
+
+    /// Who made the request.
+    pub fn caller(&self) -> &Caller {
+        &self.body.caller
+    }
+
     /// The request.
     pub fn request(&self) -> &Request {
-        &self.request
+        &self.body.request
     }
 
     /// The origin, if the request came from a client of another member.
@@ -122,27 +156,15 @@ impl Command {
     /// The same request with an origin.
     pub fn with_origin(&self, origin: Origin) -> Self {
         Self {
-            request: Arc::clone(&self.request),
+            body: Arc::clone(&self.body),
             origin: Some(origin),
         }
     }
 
     /// Size of the encoded command in bytes. The log, the peers and the request limit use it.
     pub fn encoded_len(&self) -> usize {
-        use prost::encoding::{encoded_len_varint, key_len};
-        let body = match &*self.request {
-            Request::Put(message) => message.encoded_len(),
-            Request::DeleteRange(message) => message.encoded_len(),
-            Request::Txn(message) => message.encoded_len(),
-            Request::Compact(message) => message.encoded_len(),
-            Request::Publish(message) => message.encoded_len(),
-            Request::LeaseGrant(message) => message.encoded_len(),
-            Request::LeaseRevoke(message) => message.encoded_len(),
-            Request::LeaseExpire(message) => message.encoded_len(),
-            Request::LeaseRemaining(message) => message.encoded_len(),
-        };
         let origin = self.origin.map_or(0, |_| ORIGIN_HEAD.len() + 16);
-        origin + key_len(1) + encoded_len_varint(body as u64) + body
+        origin + caller_len(self.caller()) + self.request().encoded_len()
     }
 
     /// Encodes the command as protobuf.
@@ -153,7 +175,8 @@ impl Command {
             bytes.extend_from_slice(&origin.member.to_le_bytes());
             bytes.extend_from_slice(&origin.number.to_le_bytes());
         }
-        self.request.encode(&mut bytes);
+        encode_caller(self.caller(), &mut bytes);
+        self.request().encode(&mut bytes);
         bytes
     }
 
@@ -163,7 +186,8 @@ impl Command {
     /// The outer field is read here and not by a protobuf message. Decoders limit the nesting depth, so another level
     /// would reject requests from the log that were accepted from a client.
     pub fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
-        let (origin, mut rest) = split_origin(bytes)?;
+        let (origin, rest) = split_origin(bytes)?;
+        let (caller, mut rest) = split_caller(rest).ok_or(CommandError::Misframed)?;
         let (tag, wire_type) = decode_key(&mut rest).map_err(CommandError::Malformed)?;
         let length = decode_varint(&mut rest).map_err(CommandError::Malformed)?;
         if wire_type != WireType::LengthDelimited || length != rest.len() as u64 {
@@ -179,12 +203,17 @@ impl Command {
             7 => LeaseRevokeRequest::decode(rest).map(Request::LeaseRevoke),
             8 => LeaseExpiry::decode(rest).map(Request::LeaseExpire),
             9 => RemainingTimes::decode(rest).map(Request::LeaseRemaining),
+            10 => AuthRequest::decode(rest).map(Request::Auth),
+            11 => Login::decode(rest).map(Request::Login),
             _ => return Err(CommandError::Unknown),
         };
         let request = request.map_err(CommandError::Malformed)?;
+        if matches!(request, Request::Auth(AuthRequest { change: None })) {
+            return Err(CommandError::Unknown);
+        }
         Ok(Self {
-            request: Arc::new(request),
             origin,
+            ..Self::new(request, caller)
         })
     }
 }
@@ -204,15 +233,66 @@ fn split_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((u64::from_le_bytes(*number), rest))
 }
 
+/// The kind of a caller, its auth revision and its name. An anonymous caller is left out.
+fn caller_fields(caller: &Caller) -> Option<(u8, u64, &str)> {
+    Some(match caller {
+        Caller::Anonymous => return None,
+        Caller::InvalidToken => (1, 0, ""),
+        Caller::Server => (2, 0, ""),
+        Caller::User(name, Credential::Certificate) => (3, 0, name),
+        Caller::User(name, Credential::Login(revision)) => (4, *revision, name),
+        Caller::User(name, Credential::Jwt(revision)) => (5, *revision, name),
+    })
+}
+
+fn caller_len(caller: &Caller) -> usize {
+    caller_fields(caller).map_or(0, |(_, _, name)| {
+        let length = CALLER_FIXED_BYTES + name.len();
+        1 + encoded_len_varint(length as u64) + length
+    })
+}
+
+fn encode_caller(caller: &Caller, bytes: &mut Vec<u8>) {
+    if let Some((kind, revision, name)) = caller_fields(caller) {
+        bytes.push(CALLER_KEY);
+        encode_varint((CALLER_FIXED_BYTES + name.len()) as u64, bytes);
+        bytes.push(kind);
+        bytes.extend_from_slice(&revision.to_le_bytes());
+        bytes.extend_from_slice(name.as_bytes());
+    }
+}
+
+fn split_caller(bytes: &[u8]) -> Option<(Caller, &[u8])> {
+    let Some(mut rest) = bytes.strip_prefix(&[CALLER_KEY]) else {
+        return Some((Caller::Anonymous, bytes));
+    };
+    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
+    let (fields, rest) = rest.split_at_checked(length)?;
+    let (kind, fields) = fields.split_first()?;
+    let (revision, name) = split_number(fields)?;
+    let name = std::str::from_utf8(name).ok()?;
+    let caller = match kind {
+        1 => Caller::InvalidToken,
+        2 => Caller::Server,
+        3 => Caller::User(name.into(), Credential::Certificate),
+        4 => Caller::User(name.into(), Credential::Login(revision)),
+        5 => Caller::User(name.into(), Credential::Jwt(revision)),
+        _ => return None,
+    };
+    Some((caller, rest))
+}
+
+/// Tag 14 with a length: one byte for the kind, the little-endian auth revision, and the name.
+const CALLER_KEY: u8 = 0x72;
+const CALLER_FIXED_BYTES: usize = 9;
+
 /// Tag 15 with 16 bytes: member and number, both little-endian.
 const ORIGIN_HEAD: [u8; 2] = [0x7a, 16];
 
 impl From<Request> for Command {
+    /// A request of an anonymous caller.
     fn from(request: Request) -> Self {
-        Self {
-            request: Arc::new(request),
-            origin: None,
-        }
+        Self::new(request, Caller::Anonymous)
     }
 }
 
@@ -225,7 +305,7 @@ impl fmt::Debug for Command {
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match &*self.request {
+        f.write_str(match self.request() {
             Request::Put(_) => "put",
             Request::DeleteRange(_) => "delete_range",
             Request::Txn(_) => "txn",
@@ -235,6 +315,8 @@ impl fmt::Display for Command {
             Request::LeaseRevoke(_) => "lease_revoke",
             Request::LeaseExpire(_) => "lease_expire",
             Request::LeaseRemaining(_) => "lease_remaining",
+            Request::Auth(_) => "auth",
+            Request::Login(_) => "login",
         })
     }
 }

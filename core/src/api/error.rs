@@ -144,6 +144,76 @@ impl fmt::Display for TransferError {
 
 impl std::error::Error for TransferError {}
 
+/// An error of authentication, of authorization, or of a change of users and roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AuthError {
+    /// The caller has no name, or a new user has none.
+    UserEmpty,
+    /// The token is unknown, forged or no longer valid.
+    InvalidToken,
+    /// The JWT is of another auth revision. The client has to log in again.
+    OldRevision,
+    /// The user lacks a permission, or the role root.
+    PermissionDenied,
+    /// A login while auth is disabled.
+    NotEnabled,
+    /// A login with an unknown name or a wrong password.
+    AuthFailed,
+    /// A login of a user who has only a certificate.
+    NoPasswordUser,
+    /// Auth cannot be enabled without the user root.
+    RootUserMissing,
+    /// Auth cannot be enabled unless the user root has the role root.
+    RootRoleMissing,
+    /// The name of a new user is in use.
+    UserExists,
+    /// There is no user of this name.
+    UserNotFound,
+    /// A new role has no name.
+    RoleEmpty,
+    /// The name of a new role is in use.
+    RoleExists,
+    /// There is no role of this name.
+    RoleNotFound,
+    /// The user does not have the role that is revoked.
+    RoleNotGranted,
+    /// A grant names no permission.
+    PermissionNotGiven,
+    /// The role does not have the permission that is revoked.
+    PermissionNotGranted,
+    /// The change would lock root out, or a permission has no valid range.
+    InvalidManagement,
+}
+
+impl fmt::Display for AuthError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::UserEmpty => "etcdserver: user name is empty",
+            Self::InvalidToken => "etcdserver: invalid auth token",
+            Self::OldRevision => "etcdserver: revision of auth store is old",
+            Self::PermissionDenied => "etcdserver: permission denied",
+            Self::NotEnabled => "etcdserver: authentication is not enabled",
+            Self::AuthFailed => "etcdserver: authentication failed, invalid user ID or password",
+            Self::NoPasswordUser => {
+                "auth: authentication failed, password was given for no password user"
+            }
+            Self::RootUserMissing => "etcdserver: root user does not exist",
+            Self::RootRoleMissing => "etcdserver: root user does not have root role",
+            Self::UserExists => "etcdserver: user name already exists",
+            Self::UserNotFound => "etcdserver: user name not found",
+            Self::RoleEmpty => "etcdserver: role name is empty",
+            Self::RoleExists => "etcdserver: role name already exists",
+            Self::RoleNotFound => "etcdserver: role name not found",
+            Self::RoleNotGranted => "etcdserver: role is not granted to the user",
+            Self::PermissionNotGiven => "etcdserver: permission not given",
+            Self::PermissionNotGranted => "etcdserver: permission is not granted to the role",
+            Self::InvalidManagement => "etcdserver: invalid auth management",
+        })
+    }
+}
+
+impl std::error::Error for AuthError {}
+
 /// The error of an entry that changed nothing. It is the same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApplyError {
@@ -153,6 +223,14 @@ pub enum ApplyError {
     Lease(LeaseError),
     /// An error of a membership request.
     Membership(MembershipError),
+    /// The caller may not do this, or a change of users and roles is invalid.
+    Auth(AuthError),
+}
+
+impl From<AuthError> for ApplyError {
+    fn from(error: AuthError) -> Self {
+        Self::Auth(error)
+    }
 }
 
 impl From<KvError> for ApplyError {
@@ -179,6 +257,7 @@ impl fmt::Display for ApplyError {
             Self::Kv(error) => error.fmt(f),
             Self::Lease(error) => error.fmt(f),
             Self::Membership(error) => error.fmt(f),
+            Self::Auth(error) => error.fmt(f),
         }
     }
 }
@@ -218,6 +297,8 @@ pub enum RequestError {
     Stopped,
     /// No leader accepted the request in time. Nothing changed and nothing will.
     DeadlineExceeded,
+    /// The caller may not do this, or a change of users and roles is invalid. Nothing changed.
+    Auth(AuthError),
 }
 
 impl From<ApplyError> for RequestError {
@@ -226,6 +307,7 @@ impl From<ApplyError> for RequestError {
             ApplyError::Kv(error) => Self::Kv(error),
             ApplyError::Lease(error) => Self::Lease(error),
             ApplyError::Membership(error) => Self::Membership(error),
+            ApplyError::Auth(error) => Self::Auth(error),
         }
     }
 }
@@ -236,6 +318,7 @@ impl fmt::Display for RequestError {
             Self::Kv(error) => error.fmt(f),
             Self::Lease(error) => error.fmt(f),
             Self::Membership(error) => error.fmt(f),
+            Self::Auth(error) => error.fmt(f),
             Self::Transfer(error) => error.fmt(f),
             Self::Corrupt => f.write_str("etcdserver: corrupt cluster"),
             Self::NotLeader {

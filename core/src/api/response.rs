@@ -68,4 +68,16 @@ pub enum CommandResponse {
     LeaseRevoked(LeaseRevokeResponse),
     /// The remaining time of leases was recorded.
     LeaseRemainingRecorded,
+    /// A change of users and roles was applied.
+    AuthChanged {
+        /// The auth revision after it.
+        auth_revision: u64,
+        /// The revision of the keys. Later ones are under the new rights.
+        revision: i64,
+    },
+    /// A login was applied.
+    LoggedIn {
+        /// The index of its entry, which is a part of the token.
+        index: u64,
+    },
 }

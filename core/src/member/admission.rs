@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use metastore_proto::etcdserverpb::RangeRequest;
 
+use crate::api::auth::Caller;
 use crate::api::command::{Command, Request};
-use crate::api::error::KvError;
+use crate::api::error::{AuthError, KvError};
+use crate::api::key::KeyRange;
 use crate::api::validate::{self, TxnLimits};
+use crate::auth::Access;
 use crate::mvcc::txn;
 use crate::state::published::Published;
 use crate::state::quota::{self, QuotaError};
@@ -15,16 +18,36 @@ use crate::state::quota::{self, QuotaError};
 #[derive(Debug, Clone, Copy)]
 pub enum Operation<'a> {
     /// Reads a range.
-    Range(&'a RangeRequest),
+    Range(&'a RangeRequest, &'a Caller),
     /// Reads a range as a stream.
-    RangeStream(&'a RangeRequest),
-    /// Reads anything else of the published state, such as the members.
+    RangeStream(&'a RangeRequest, &'a Caller),
+    /// Reads anything else of the published state, such as the members. Its handler checks the rights.
     Read {
         /// Whether any view of the past will do.
         serializable: bool,
     },
     /// Runs a command. A transaction that cannot write is a read.
     Command(&'a Command),
+}
+
+impl Operation<'_> {
+    /// Checks the rights of the caller. A read has to pass this again in the view that answers it.
+    ///
+    /// # Errors
+    /// See [`Published::authorize`].
+    pub fn authorize(self, published: &Published) -> Result<(), AuthError> {
+        match self {
+            Self::Range(request, caller) | Self::RangeStream(request, caller) => published
+                .authorize(
+                    caller,
+                    Access::Read(KeyRange::new(&request.key, &request.range_end)),
+                ),
+            Self::Read { .. } => Ok(()),
+            Self::Command(command) => {
+                published.authorize(command.caller(), Access::Execute(command.request()))
+            }
+        }
+    }
 }
 
 /// The limits on one request.
@@ -47,6 +70,8 @@ pub enum AdmissionError {
     TooLarge,
     /// The store has no room for it.
     NoSpace(QuotaError),
+    /// The caller lacks the right in this view. If the view may be behind, ask again after a read index.
+    Denied(AuthError),
 }
 
 /// What an admitted request needs.
@@ -63,7 +88,7 @@ pub enum Admission {
 /// Decides what an operation needs. `pending_bytes` is the [`quota::charge`] of admitted commands without a response.
 ///
 /// # Errors
-/// The first of the reasons in [`AdmissionError`] that applies.
+/// The first of the reasons in [`AdmissionError`] that applies. As in etcd, an invalid token is the second.
 pub fn admit(
     operation: Operation<'_>,
     published: &Published,
@@ -71,8 +96,14 @@ pub fn admit(
     pending_bytes: u64,
 ) -> Result<Admission, AdmissionError> {
     validate(operation, &limits.shape).map_err(AdmissionError::Invalid)?;
+    let authorized = operation
+        .authorize(published)
+        .map_err(AdmissionError::Denied);
+    if let Err(error @ AdmissionError::Denied(AuthError::InvalidToken)) = authorized {
+        return Err(error);
+    }
     let serializable = match operation {
-        Operation::Range(request) | Operation::RangeStream(request) => request.serializable,
+        Operation::Range(request, _) | Operation::RangeStream(request, _) => request.serializable,
         Operation::Read { serializable } => serializable,
         Operation::Command(command) => match command.request() {
             Request::Txn(request) if txn::is_read_only(request) => txn::is_serializable(request),
@@ -82,10 +113,11 @@ pub fn admit(
             request => {
                 quota::check(published, request, limits.quota_bytes, pending_bytes)
                     .map_err(AdmissionError::NoSpace)?;
-                return Ok(Admission::Propose);
+                return authorized.map(|()| Admission::Propose);
             }
         },
     };
+    authorized?;
     Ok(match serializable || published.reads_need_no_quorum {
         true => Admission::View,
         false => Admission::ReadIndex,
@@ -94,8 +126,8 @@ pub fn admit(
 
 fn validate(operation: Operation<'_>, limits: &TxnLimits) -> Result<(), KvError> {
     match operation {
-        Operation::Range(request) => validate::range(request, limits),
-        Operation::RangeStream(request) => validate::range_stream(request, limits),
+        Operation::Range(request, _) => validate::range(request, limits),
+        Operation::RangeStream(request, _) => validate::range_stream(request, limits),
         Operation::Read { .. } => Ok(()),
         Operation::Command(command) => match command.request() {
             Request::Put(request) => validate::put(request, limits),

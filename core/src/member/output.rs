@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::api::auth::Login;
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
 use crate::raft::PeerMessage;
@@ -22,6 +23,13 @@ pub enum Output {
     },
     /// The state that clients see from now on. It comes before the responses that depend on it.
     Publish(Arc<Published>),
+    /// A client has got a simple token from any member. This comes before the first view with that index.
+    Login {
+        /// The index of the entry.
+        index: u64,
+        /// The user and the digest of the token.
+        login: Login,
+    },
     /// The one response to a request of a client.
     Response {
         /// The token of the request.

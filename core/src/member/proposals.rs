@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::pending_proposals::{PendingProposal, PendingProposals, ProposalState, Proposer};
+use crate::api::auth::Caller;
 use crate::api::command::{Command, Origin, Request};
 use crate::api::error::RequestError;
 use crate::api::response::{ClientResponse, CommandResponse};
@@ -114,7 +115,7 @@ impl Proposals {
 
     /// This member proposes a command itself. The caller limits how many of these are pending.
     pub(super) fn propose(&mut self, cx: &Context, proposer: Proposer, request: Request) {
-        let command = Command::from(request);
+        let command = Command::new(request, Caller::Server);
         let number = self.pending.add(PendingProposal {
             proposer,
             deadline: cx.request_deadline(),

@@ -10,6 +10,7 @@ use crate::api::response::MemberInfo;
 use crate::failpoint::Failpoint;
 use crate::member::Output;
 use crate::mvcc::Store;
+use crate::mvcc::leases::Leases;
 use crate::raft::membership::MembershipConfig;
 use crate::raft::metrics::RaftStatus;
 use crate::raft::state_machine::StateMachineData;
@@ -49,6 +50,10 @@ impl Member {
     /// Publishes a new view if anything has changed. `raft` is the newest status of raft, and `leader` the leader that this
     /// member is in contact with.
     pub(super) fn publish(&mut self, raft: &RaftStatus, leader: Option<u64>) {
+        let logins = std::mem::take(&mut self.cx.state_machine.borrow_mut().logins);
+        for (index, login) in logins {
+            self.cx.output(Output::Login { index, login });
+        }
         let state_machine = self.cx.state_machine.borrow();
         let status = self.status(raft, leader, &state_machine);
         let (kv, old) = (state_machine.state.kv(), &self.cx.published);
@@ -77,6 +82,11 @@ impl Member {
         };
         let published = Published {
             view: view.kv,
+            leases: match view.auth.is_enabled() {
+                true => view.leases,
+                false => Leases::default(),
+            },
+            auth: view.auth,
             bytes_in_use,
             memory_bytes: kv.memory_bytes(),
             memory_quota: least_memory(raft.membership.membership(), &view.members),

@@ -15,8 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::api::auth::{Caller, Login};
 use crate::api::command::{Command, Origin, Request};
 use crate::api::lease::{self};
+use crate::auth::AuthStore;
 use crate::config::{MemberConfig, MemberLimits};
 use crate::failpoint::{Failpoint, Failpoints};
 use crate::mvcc::work::Work;
@@ -33,6 +35,8 @@ pub(crate) struct StateMachineData {
     pub(crate) membership: StoredMembership,
     /// Leases that were created or removed since the member last took this list.
     pub(crate) affected_leases: Vec<i64>,
+    /// Logins that were applied since the last published view, with their indexes.
+    pub(crate) logins: Vec<(u64, Login)>,
     /// Whether a snapshot has replaced the state since the member last checked.
     pub(crate) replaced_by_snapshot: bool,
     /// Whether the member has started. Before that no other task waits for its thread.
@@ -70,6 +74,7 @@ impl StateMachineData {
             last_applied: None,
             membership: StoredMembership::default(),
             affected_leases: Vec::new(),
+            logins: Vec::new(),
             replaced_by_snapshot: false,
             is_started: false,
             is_deleting: false,
@@ -87,6 +92,8 @@ impl StateMachineData {
         let metadata = StateMetadata {
             members: description.members,
             leases: &description.leases,
+            auth: AuthStore::decode(description.auth)
+                .map_err(|reason| BadMetadata(reason.into()))?,
             removed: description.removed,
             digest: Digest::from_value(description.digest),
         };
@@ -97,6 +104,7 @@ impl StateMachineData {
             last_applied: meta.last_log_id,
             membership: meta.last_membership,
             affected_leases: Vec::new(),
+            logins: Vec::new(),
             replaced_by_snapshot: false,
             is_started: false,
             is_deleting: false,
@@ -210,6 +218,7 @@ pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) 
         meta: codec::encode(meta),
         members: view.members.values().cloned().collect(),
         leases: view.leases,
+        auth: view.auth,
         removed: view.removed.iter().copied().collect(),
         digest: view.digest,
     };
@@ -343,6 +352,10 @@ impl StateMachine {
                 let index = log_id.index();
                 let response = match deleted {
                     Some(deleted) => data.state.finish_large_delete(index, deleted),
+                    None if self.failpoints.is(Failpoint::SkipsAuthAtApply) => data.state.apply(
+                        index,
+                        &Command::new(command.request().clone(), Caller::Server),
+                    ),
                     None if with_response => data.state.apply(index, command),
                     None => data.state.apply_without_response(index, command),
                 };
@@ -352,6 +365,11 @@ impl StateMachine {
                 self.is_restored = false;
                 let affected_lease = lease::affected_lease(command.request());
                 data.affected_leases.extend(affected_lease);
+                if let Request::Login(login) = command.request()
+                    && data.is_started
+                {
+                    data.logins.push((index, login.clone()));
+                }
                 self.outbox.borrow_mut().set_response(response);
             }
             EntryPayload::Blank => data.state.skip(log_id.index()),
@@ -464,6 +482,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             last_applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
             affected_leases: Vec::new(),
+            logins: Vec::new(),
             replaced_by_snapshot: true,
             is_started: true,
             is_deleting: false,

@@ -7,7 +7,7 @@ use crate::api::lease::LeaseResponse;
 use crate::storage::codec::{self, DecodeError};
 
 /// The version of the encoding. Members with different versions cannot communicate.
-pub const PEER_PROTOCOL: u32 = 2;
+pub const PEER_PROTOCOL: u32 = 3;
 
 /// The approximate size of a message without the content from clients.
 const OVERHEAD_BYTES: usize = 96;

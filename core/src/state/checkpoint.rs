@@ -1,11 +1,13 @@
 //! Checkpoints: the state as it is written to disk.
 
 use std::fmt;
+use std::sync::Arc;
 
 use prost::Message;
 
 use crate::api::command::MemberAttributes;
 use crate::api::lease::LeaseTerms;
+use crate::auth::{AuthStore, EncodedAuth};
 use crate::mvcc::View;
 use crate::mvcc::leases::Leases;
 use crate::state::Digest;
@@ -30,6 +32,7 @@ pub struct SnapshotMetadata {
     pub(crate) meta: Vec<u8>,
     pub(crate) members: Vec<MemberAttributes>,
     pub(crate) leases: Leases,
+    pub(crate) auth: Arc<AuthStore>,
     pub(crate) removed: Vec<u64>,
     pub(crate) digest: Digest,
 }
@@ -43,6 +46,7 @@ impl SnapshotMetadata {
             leases: self.leases.terms().collect(),
             removed: self.removed.clone(),
             digest: self.digest.value(),
+            auth: self.auth.encode(),
         };
         written.encode_to_vec()
     }
@@ -62,6 +66,8 @@ pub(crate) struct EncodedMetadata {
     pub(crate) removed: Vec<u64>,
     #[prost(fixed32, tag = "5")]
     pub(crate) digest: u32,
+    #[prost(message, optional, tag = "6")]
+    pub(crate) auth: Option<EncodedAuth>,
 }
 
 /// The metadata of a checkpoint is invalid.

@@ -57,6 +57,9 @@ impl Digest {
             ) => {
                 self.update(&[u8::from(*succeeded)]);
             }
+            Ok(CommandResponse::AuthChanged { auth_revision, .. }) => {
+                self.update(&auth_revision.to_le_bytes())
+            }
             Ok(_) => {}
             Err(error) => self.update(error.to_string().as_bytes()),
         }

@@ -2,8 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::api::error::RequestError;
+use crate::api::auth::Caller;
+use crate::api::error::{AuthError, RequestError};
 use crate::api::response::MemberInfo;
+use crate::auth::{Access, AuthStore};
+use crate::mvcc::leases::Leases;
 use crate::mvcc::{Compaction, View};
 use crate::state::quota::MemoryQuota;
 
@@ -12,6 +15,11 @@ use crate::state::quota::MemoryQuota;
 pub struct Published {
     /// The keys and their history.
     pub view: View,
+    /// The users and roles.
+    pub auth: Arc<AuthStore>,
+    /// The leases with their keys, for checks of rights. Empty while auth is disabled: a change of a shared map has to
+    /// copy a part of it.
+    pub leases: Leases,
     /// Approximate size of the keys, their history and the leases, in bytes.
     pub bytes_in_use: u64,
     /// Approximate memory use in bytes: the same data and its indexes.
@@ -44,10 +52,20 @@ pub struct Published {
 }
 
 impl Published {
+    /// Checks that a caller has an access at this index.
+    ///
+    /// # Errors
+    /// See [`AuthStore::authorize`].
+    pub fn authorize(&self, caller: &Caller, access: Access<'_>) -> Result<(), AuthError> {
+        self.auth.authorize(caller, access, &self.leases)
+    }
+
     /// The state before raft has started: these keys, and no status yet.
     pub fn at_start(view: View, bytes_in_use: u64) -> Self {
         Self {
             view,
+            auth: Arc::default(),
+            leases: Leases::default(),
             bytes_in_use,
             memory_bytes: bytes_in_use,
             memory_quota: None,

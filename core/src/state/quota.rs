@@ -51,6 +51,8 @@ pub fn charge(request: &Request) -> u64 {
         Request::DeleteRange(_)
         | Request::Compact(_)
         | Request::Publish(_)
+        | Request::Auth(_)
+        | Request::Login(_)
         | Request::LeaseRevoke(_)
         | Request::LeaseExpire(_)
         | Request::LeaseRemaining(_) => 0,

@@ -14,6 +14,8 @@ use super::intervals::split_mix;
 use super::response::{Content, Events, Parts, Response};
 use super::stream::Stream;
 use super::watcher::{WatchOptions, Watcher, range_of};
+use crate::api::error::AuthError;
+use crate::api::key::KeyRange;
 use crate::failpoint::Failpoint;
 use crate::mvcc::{Record, View};
 
@@ -165,6 +167,21 @@ impl Hub {
             return;
         }
         self.respond(stream, watch_id, Content::Canceled);
+    }
+
+    /// Cancels the watchers whose range their stream may no longer read.
+    pub(super) fn cancel_denied(
+        &mut self,
+        authorize: impl Fn(StreamKey, KeyRange<'_>) -> Result<(), AuthError>,
+    ) {
+        let denied = self.watchers.iter().filter_map(|(key, it)| {
+            let error = authorize(it.stream, it.range.as_range()).err()?;
+            Some((key_of(key), it.stream, it.id, error))
+        });
+        for (watcher, stream, id, error) in denied.collect::<Vec<_>>() {
+            self.remove(watcher);
+            self.respond(stream, id, Content::Denied(error));
+        }
     }
 
     /// Sends a progress notification for the stream, if all its watchers are synced and have reached their start.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::intervals::{End, Intervals};
-use crate::api::key::Key;
+use crate::api::key::{Key, KeyRange};
 
 /// The keys of a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,15 @@ pub(super) struct WatchRange {
 }
 
 impl WatchRange {
+    pub(super) fn as_range(&self) -> KeyRange<'_> {
+        let start = self.start.as_bytes();
+        match &self.end {
+            None => KeyRange::One(start),
+            Some(End::Before(end)) => KeyRange::Between(start, end.as_bytes()),
+            Some(End::Open) => KeyRange::From(start),
+        }
+    }
+
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             None => self.start.as_bytes() == key,

@@ -1,5 +1,6 @@
 //! The responses of a watch stream. Encoded events can be shared by many responses.
 
+use crate::api::error::AuthError;
 use bytes::BufMut;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use prost::Message as _;
@@ -26,6 +27,8 @@ pub enum Content {
     Refused(&'static str),
     /// The watcher was cancelled on request.
     Canceled,
+    /// The watcher was cancelled because its caller has lost the right to read its range.
+    Denied(AuthError),
     /// The watcher was cancelled because its next revision was compacted.
     Compacted {
         /// The oldest revision that can be watched.
@@ -57,6 +60,19 @@ pub(super) enum Parts {
         bytes: Vec<u8>,
         ends: Vec<usize>,
     },
+}
+
+/// The `cancel_reason` of a watcher without the right. etcd sends a status, as Go prints it.
+pub(super) fn denial_reason(error: AuthError) -> &'static str {
+    match error {
+        AuthError::UserEmpty => {
+            "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"
+        }
+        AuthError::InvalidToken => {
+            "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token"
+        }
+        _ => "rpc error: code = PermissionDenied desc = etcdserver: permission denied",
+    }
 }
 
 impl Response {
@@ -100,6 +116,11 @@ impl Response {
         match &self.content {
             Content::Created => WatchResponse {
                 created: true,
+                ..envelope
+            },
+            Content::Denied(error) => WatchResponse {
+                canceled: true,
+                cancel_reason: denial_reason(*error).to_owned(),
                 ..envelope
             },
             Content::Refused(reason) => WatchResponse {

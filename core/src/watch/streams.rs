@@ -9,9 +9,15 @@ use metastore_proto::etcdserverpb::WatchCreateRequest;
 
 use super::config::HubConfig;
 use super::hub::{Hub, Next, StreamKey};
-use super::response::Response;
+use super::response::{Response, denial_reason};
+use super::watcher::requested_range;
+use crate::api::auth::Caller;
+use crate::api::error::AuthError;
+use crate::api::key::KeyRange;
+use crate::auth::{Access, AuthStore};
 use crate::failpoint::Failpoint;
 use crate::mvcc::View;
+use crate::mvcc::leases::Leases;
 use crate::state::published::Published;
 
 /// The source of published views.
@@ -37,7 +43,44 @@ pub struct WatchStreams<S> {
     hub: Option<Hub>,
     /// The tasks that wait for a stream, by stream index.
     wakers: Vec<Option<Waker>>,
+    readers: Readers,
     ended: bool,
+}
+
+/// Who reads each stream, and the newest rights. Every watcher is allowed by them.
+#[derive(Default)]
+struct Readers {
+    /// By stream index.
+    callers: Vec<Caller>,
+    auth: Arc<AuthStore>,
+}
+
+impl Readers {
+    fn authorize(&self, stream: StreamKey, range: KeyRange<'_>) -> Result<(), AuthError> {
+        self.auth.authorize(
+            &self.callers[stream.index()],
+            Access::Read(range),
+            &Leases::default(),
+        )
+    }
+
+    /// Takes the rights of a view, before the hub gets its events.
+    fn update(&mut self, hub: &mut Hub, published: &Published, settings: &HubConfig) {
+        if published.auth.is_newer_than(&self.auth) {
+            let before = std::mem::replace(&mut self.auth, Arc::clone(&published.auth));
+            // While auth was disabled no client could log in, whatever name its certificate has.
+            let reason = |error| {
+                if before.is_enabled() {
+                    error
+                } else {
+                    AuthError::UserEmpty
+                }
+            };
+            if !settings.failpoints().is(Failpoint::KeepsDeniedWatchers) {
+                hub.cancel_denied(|stream, range| self.authorize(stream, range).map_err(reason));
+            }
+        }
+    }
 }
 
 /// The streams have ended. There are no more responses.
@@ -52,6 +95,7 @@ impl<S: ViewSource> WatchStreams<S> {
             settings,
             hub: None,
             wakers: Vec::new(),
+            readers: Readers::default(),
             ended: false,
         }
     }
@@ -61,12 +105,16 @@ impl<S: ViewSource> WatchStreams<S> {
         &self.source
     }
 
-    /// Opens a stream. It must be closed later.
-    pub fn open(&mut self) -> StreamKey {
+    /// Opens a stream of this caller. It must be closed later.
+    pub fn open(&mut self, caller: Caller) -> StreamKey {
         let key = self.hub().open();
         if self.wakers.len() <= key.index() {
             self.wakers.resize_with(key.index() + 1, || None);
+            self.readers
+                .callers
+                .resize(key.index() + 1, Caller::Anonymous);
         }
+        self.readers.callers[key.index()] = caller.long_lived();
         key
     }
 
@@ -84,7 +132,16 @@ impl<S: ViewSource> WatchStreams<S> {
     /// Creates a watcher. The next response for it confirms that or has the error. [`WatchStreams::poll_timeout`] may be
     /// earlier afterwards.
     pub fn create(&mut self, now: Duration, stream: StreamKey, request: &WatchCreateRequest) {
-        self.with_newest(|hub, view| hub.create(view, now, stream, request));
+        self.with_newest_published(|hub, published, readers| {
+            match readers.authorize(stream, requested_range(request)) {
+                // As in etcd, the error of a negative revision comes first. The hub has it.
+                Err(error) if request.start_revision >= 0 => {
+                    hub.advance(&published.view);
+                    hub.reject(stream, denial_reason(error));
+                }
+                _ => hub.create(&published.view, now, stream, request),
+            }
+        });
     }
 
     /// Cancels a watcher.
@@ -109,7 +166,7 @@ impl<S: ViewSource> WatchStreams<S> {
         if self.ended {
             return Poll::Ready(Err(StreamsEnded));
         }
-        let (next, term) = self.with_newest_published(|hub, published| {
+        let (next, term) = self.with_newest_published(|hub, published, _| {
             (hub.next(&published.view, stream), published.term)
         });
         match next {
@@ -169,20 +226,25 @@ impl<S: ViewSource> WatchStreams<S> {
     }
 
     /// Passes all new views to the hub, then calls `act` with the newest one.
-    fn with_newest_published<T>(&mut self, act: impl FnOnce(&mut Hub, &Published) -> T) -> T {
+    fn with_newest_published<T>(
+        &mut self,
+        act: impl FnOnce(&mut Hub, &Published, &Readers) -> T,
+    ) -> T {
         self.hub();
         let hub = self.hub.as_mut().expect("the hub exists");
         // Read the newest view before the kept ones. Then the kept ones include all views before it.
         let published = self.source.newest();
         let queued = self.source.take();
         for published in &queued {
+            self.readers.update(hub, published, &self.settings);
             hub.advance(&published.view);
         }
+        self.readers.update(hub, &published, &self.settings);
         let newest: &Arc<Published> = match queued.last() {
             Some(last) if is_newer(&last.view, &published.view) => last,
             _ => &published,
         };
-        let result = act(hub, newest);
+        let result = act(hub, newest, &self.readers);
         let is_injected = self.settings.failpoints().is(Failpoint::LosesWakeUps);
         let loses = is_injected && newest.view.revision() % 7 == 0;
         // This call has taken the views for all streams of the thread, so it must wake the other streams.
@@ -196,7 +258,7 @@ impl<S: ViewSource> WatchStreams<S> {
     }
 
     fn with_newest<T>(&mut self, act: impl FnOnce(&mut Hub, &View) -> T) -> T {
-        self.with_newest_published(|hub, published| act(hub, &published.view))
+        self.with_newest_published(|hub, published, _| act(hub, &published.view))
     }
 }
 
@@ -296,7 +358,10 @@ pub(super) mod tests {
         let mut store = Store::new();
         let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
         let mut streams = WatchStreams::new(StoreSource::new(&store), settings);
-        let (one, other) = (streams.open(), streams.open());
+        let (one, other) = (
+            streams.open(Caller::Anonymous),
+            streams.open(Caller::Anonymous),
+        );
         let request = WatchCreateRequest {
             key: b"a".to_vec(),
             ..WatchCreateRequest::default()
@@ -332,7 +397,7 @@ pub(super) mod tests {
         let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
         let mut streams = WatchStreams::new(StoreSource::new(&store), settings);
         assert!(streams.source().backlog.borrow().is_none());
-        let stream = streams.open();
+        let stream = streams.open(Caller::Anonymous);
         assert!(streams.source().backlog.borrow().is_some());
         streams.close(stream);
         assert!(streams.source().backlog.borrow().is_none());

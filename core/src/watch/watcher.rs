@@ -78,20 +78,26 @@ impl WatchOptions {
     }
 }
 
-/// The key range of a request. `None` if its end is not after its start. An empty key means the smallest key.
-pub(super) fn range_of(request: &WatchCreateRequest) -> Option<WatchRange> {
+/// The keys that a request wants to watch. An empty key means the smallest key.
+pub fn requested_range(request: &WatchCreateRequest) -> KeyRange<'_> {
     let key: &[u8] = match request.key.as_slice() {
         [] => &[0],
         key => key,
     };
-    let end = match KeyRange::new(key, &request.range_end) {
+    KeyRange::new(key, &request.range_end)
+}
+
+/// The key range of a request. `None` if its end is not after its start.
+pub(super) fn range_of(request: &WatchCreateRequest) -> Option<WatchRange> {
+    let range = requested_range(request);
+    let end = match range {
         KeyRange::One(_) => None,
         KeyRange::From(_) => Some(End::Open),
         KeyRange::Between(start, end) if start < end => Some(End::Before(Key::from(end))),
         KeyRange::Between(..) => return None,
     };
     Some(WatchRange {
-        start: Key::from(key),
+        start: Key::from(range.start()),
         end,
     })
 }

@@ -12,6 +12,7 @@ use super::ids::{self, ClusterIds};
 use crate::config::{ClusterState, Config, ConfigError, Url};
 use crate::disk::data_dir::MemberIdentity;
 use crate::peers::discovery::{self, DiscoveredCluster, DiscoveryTimeout};
+use crate::tls::Tls;
 
 /// What a member knows before it has read its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,11 +87,12 @@ const MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
 pub(crate) fn bootstrap(
     config: &Config,
     stored: Option<&MemberIdentity>,
+    tls: Option<&Tls>,
 ) -> Result<Bootstrap, BootstrapError> {
     match (stored, config.initial_cluster_state) {
         (Some(stored), _) => from_data(config, stored),
-        (None, ClusterState::New) => found_cluster(config),
-        (None, ClusterState::Existing) => join_cluster(config),
+        (None, ClusterState::New) => found_cluster(config, tls),
+        (None, ClusterState::Existing) => join_cluster(config, tls),
     }
 }
 
@@ -130,10 +132,10 @@ impl Bootstrap {
     /// Repeats the first start of a member that has an identity and an empty log. The last process ended between the
     /// two, so it has neither voted nor acknowledged anything. A member that joins a cluster goes on waiting for its
     /// leader, and asks again who the members are.
-    pub(crate) fn repeat_first_start(&mut self, config: &Config) {
+    pub(crate) fn repeat_first_start(&mut self, config: &Config, tls: Option<&Tls>) {
         if config.initial_cluster_state != ClusterState::New {
             let others = other_peer_urls(config);
-            let results = discovery::discover(&others, MEMBERS_TIMEOUT).unwrap_or_default();
+            let results = discovery::discover(&others, tls, MEMBERS_TIMEOUT).unwrap_or_default();
             let mut clusters = results.into_iter().flatten();
             let own = |it: &DiscoveredCluster| it.cluster_id == self.identity.cluster_id;
             self.known_members = clusters
@@ -156,11 +158,11 @@ impl Bootstrap {
 /// Founds a cluster, unless another initial member knows that this member has started before. Then it has lost its
 /// data, and with them its votes and the writes that it acknowledged, so it must not count as a member any more. If
 /// nobody responds, the cluster is taken to be new.
-fn found_cluster(config: &Config) -> Result<Bootstrap, BootstrapError> {
+fn found_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
     let bootstrap = from_flags(config)?;
     let others = other_peer_urls(config);
     if !others.is_empty() {
-        let results = discovery::discover(&others, INITIAL_MEMBERS_TIMEOUT)?;
+        let results = discovery::discover(&others, tls, INITIAL_MEMBERS_TIMEOUT)?;
         let clusters: Vec<_> = results.into_iter().flatten().collect();
         reject_if_started(&clusters, bootstrap.identity.member_id)?;
     }
@@ -193,14 +195,14 @@ fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {
     })
 }
 
-fn join_cluster(config: &Config) -> Result<Bootstrap, BootstrapError> {
+fn join_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
     config.check_bootstrap()?;
     let others = other_peer_urls(config);
     if others.is_empty() {
         return Err(BootstrapError::NoOtherMember);
     }
     let (mut clusters, mut failed) = (Vec::new(), Vec::new());
-    for result in discovery::discover(&others, MEMBERS_TIMEOUT)? {
+    for result in discovery::discover(&others, tls, MEMBERS_TIMEOUT)? {
         match result {
             Ok(cluster) => clusters.push(cluster),
             Err(reason) => failed.push(reason),

@@ -8,8 +8,8 @@ use super::error::ConfigError;
 use super::value::{FlagValues, Value};
 use super::{
     AuthConfig, AuthToken, AutoCompaction, ClusterState, CompactionConfig, Config, KeepaliveConfig,
-    LogConfig, LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, SocketOptions,
-    TlsConfig, TlsVersion, Url, duration, support,
+    LogConfig, LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side,
+    SocketOptions, TlsConfig, TlsVersion, Url, duration, security, support,
 };
 
 /// The configuration, or its first error.
@@ -79,7 +79,7 @@ pub(super) fn assemble(
         },
         config_file,
     };
-    check_listeners(&config)?;
+    check_listeners(&config, warnings)?;
     warn(&config, &inert, warnings);
     Ok(config)
 }
@@ -97,7 +97,9 @@ fn check_bootstraps(settings: &FlagValues) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn check_listeners(config: &Config) -> Result<(), ConfigError> {
+fn check_listeners(config: &Config, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
+    security::check(config, Side::Client, warnings)?;
+    security::check(config, Side::Peer, warnings)?;
     match config
         .listen_client_http_urls
         .iter()
@@ -129,11 +131,7 @@ fn warn(config: &Config, inert: &[&str], warnings: &mut Vec<String>) {
     let listened = [&config.listen_client_urls, &config.listen_peer_urls];
     let flags = ["advertise-client-urls", "initial-advertise-peer-urls"];
     for ((advertised, listened), flag) in advertised.into_iter().zip(listened).zip(flags) {
-        let is_local = |url: &Url| {
-            let address = url.socket_address();
-            url.is_unix() || address.is_some_and(|address| address.ip().is_loopback())
-        };
-        if advertised.iter().all(is_local) && !listened.iter().all(is_local) {
+        if advertised.iter().all(Url::is_local) && !listened.iter().all(Url::is_local) {
             warnings.push(format!(
                 "--{flag} names only this machine's loopback although others can connect; set it to a URL they can reach"
             ));
@@ -318,7 +316,7 @@ fn client_tls(settings: &FlagValues) -> TlsConfig {
         crl_file: settings.path("client-crl-file"),
         client_cert_auth: settings.bool("client-cert-auth"),
         auto_tls: settings.bool("auto-tls"),
-        allowed_cns: Vec::new(),
+        allowed_cns: settings.list("client-cert-allowed-cn"),
         allowed_hostnames: settings.list("client-cert-allowed-hostname"),
         skip_client_san_verification: false,
     }

@@ -80,15 +80,13 @@ pub enum ConfigError {
         /// Why, and what to do instead.
         why: String,
     },
-    /// A value of a supported flag that is not implemented, and which would be dangerous to ignore.
-    #[error("{setting}: {value} is not supported yet: {why}")]
-    UnsupportedValue {
-        /// The flag.
-        setting: Setting,
-        /// The value, or what it asks for.
-        value: String,
-        /// Why, and what to do instead.
-        why: String,
+    /// A setting that cannot work without another one.
+    #[error("{setting} needs {needed}")]
+    Needs {
+        /// What is set.
+        setting: String,
+        /// The flags that are missing.
+        needed: String,
     },
     /// A listener can only be bound to an address.
     #[error(

@@ -128,15 +128,11 @@ const COUNT_32: Kind = Integer(0, u32::MAX as i64);
 
 const TLS_VERSION: Kind = Choice(&["TLS1.2", "TLS1.3"]);
 
-const TLS: Support = Refused(
-    "TLS is not built yet and traffic would be in plain text; unset it and keep the ports on a trusted network",
-);
 const DISCOVERY: Support =
     Refused("discovery of other members is not built; list them in --initial-cluster");
 const WEB_ACCESS: Support = Refused(
     "limiting access by browsers is not built; leave it at \"*\" and limit access in front of the server",
 );
-const JWT: Support = Refused("JSON web tokens are not built; use --auth-token=simple");
 
 /// The sections of the flag list with their flags.
 #[rustfmt::skip]
@@ -206,37 +202,38 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("force-new-cluster", Bool, "false", Supported, "Keep the data and make this its only member."),
     ]),
     ("Security", &[
-        flag("cert-file", Text, "", TLS, "Server certificate for clients."),
-        flag("key-file", Text, "", TLS, "Key of the server certificate."),
-        flag("client-cert-auth", Bool, "false", TLS, "Require and verify clients' certificates."),
-        flag("trusted-ca-file", Text, "", TLS, "CA of clients' certificates."),
-        flag("client-cert-file", Text, "", TLS, "Certificate this server shows as a client."),
-        flag("client-key-file", Text, "", TLS, "Key of --client-cert-file."),
-        flag("client-crl-file", Text, "", TLS, "Revoked client certificates."),
-        flag("client-cert-allowed-hostname", List, "", TLS, "Names allowed in clients' certificates."),
-        flag("auto-tls", Bool, "false", TLS, "TLS for clients with a generated certificate."),
-        flag("peer-cert-file", Text, "", TLS, "Certificate for other members."),
-        flag("peer-key-file", Text, "", TLS, "Key of --peer-cert-file."),
-        flag("peer-client-cert-auth", Bool, "false", TLS, "Require and verify members' certificates."),
-        flag("peer-trusted-ca-file", Text, "", TLS, "CA of members' certificates."),
-        flag("peer-client-cert-file", Text, "", TLS, "Certificate this member shows when it connects to others."),
-        flag("peer-client-key-file", Text, "", TLS, "Key of --peer-client-cert-file."),
-        flag("peer-crl-file", Text, "", TLS, "Revoked member certificates."),
-        flag("peer-auto-tls", Bool, "false", TLS, "TLS between members with generated certificates."),
-        flag("peer-cert-allowed-cn", List, "", TLS, "Common names allowed in members' certificates."),
-        flag("peer-cert-allowed-hostname", List, "", TLS, "Names allowed in members' certificates."),
-        flag("peer-skip-client-san-verification", Bool, "false", TLS, "Do not verify the names in members' client certificates."),
-        flag("self-signed-cert-validity", Integer(1, 1000), "1", Inert, "Years a generated certificate is valid."),
-        flag("cipher-suites", List, "", Inert, "TLS cipher suites; chosen by the server if not set."),
-        flag("tls-min-version", TLS_VERSION, "TLS1.2", Inert, "Lowest TLS version."),
-        flag("tls-max-version", TLS_VERSION, "", Inert, "Highest TLS version; chosen by the server if not set."),
+        flag("cert-file", Text, "", Supported, "Server certificate for clients."),
+        flag("key-file", Text, "", Supported, "Key of the server certificate."),
+        flag("client-cert-auth", Bool, "false", Supported, "Take the common name of a client's certificate as its user."),
+        flag("trusted-ca-file", Text, "", Supported, "CAs of clients; with it, every client needs a certificate."),
+        flag("client-cert-file", Text, "", Supported, "Certificate of etcd's gateway; checked, and not needed here."),
+        flag("client-key-file", Text, "", Supported, "Key of --client-cert-file."),
+        flag("client-crl-file", Text, "", Supported, "Revoked client certificates."),
+        flag("client-cert-allowed-cn", List, "", Supported, "Common names allowed in clients' certificates. etcd has it in the configuration file only."),
+        flag("client-cert-allowed-hostname", List, "", Supported, "Names allowed in clients' certificates."),
+        flag("auto-tls", Bool, "false", Supported, "TLS for clients with a generated certificate."),
+        flag("peer-cert-file", Text, "", Supported, "Certificate for other members."),
+        flag("peer-key-file", Text, "", Supported, "Key of --peer-cert-file."),
+        flag("peer-client-cert-auth", Bool, "false", Supported, "Require and verify members' certificates."),
+        flag("peer-trusted-ca-file", Text, "", Supported, "CA of members' certificates."),
+        flag("peer-client-cert-file", Text, "", Supported, "Certificate this member shows when it connects to others."),
+        flag("peer-client-key-file", Text, "", Supported, "Key of --peer-client-cert-file."),
+        flag("peer-crl-file", Text, "", Supported, "Revoked member certificates."),
+        flag("peer-auto-tls", Bool, "false", Supported, "TLS between members with generated certificates."),
+        flag("peer-cert-allowed-cn", List, "", Supported, "Common names allowed in members' certificates."),
+        flag("peer-cert-allowed-hostname", List, "", Supported, "Names allowed in members' certificates."),
+        flag("peer-skip-client-san-verification", Bool, "false", Supported, "Do not verify the names in members' client certificates."),
+        flag("self-signed-cert-validity", Integer(1, 1000), "1", Supported, "Years a generated certificate is valid."),
+        flag("cipher-suites", List, "", Supported, "TLS cipher suites; chosen by the server if not set."),
+        flag("tls-min-version", TLS_VERSION, "TLS1.2", Supported, "Lowest TLS version."),
+        flag("tls-max-version", TLS_VERSION, "", Supported, "Highest TLS version; chosen by the server if not set."),
         flag("cors", List, "*", WEB_ACCESS, "Origins allowed to call from a browser."),
         flag("host-whitelist", List, "*", WEB_ACCESS, "Host names accepted in plain-text HTTP requests."),
     ]),
     ("Auth", &[
-        flag("auth-token", AuthToken, "simple", JWT, "Kind of tokens: simple, or jwt with its options."),
-        flag("bcrypt-cost", Integer(4, 31), "10", Inert, "Cost of hashing a password."),
-        flag("auth-token-ttl", Integer(1, u32::MAX as i64), "300", Inert, "Life of an unused simple token in seconds."),
+        flag("auth-token", AuthToken, "simple", Supported, "Kind of tokens: simple, or jwt,sign-method=RS256,priv-key=FILE[,pub-key=FILE][,ttl=5m]."),
+        flag("bcrypt-cost", Integer(4, 31), "10", Supported, "Cost of hashing a password."),
+        flag("auth-token-ttl", Integer(1, u32::MAX as i64), "300", Supported, "Life of an unused simple token in seconds."),
     ]),
     ("Logging, metrics, profiling, tracing", &[
         flag("logger", Choice(&["zap"]), "zap", Supported, "Shape of the log; only zap."),

@@ -40,19 +40,6 @@ fn check_value(settings: &FlagValues, flag: &Flag, value: &Value) -> Result<(), 
 }
 
 fn check_url(settings: &FlagValues, flag: &Flag, url: &Url) -> Result<(), ConfigError> {
-    let unsupported = |why: &str| {
-        Err(ConfigError::UnsupportedValue {
-            setting: settings.setting(flag.name),
-            value: url.to_string(),
-            why: why.to_owned(),
-        })
-    };
-    if url.scheme.is_tls() {
-        return unsupported(match url.is_unix() {
-            true => "TLS is not built; use unix://, which only processes on this machine reach",
-            false => "TLS is not built; use http:// on a trusted network",
-        });
-    }
     let has_address = url.is_unix() || url.socket_address().is_some();
     if flag.kind == Kind::ListenUrls && !has_address {
         return Err(ConfigError::ListenNeedsIp {

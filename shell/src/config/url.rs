@@ -96,6 +96,14 @@ impl Url {
         Some(SocketAddr::new(ip, *port))
     }
 
+    /// Whether only this machine can reach it.
+    pub fn is_local(&self) -> bool {
+        self.is_unix()
+            || self
+                .socket_address()
+                .is_some_and(|address| address.ip().is_loopback())
+    }
+
     /// Whether the endpoint is a unix socket.
     pub fn is_unix(&self) -> bool {
         matches!(self.endpoint, Endpoint::Unix(_))

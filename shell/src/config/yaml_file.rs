@@ -275,7 +275,7 @@ const CLIENT_SECURITY: &[(&str, &str)] = &[
     ("trusted-ca-file", "trusted-ca-file"),
     ("client-crl-file", "client-crl-file"),
     ("auto-tls", "auto-tls"),
-    ("allowed-cn", "client-cert-allowed-hostname"),
+    ("allowed-cn", "client-cert-allowed-cn"),
     ("allowed-hostname", "client-cert-allowed-hostname"),
 ];
 

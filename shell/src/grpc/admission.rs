@@ -26,6 +26,13 @@ const SERVED_WITHOUT_DATA: [&str; 5] = [
     "/grpc.health.v1.Health/",
 ];
 
+/// The same for a member that has never caught up with its cluster.
+const SERVED_BEFORE_JOINING: [&str; 3] = [
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Cluster/MemberList",
+    "/grpc.health.v1.Health/",
+];
+
 impl Context {
     /// Rejects a call that this member does not serve now, whatever its request says.
     pub(super) fn admit_call(
@@ -47,6 +54,10 @@ impl Context {
         {
             return Err(status::from_request_error(error));
         }
+        // The first entries that a new member gets are from before auth was enabled.
+        if !self.has_joined() && !SERVED_BEFORE_JOINING.iter().any(|it| path.starts_with(it)) {
+            return Err(status::no_leader());
+        }
         if requires_leader && published.leader.is_none() {
             return Err(status::no_leader());
         }
@@ -54,14 +65,19 @@ impl Context {
     }
 
     /// Decides what an operation needs. Keep the reservation until its proposal has ended.
-    pub(super) fn admit(
+    pub(super) async fn admit(
         &self,
         operation: Operation<'_>,
     ) -> Result<(Admission, QuotaReservation<'_>), Status> {
         let limits = &self.limits.admission;
-        let admitted = self.quota.admit(operation, &self.published(), limits);
+        let mut admitted = self.quota.admit(operation, &self.published(), limits);
+        if let Err(AdmissionError::Denied(_)) = admitted {
+            self.catch_up().await?;
+            admitted = self.quota.admit(operation, &self.published(), limits);
+        }
         admitted.map_err(|error| match error {
             AdmissionError::Invalid(error) => status::from_kv(&error),
+            AdmissionError::Denied(error) => status::from_auth(error),
             AdmissionError::TooLarge => status::request_too_large(),
             AdmissionError::NoSpace(_) => status::space_exceeded(),
         })
@@ -69,11 +85,12 @@ impl Context {
 
     /// Admits a read, and waits until the published view may answer it.
     pub(crate) async fn admit_read(&self, operation: Operation<'_>) -> Result<(), Status> {
-        if matches!(operation, Operation::Range(range) if !range.serializable) && self.is_learner()
+        if matches!(operation, Operation::Range(range, _) if !range.serializable)
+            && self.is_learner()
         {
             return Err(status::not_supported_for_learner());
         }
-        let (admission, _) = self.admit(operation)?;
+        let (admission, _) = self.admit(operation).await?;
         self.prepare_read(admission).await
     }
 

@@ -1,21 +1,30 @@
-//! The Auth service. Authentication is off, and there are no users and no roles, so most requests have the response
-//! that etcd gives then. Only adding a user or a role is not implemented yet.
+//! The Auth service: users, roles and logins. Unlike in etcd, listing them is a read and adds nothing to the log.
 
-use metastore_proto::authpb::Permission;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use metastore_core::api::auth::{AuthChange, Caller, Login, UserPassword};
+use metastore_core::api::command::{Command, Request as ReplicatedRequest};
+use metastore_core::api::error::AuthError;
+use metastore_core::api::response::CommandResponse;
+use metastore_core::auth::token::SimpleToken;
+use metastore_core::auth::{Access, AuthStore};
 use metastore_proto::etcdserverpb as api;
 use metastore_proto::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
+use super::admission::LINEARIZABLE;
+use super::authorization::caller;
 use super::{Context, status};
+use crate::auth::{PASSWORD_BYTES_MAX, SignError, digest, random_secret};
+use crate::overload::{Call, Overloaded};
 
 pub(crate) struct AuthService {
     context: Context,
 }
 
 type AuthResult<T> = Result<Response<T>, Status>;
-
-/// The auth revision before any change of users and roles.
-const FIRST_REVISION: u64 = 1;
 
 impl AuthService {
     pub(crate) fn new(context: Context) -> Self {
@@ -25,6 +34,97 @@ impl AuthService {
     fn header(&self) -> Option<api::ResponseHeader> {
         Some(self.context.current_header())
     }
+
+    async fn change(&self, change: AuthChange) -> Result<Option<api::ResponseHeader>, Status> {
+        let (what, name) = describe(&change);
+        let (name, caller) = (name.to_owned(), caller());
+        self.context
+            .propose(Command::new(change.into(), caller.clone()))
+            .await?;
+        let by = match &caller {
+            Caller::User(name, _) => name,
+            _ => "",
+        };
+        tracing::info!(name, by, "{what}");
+        Ok(self.header())
+    }
+
+    /// Users and roles after all acknowledged changes, if the caller has this access then.
+    async fn read(&self, access: Access<'_>) -> Result<Arc<AuthStore>, Status> {
+        self.context.admit_read(LINEARIZABLE).await?;
+        let published = self.context.published();
+        published
+            .authorize(&caller(), access)
+            .map_err(status::from_auth)?;
+        Ok(Arc::clone(&published.auth))
+    }
+
+    async fn hash(&self, password: String) -> Result<Vec<u8>, Status> {
+        if password.len() > PASSWORD_BYTES_MAX {
+            return Err(Status::unknown("bcrypt: password length exceeds 72 bytes"));
+        }
+        Ok(self
+            .context
+            .auth
+            .passwords
+            .hash(password, Call::current().start_deadline())
+            .await?)
+    }
+
+    /// Returns an auth revision at which the password is right.
+    async fn check_password(&self, user: &str, password: &str) -> Result<u64, Status> {
+        let mut store = self.read(Access::Public).await?;
+        let deadline = Call::current().start_deadline();
+        loop {
+            let hash = store.password_hash(user).map_err(status::from_auth)?;
+            if !self
+                .context
+                .auth
+                .passwords
+                .verify(user, password, hash, deadline)
+                .await
+                .map_err(|Overloaded| too_many_logins())?
+            {
+                tracing::warn!(user, "invalid authentication was requested");
+                return Err(status::from_auth(AuthError::AuthFailed));
+            }
+            // That may have taken a while.
+            let newest = Arc::clone(&self.context.published().auth);
+            if newest.password_hash(user) == Ok(hash) {
+                return Ok(newest.revision());
+            }
+            store = newest;
+        }
+    }
+
+    async fn issue_token(&self, user: String, auth_revision: u64) -> Result<String, Status> {
+        if let Some(jwt) = &self.context.auth.jwt {
+            let issued = jwt
+                .issue(user, auth_revision, Call::current().deadline())
+                .await;
+            return issued.map_err(|error| match error {
+                SignError::VerifyOnly => {
+                    Status::unknown("auth: token signing attempted with verify-only key")
+                }
+                SignError::Overloaded => too_many_logins(),
+                SignError::Failed => Status::internal("cannot sign a token"),
+            });
+        }
+        let secret = random_secret();
+        let login = Login {
+            user,
+            auth_revision,
+            token_digest: digest(&secret).into(),
+        };
+        match self
+            .context
+            .propose(ReplicatedRequest::Login(login).into())
+            .await?
+        {
+            CommandResponse::LoggedIn { index } => Ok(SimpleToken { secret, index }.encode()),
+            _ => Err(status::unexpected_response("a login")),
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -33,14 +133,15 @@ impl Auth for AuthService {
         &self,
         _: Request<api::AuthEnableRequest>,
     ) -> AuthResult<api::AuthEnableResponse> {
-        Err(status::no_root_user())
+        let header = self.change(AuthChange::SetEnabled(true)).await?;
+        Ok(Response::new(api::AuthEnableResponse { header }))
     }
 
     async fn auth_disable(
         &self,
         _: Request<api::AuthDisableRequest>,
     ) -> AuthResult<api::AuthDisableResponse> {
-        let header = self.header();
+        let header = self.change(AuthChange::SetEnabled(false)).await?;
         Ok(Response::new(api::AuthDisableResponse { header }))
     }
 
@@ -48,134 +149,202 @@ impl Auth for AuthService {
         &self,
         _: Request<api::AuthStatusRequest>,
     ) -> AuthResult<api::AuthStatusResponse> {
+        let store = self.read(Access::Public).await?;
         Ok(Response::new(api::AuthStatusResponse {
             header: self.header(),
-            enabled: false,
-            auth_revision: FIRST_REVISION,
+            enabled: store.is_enabled(),
+            auth_revision: store.revision(),
         }))
     }
 
     async fn authenticate(
         &self,
-        _: Request<api::AuthenticateRequest>,
+        request: Request<api::AuthenticateRequest>,
     ) -> AuthResult<api::AuthenticateResponse> {
-        Err(status::auth_not_enabled())
+        let api::AuthenticateRequest { name, password } = request.into_inner();
+        let auth_revision = self.check_password(&name, &password).await?;
+        let token = self.issue_token(name, auth_revision).await?;
+        Ok(Response::new(api::AuthenticateResponse {
+            header: self.header(),
+            token,
+        }))
     }
 
     async fn user_add(
         &self,
         request: Request<api::AuthUserAddRequest>,
     ) -> AuthResult<api::AuthUserAddResponse> {
-        Err(match request.get_ref().name.is_empty() {
-            true => status::user_name_empty(),
-            false => not_implemented(),
-        })
+        let request = request.into_inner();
+        let hash = match request.options.is_some_and(|it| it.no_password) {
+            true => None,
+            false => Some(self.hash(request.password).await?),
+        };
+        let user = UserPassword {
+            name: request.name,
+            hash,
+        };
+        let header = self.change(AuthChange::UserAdd(user)).await?;
+        Ok(Response::new(api::AuthUserAddResponse { header }))
     }
 
     async fn user_get(
         &self,
-        _: Request<api::AuthUserGetRequest>,
+        request: Request<api::AuthUserGetRequest>,
     ) -> AuthResult<api::AuthUserGetResponse> {
-        Err(status::user_not_found())
+        let name = request.into_inner().name;
+        let store = self.read(Access::GetUser(&name)).await?;
+        Ok(Response::new(api::AuthUserGetResponse {
+            header: self.header(),
+            roles: store.roles_of(&name).map_err(status::from_auth)?,
+        }))
     }
 
     async fn user_list(
         &self,
         _: Request<api::AuthUserListRequest>,
     ) -> AuthResult<api::AuthUserListResponse> {
+        let users = self.read(Access::Root).await?.user_names();
         Ok(Response::new(api::AuthUserListResponse {
             header: self.header(),
-            users: Vec::new(),
+            users,
         }))
     }
 
     async fn user_delete(
         &self,
-        _: Request<api::AuthUserDeleteRequest>,
+        request: Request<api::AuthUserDeleteRequest>,
     ) -> AuthResult<api::AuthUserDeleteResponse> {
-        Err(status::user_not_found())
+        let name = request.into_inner().name;
+        let header = self.change(AuthChange::UserDelete(name)).await?;
+        Ok(Response::new(api::AuthUserDeleteResponse { header }))
     }
 
     async fn user_change_password(
         &self,
-        _: Request<api::AuthUserChangePasswordRequest>,
+        request: Request<api::AuthUserChangePasswordRequest>,
     ) -> AuthResult<api::AuthUserChangePasswordResponse> {
-        Err(status::user_not_found())
+        let request = request.into_inner();
+        // As in etcd, root may give a hash instead. With neither, no password is right any more.
+        let hash = match request.password.is_empty() {
+            true => BASE64
+                .decode(request.hashed_password)
+                .map_err(|_| status::from_auth(AuthError::NoPasswordUser))?,
+            false => self.hash(request.password).await?,
+        };
+        let user = UserPassword {
+            name: request.name,
+            hash: Some(hash),
+        };
+        let header = self.change(AuthChange::UserChangePassword(user)).await?;
+        Ok(Response::new(api::AuthUserChangePasswordResponse {
+            header,
+        }))
     }
 
     async fn user_grant_role(
         &self,
-        _: Request<api::AuthUserGrantRoleRequest>,
+        request: Request<api::AuthUserGrantRoleRequest>,
     ) -> AuthResult<api::AuthUserGrantRoleResponse> {
-        Err(status::user_not_found())
+        let header = self
+            .change(AuthChange::UserGrantRole(request.into_inner()))
+            .await?;
+        Ok(Response::new(api::AuthUserGrantRoleResponse { header }))
     }
 
     async fn user_revoke_role(
         &self,
-        _: Request<api::AuthUserRevokeRoleRequest>,
+        request: Request<api::AuthUserRevokeRoleRequest>,
     ) -> AuthResult<api::AuthUserRevokeRoleResponse> {
-        Err(status::user_not_found())
+        let header = self
+            .change(AuthChange::UserRevokeRole(request.into_inner()))
+            .await?;
+        Ok(Response::new(api::AuthUserRevokeRoleResponse { header }))
     }
 
     async fn role_add(
         &self,
         request: Request<api::AuthRoleAddRequest>,
     ) -> AuthResult<api::AuthRoleAddResponse> {
-        Err(match request.get_ref().name.is_empty() {
-            true => status::role_name_empty(),
-            false => not_implemented(),
-        })
+        let name = request.into_inner().name;
+        let header = self.change(AuthChange::RoleAdd(name)).await?;
+        Ok(Response::new(api::AuthRoleAddResponse { header }))
     }
 
     async fn role_get(
         &self,
-        _: Request<api::AuthRoleGetRequest>,
+        request: Request<api::AuthRoleGetRequest>,
     ) -> AuthResult<api::AuthRoleGetResponse> {
-        Err(status::role_not_found())
+        let name = request.into_inner().role;
+        let store = self.read(Access::GetRole(&name)).await?;
+        Ok(Response::new(api::AuthRoleGetResponse {
+            header: self.header(),
+            perm: store.permissions_of(&name).map_err(status::from_auth)?,
+        }))
     }
 
     async fn role_list(
         &self,
         _: Request<api::AuthRoleListRequest>,
     ) -> AuthResult<api::AuthRoleListResponse> {
+        let roles = self.read(Access::Root).await?.role_names();
         Ok(Response::new(api::AuthRoleListResponse {
             header: self.header(),
-            roles: Vec::new(),
+            roles,
         }))
     }
 
     async fn role_delete(
         &self,
-        _: Request<api::AuthRoleDeleteRequest>,
+        request: Request<api::AuthRoleDeleteRequest>,
     ) -> AuthResult<api::AuthRoleDeleteResponse> {
-        Err(status::role_not_found())
+        let name = request.into_inner().role;
+        let header = self.change(AuthChange::RoleDelete(name)).await?;
+        Ok(Response::new(api::AuthRoleDeleteResponse { header }))
     }
 
     async fn role_grant_permission(
         &self,
         request: Request<api::AuthRoleGrantPermissionRequest>,
     ) -> AuthResult<api::AuthRoleGrantPermissionResponse> {
-        Err(match &request.get_ref().perm {
-            None => status::permission_not_given(),
-            Some(permission) if !has_range(permission) => status::invalid_auth_management(),
-            Some(_) => status::role_not_found(),
-        })
+        let header = self
+            .change(AuthChange::RoleGrantPermission(request.into_inner()))
+            .await?;
+        Ok(Response::new(api::AuthRoleGrantPermissionResponse {
+            header,
+        }))
     }
 
     async fn role_revoke_permission(
         &self,
-        _: Request<api::AuthRoleRevokePermissionRequest>,
+        request: Request<api::AuthRoleRevokePermissionRequest>,
     ) -> AuthResult<api::AuthRoleRevokePermissionResponse> {
-        Err(status::role_not_found())
+        let header = self
+            .change(AuthChange::RoleRevokePermission(request.into_inner()))
+            .await?;
+        Ok(Response::new(api::AuthRoleRevokePermissionResponse {
+            header,
+        }))
     }
 }
 
-/// Whether a permission names a key, a range of keys, or all keys from one on.
-fn has_range(permission: &Permission) -> bool {
-    let Permission { key, range_end, .. } = permission;
-    !key.is_empty() && (range_end.is_empty() || range_end == b"\0" || key < range_end)
+/// The Go client logs in for each stream. After any other code it gives up its watches.
+fn too_many_logins() -> Status {
+    Status::unavailable(status::TOO_MANY_REQUESTS)
 }
 
-fn not_implemented() -> Status {
-    Status::unimplemented("authentication is not implemented yet")
+/// The log line of a change, and the user or role that it concerns.
+fn describe(change: &AuthChange) -> (&'static str, &str) {
+    match change {
+        AuthChange::SetEnabled(true) => ("enabled authentication", ""),
+        AuthChange::SetEnabled(false) => ("disabled authentication", ""),
+        AuthChange::UserAdd(user) => ("added a user", &user.name),
+        AuthChange::UserDelete(name) => ("deleted a user", name),
+        AuthChange::UserChangePassword(user) => ("changed the password of a user", &user.name),
+        AuthChange::UserGrantRole(grant) => ("gave a role to a user", &grant.user),
+        AuthChange::UserRevokeRole(revoke) => ("took a role from a user", &revoke.name),
+        AuthChange::RoleAdd(name) => ("added a role", name),
+        AuthChange::RoleDelete(name) => ("deleted a role", name),
+        AuthChange::RoleGrantPermission(grant) => ("gave a permission to a role", &grant.name),
+        AuthChange::RoleRevokePermission(revoke) => ("took a permission from a role", &revoke.role),
+    }
 }

@@ -7,9 +7,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 
-use metastore_core::api::error::KvError;
-use metastore_core::mvcc::View;
+use metastore_core::api::error::{ApplyError, KvError};
 use metastore_core::mvcc::work::Work;
+use metastore_core::state::published::Published;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::Status;
@@ -29,12 +29,14 @@ static PERMITS: LazyLock<[Semaphore; READ_CLASSES.len()]> =
 /// Reads from the published view. `read` returns [`KvError::TooManyOperations`] if it exceeds the limit of its work.
 pub(super) async fn run<T: Send + 'static>(
     context: &Context,
-    read: impl Fn(&View, &mut Work) -> Result<T, KvError> + Send + Sync + 'static,
+    read: impl Fn(&Published, &mut Work) -> Result<T, ApplyError> + Send + Sync + 'static,
 ) -> Result<T, Status> {
-    let result = read(&context.published().view, &mut Work::at_most(WORK_HERE_MAX));
+    let result = read(&context.published(), &mut Work::at_most(WORK_HERE_MAX));
     match result {
-        Err(KvError::TooManyOperations) => Box::pin(run_from(context, 0, read)).await,
-        result => result.map_err(|error| status::from_kv(&error)),
+        Err(ApplyError::Kv(KvError::TooManyOperations)) => {
+            Box::pin(run_from(context, 0, read)).await
+        }
+        result => result.map_err(|error| status::from_request_error(&error.into())),
     }
 }
 
@@ -42,7 +44,7 @@ pub(super) async fn run<T: Send + 'static>(
 pub(super) async fn run_from<T: Send + 'static>(
     context: &Context,
     first_class: usize,
-    read: impl Fn(&View, &mut Work) -> Result<T, KvError> + Send + Sync + 'static,
+    read: impl Fn(&Published, &mut Work) -> Result<T, ApplyError> + Send + Sync + 'static,
 ) -> Result<T, Status> {
     let (call, read) = (Call::current(), Arc::new(read));
     let cancelled = SetOnDrop::default();
@@ -50,18 +52,18 @@ pub(super) async fn run_from<T: Send + 'static>(
         for class in first_class..=LAST_CLASS {
             call.wait_for_read_turn(class).await;
             let permit = PERMITS[class].acquire().await.expect("it is never closed");
-            let (view, read) = (context.published().view.clone(), Arc::clone(&read));
+            let (published, read) = (Arc::clone(&context.published()), Arc::clone(&read));
             let mut work = Work::cancellable(READ_CLASSES[class], Arc::clone(&cancelled.0));
             let result = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                read(&view, &mut work)
+                read(&published, &mut work)
             });
             match result
                 .await
                 .map_err(|it| Status::internal(it.to_string()))?
             {
-                Err(KvError::TooManyOperations) => {}
-                result => return result.map_err(|error| status::from_kv(&error)),
+                Err(ApplyError::Kv(KvError::TooManyOperations)) => {}
+                result => return result.map_err(|error| status::from_request_error(&error.into())),
             }
         }
         unreachable!("the last class has no limit")
@@ -145,8 +147,8 @@ mod tests {
             drop(cancelled);
             let mut waiting = Box::pin(read());
             assert!(poll!(&mut waiting).is_pending());
-            let limited = Call::alone().scope(run(&context, |view, work| {
-                work.add(10_000).map(|()| view.revision())
+            let limited = Call::alone().scope(run(&context, |published, work| {
+                Ok(work.add(10_000).map(|()| published.view.revision())?)
             }));
             assert_eq!(limited.await.expect("it has permits of its own"), 1);
             all.push(waiting);

@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::response::MemberInfo;
+use metastore_core::auth::Access;
 use metastore_core::member::admission::Operation;
 use metastore_core::member::membership_rules;
 use metastore_proto::etcdserverpb::cluster_server::Cluster;
@@ -15,6 +16,7 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
+use super::authorization::caller;
 use super::{Context, status};
 use crate::cluster::ids;
 use crate::config::Url;
@@ -37,6 +39,12 @@ impl ClusterService {
             membership_rules::check_contacts(&change, &members, own, contact)
                 .map_err(status::from_membership)?;
         }
+        // The change would wait for a leader, and its entry names no caller. So the right is checked once there is one.
+        self.context.wait_for_rights().await?;
+        self.context
+            .published()
+            .authorize(&caller(), Access::Root)
+            .map_err(status::from_auth)?;
         let changed = self.context.member.change_membership(change).await;
         let members = changed.map_err(|error| status::from_write_error(&error))?;
         Ok(members.iter().map(to_proto).collect())
@@ -58,16 +66,12 @@ fn to_proto(member: &MemberInfo) -> Member {
     }
 }
 
-/// Peer URLs as they are stored: sorted and without duplicates. There must be one at least, and this server must be
-/// able to connect to all of them.
+/// Peer URLs as they are stored: sorted and without duplicates. There must be one at least.
 fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
     let invalid = || status::bad_member_urls();
     let mut urls = Vec::new();
     for text in given {
         let url: Url = text.trim().parse().map_err(|_| invalid())?;
-        if url.scheme.is_tls() {
-            return Err(invalid());
-        }
         urls.push(url.to_string());
     }
     urls.sort_unstable();
@@ -178,7 +182,6 @@ mod tests {
             &["http://a"],
             &["http://a:1/path"],
             &["ftp://a:1"],
-            &["https://a:1"],
             &["http://a:1", "nonsense"],
         ] {
             let error = check(bad).expect_err("these are no peer URLs");

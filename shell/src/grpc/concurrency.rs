@@ -6,15 +6,19 @@ use std::ops::Deref;
 use std::task::Poll;
 use std::time::Duration;
 
+use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request as ReplicatedRequest};
 use metastore_core::api::error::RequestError;
+use metastore_core::api::key::KeyRange;
 use metastore_core::api::response::CommandResponse;
+use metastore_core::auth::Access;
 use metastore_core::state::concurrency::{self, QueuePosition};
 use metastore_core::watch::Content;
 use metastore_proto::etcdserverpb::{ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest};
 use tokio::sync::oneshot;
 use tonic::Status;
 
+use super::authorization::{self, caller};
 use super::key_cleanup::KeyCall;
 use super::watch_streams::WatchStream;
 use super::{Context, lease, status};
@@ -58,6 +62,7 @@ impl HeldKey {
         lease: i64,
         value: Option<Vec<u8>>,
     ) -> Result<CreatedKey, Status> {
+        authorize_prefix(context, &caller(), &concurrency::prefix(name)).await?;
         let lease = match lease {
             0 => {
                 let granted = lease::grant_with_new_id(context, DEFAULT_TTL_SECONDS).await?;
@@ -70,13 +75,13 @@ impl HeldKey {
         let (context, name) = (context.clone(), name.to_vec());
         let timeout = context.limits.request_timeout + TIMEOUT_MARGIN;
         let call = Call::try_current();
-        tokio::spawn(async move {
+        tokio::spawn(authorization::scope(caller(), async move {
             // The call counts for as long as the task holds its request.
             let _call = call;
             let created = Self::create_for(&client, context, &name, lease, value).await;
             // If the client has left, this drops the key.
             drop(client.send(created));
-        });
+        }));
         match tokio::time::timeout(timeout, created).await {
             Ok(created) => created.unwrap_or_else(|_| Err(status::server_stopped())),
             Err(_) => Err(status::from_request_error(&RequestError::TimedOut)),
@@ -121,6 +126,7 @@ impl HeldKey {
         let mut waited = false;
         loop {
             let (position, revision) = self.position()?;
+            authorize_prefix(&self.context, &caller().long_lived(), &self.prefix).await?;
             match position {
                 QueuePosition::Lost => return Ok(Ownership::KeyDeleted),
                 QueuePosition::Owner => {
@@ -158,16 +164,31 @@ impl Deref for HeldKey {
     }
 }
 
+/// Checks that a caller may read all keys of a lock or an election.
+pub(super) async fn authorize_prefix(
+    context: &Context,
+    caller: &Caller,
+    prefix: &[u8],
+) -> Result<(), Status> {
+    let end = concurrency::prefix_end(prefix);
+    context
+        .authorize(caller, Access::Read(KeyRange::new(prefix, &end)))
+        .await
+}
+
 /// Waits until one of the watched keys is deleted.
 async fn wait_for_delete(watches: &[WatchCreateRequest]) -> Result<(), Status> {
-    let stream = WatchStream::open();
+    let stream = WatchStream::open(caller());
     watches.iter().for_each(|request| stream.create(request));
     poll_fn(|cx| {
         loop {
             match stream.poll_next(cx) {
                 Poll::Ready(Ok((response, _))) => match response.content {
-                    // After a compaction the position has to be read again.
-                    Content::Events(_) | Content::Compacted { .. } => {
+                    // Position and right are checked again.
+                    Content::Events(_)
+                    | Content::Compacted { .. }
+                    | Content::Denied(_)
+                    | Content::Refused(_) => {
                         return Poll::Ready(Ok(()));
                     }
                     _ => {}
@@ -219,7 +240,7 @@ pub(super) async fn update_value(
 
 /// Executes a transaction. It is admitted like one of a client, because names, keys and revisions come from clients.
 pub(super) async fn execute(context: &Context, request: TxnRequest) -> Result<TxnResponse, Status> {
-    let command = Command::from(ReplicatedRequest::Txn(request));
+    let command = Command::new(ReplicatedRequest::Txn(request), caller());
     txn_response(context, context.propose(command).await?)
 }
 
@@ -228,7 +249,7 @@ async fn execute_without_timeout(
     context: &Context,
     request: TxnRequest,
 ) -> Result<TxnResponse, Status> {
-    let command = Command::from(ReplicatedRequest::Txn(request));
+    let command = Command::new(ReplicatedRequest::Txn(request), caller());
     txn_response(context, context.propose_without_timeout(command).await?)
 }
 

@@ -15,6 +15,7 @@ use tonic::Status;
 use super::key_cleanup::KeyCleanup;
 use super::quota::QuotaUsage;
 use super::status;
+use crate::auth::Authenticator;
 use crate::disk::data_dir::MemberIdentity;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::handle::MemberHandle;
@@ -24,6 +25,7 @@ use crate::peers::PeerConnectivity;
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) member: MemberHandle,
+    pub(crate) auth: Arc<Authenticator>,
     pub(crate) ids: HeaderIds,
     pub(crate) limits: RequestLimits,
     pub(crate) quota: Arc<QuotaUsage>,
@@ -99,7 +101,7 @@ impl Context {
 
     /// Proposes a command, if it is admitted.
     pub(crate) async fn propose(&self, command: Command) -> Result<CommandResponse, Status> {
-        let _reservation = self.admit(Operation::Command(&command))?;
+        let _reservation = self.admit(Operation::Command(&command)).await?;
         self.propose_admitted(command).await
     }
 
@@ -117,7 +119,7 @@ impl Context {
         &self,
         command: Command,
     ) -> Result<CommandResponse, Status> {
-        let _reservation = self.admit(Operation::Command(&command))?;
+        let _reservation = self.admit(Operation::Command(&command)).await?;
         let proposed = self.member.propose_without_timeout(command).await;
         proposed.map_err(|error| status::from_write_error(&error))
     }
@@ -135,6 +137,12 @@ impl Context {
             member_id,
             alarm: AlarmType::Nospace.into(),
         })
+    }
+
+    /// Whether this member has applied the entry with its own name, and so everything before its first start.
+    pub(super) fn has_joined(&self) -> bool {
+        let is_named = |it: &MemberInfo| it.id == self.ids.member_id && !it.name.is_empty();
+        self.published().committed_members.iter().any(is_named)
     }
 
     /// Whether this member is a learner.
@@ -157,7 +165,13 @@ impl Context {
         published: &Arc<arc_swap::ArcSwap<Published>>,
     ) -> (Self, crate::member::queue::CallReceiver) {
         let (calls, receiver) = crate::member::queue::new();
+        let auth = crate::config::AuthConfig {
+            token: crate::config::AuthToken::Simple,
+            token_ttl: Duration::from_secs(300),
+            bcrypt_cost: 4,
+        };
         let context = Self {
+            auth: Arc::new(Authenticator::new(&auth).expect("simple tokens need nothing")),
             member: MemberHandle::new(calls, Arc::clone(published)),
             ids: HeaderIds {
                 cluster_id: 1,

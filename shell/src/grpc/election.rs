@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
+use metastore_core::api::auth::Caller;
 use metastore_core::state::concurrency;
 use metastore_core::watch::Content;
 use metastore_proto::etcdserverpb::range_request::SortOrder;
@@ -22,7 +23,8 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::admission::LINEARIZABLE;
-use super::concurrency::{HeldKey, Ownership, delete_key, update_value};
+use super::authorization::caller;
+use super::concurrency::{HeldKey, Ownership, authorize_prefix, delete_key, update_value};
 use super::watch_streams::WatchStream;
 use super::{Context, status};
 use crate::overload::Call;
@@ -69,7 +71,7 @@ impl ElectionService {
     }
 
     async fn find_leader(&self, name: &[u8]) -> Result<LeaderResponse, Status> {
-        let (kv, header) = oldest_key(&self.context, &concurrency::prefix(name)).await?;
+        let (kv, header) = oldest_key(&self.context, &caller(), &concurrency::prefix(name)).await?;
         match kv {
             Some(kv) => Ok(LeaderResponse {
                 header: Some(header),
@@ -125,6 +127,7 @@ impl Election for ElectionService {
         let mut observer = Observer {
             context: self.context.clone(),
             prefix: concurrency::prefix(&request.into_inner().name),
+            caller: caller().long_lived(),
             leader_key: None,
             responses: VecDeque::new(),
         };
@@ -150,6 +153,7 @@ impl Election for ElectionService {
 /// Follows the leaders under one name.
 struct Observer {
     context: Context,
+    caller: Caller,
     prefix: Vec<u8>,
     /// The watch of the leader's key, while there is a leader.
     leader_key: Option<WatchStream>,
@@ -181,7 +185,7 @@ impl Observer {
 
     /// Finds the leader, or waits for the first key.
     async fn find_leader(&mut self) -> Result<(), Status> {
-        let (kv, header) = oldest_key(&self.context, &self.prefix).await?;
+        let (kv, header) = oldest_key(&self.context, &self.caller, &self.prefix).await?;
         let from = header.revision + 1;
         match kv {
             Some(kv) => self.watch_leader(kv, header, from),
@@ -201,11 +205,14 @@ impl Observer {
 
     /// Reports a leader, and watches its key from a revision on.
     fn watch_leader(&mut self, kv: KeyValue, header: ResponseHeader, from: i64) {
-        self.leader_key = Some(watch(WatchCreateRequest {
-            key: kv.key.clone(),
-            start_revision: from,
-            ..WatchCreateRequest::default()
-        }));
+        self.leader_key = Some(watch(
+            &self.caller,
+            WatchCreateRequest {
+                key: kv.key.clone(),
+                start_revision: from,
+                ..WatchCreateRequest::default()
+            },
+        ));
         self.responses.push_back(LeaderResponse {
             header: Some(header),
             kv: Some(kv),
@@ -214,13 +221,16 @@ impl Observer {
 
     /// Waits for the first key that is written from a revision on; `None` if that revision is compacted.
     async fn wait_for_key(&self, from: i64) -> Result<Option<KeyValue>, Status> {
-        let stream = watch(WatchCreateRequest {
-            key: self.prefix.clone(),
-            range_end: concurrency::prefix_end(&self.prefix),
-            start_revision: from,
-            filters: vec![FilterType::Nodelete.into()],
-            ..WatchCreateRequest::default()
-        });
+        let stream = watch(
+            &self.caller,
+            WatchCreateRequest {
+                key: self.prefix.clone(),
+                range_end: concurrency::prefix_end(&self.prefix),
+                start_revision: from,
+                filters: vec![FilterType::Nodelete.into()],
+                ..WatchCreateRequest::default()
+            },
+        );
         let response = next_events(&self.context, &stream).await?;
         Ok(response.and_then(|response| response.events.into_iter().next()?.kv))
     }
@@ -238,13 +248,13 @@ impl Observer {
     }
 }
 
-fn watch(request: WatchCreateRequest) -> WatchStream {
-    let stream = WatchStream::open();
+fn watch(caller: &Caller, request: WatchCreateRequest) -> WatchStream {
+    let stream = WatchStream::open(caller.clone());
     stream.create(&request);
     stream
 }
 
-/// The next events of a stream; `None` if they are compacted.
+/// The next events of a stream; `None` if they are compacted, or the caller has lost the right.
 async fn next_events(
     context: &Context,
     stream: &WatchStream,
@@ -262,7 +272,9 @@ async fn next_events(
                             response.map_err(|error| Status::internal(error.to_string()));
                         return Poll::Ready(response.map(Some));
                     }
-                    Content::Compacted { .. } => return Poll::Ready(Ok(None)),
+                    Content::Compacted { .. } | Content::Denied(_) | Content::Refused(_) => {
+                        return Poll::Ready(Ok(None));
+                    }
                     _ => {}
                 },
                 Poll::Ready(Err(_)) => return Poll::Ready(Err(status::server_stopped())),
@@ -276,10 +288,12 @@ async fn next_events(
 /// The oldest key under a prefix, from a linearizable read, and the header of that read.
 async fn oldest_key(
     context: &Context,
+    caller: &Caller,
     prefix: &[u8],
 ) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
     context.admit_read(LINEARIZABLE).await?;
     let view = context.published().view.clone();
+    authorize_prefix(context, caller, prefix).await?;
     let found = view.range(&concurrency::first_by_creation(prefix, SortOrder::Ascend));
     let found = found.map_err(|error| status::from_kv(&error))?;
     Ok((

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use metastore_core::api::auth::Caller;
 use metastore_core::state::concurrency;
 
-use super::Context;
 use super::concurrency::execute;
+use super::{Context, authorization};
 
 /// The calls of this member for keys of locks and elections, by key; cloning gives another handle.
 #[derive(Clone, Default)]
@@ -118,7 +119,9 @@ impl Drop for KeyCall {
     fn drop(&mut self) {
         if let Some(written) = self.context.key_cleanup.end_call(&self.key) {
             let key = std::mem::take(&mut self.key);
-            tokio::spawn(clean_up(self.context.clone(), key, written));
+            // The client may have lost its rights, and its key would block all others.
+            let cleanup = clean_up(self.context.clone(), key, written);
+            tokio::spawn(authorization::scope(Caller::Server, cleanup));
         }
     }
 }

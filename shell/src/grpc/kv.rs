@@ -3,12 +3,14 @@
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt, stream};
+use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request as ReplicatedRequest};
 use metastore_core::api::error::KvError;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::member::admission::{Admission, Operation};
 use metastore_core::mvcc::work::Work;
-use metastore_core::mvcc::{RangeSelection, View, is_in_key_order};
+use metastore_core::mvcc::{RangeSelection, is_in_key_order};
+use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::kv_server::Kv;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -19,6 +21,7 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::admission::txn_of;
+use super::authorization::caller;
 use super::range_chunks::RangeChunks;
 use super::yielding_stream::YieldingStream;
 use super::{Context, blocking_read, is_response_compressed, large_response, status};
@@ -41,15 +44,22 @@ impl KvService {
     }
 
     async fn write(&self, request: ReplicatedRequest) -> Result<CommandResponse, Status> {
-        let command = Command::from(request);
-        let _reservation = self.context.admit(Operation::Command(&command))?;
+        let command = Command::new(request, caller());
+        let _reservation = self.context.admit(Operation::Command(&command)).await?;
         Call::current().request_decoded(command.encoded_len())?;
         self.context.wait_for_write_turn(&command).await?;
         self.context.propose_admitted(command).await
     }
 
-    async fn select(&self, request: RangeRequest) -> Result<RangeSelection, Status> {
-        let select = move |view: &View, work: &mut Work| view.select_range(&request, work);
+    async fn select(
+        &self,
+        request: RangeRequest,
+        caller: Caller,
+    ) -> Result<RangeSelection, Status> {
+        let select = move |published: &Published, work: &mut Work| {
+            Operation::Range(&request, &caller).authorize(published)?;
+            Ok(published.view.select_range(&request, work)?)
+        };
         let mut selection = blocking_read::run(&self.context, select).await?;
         self.context.complete(&mut selection.header);
         Ok(selection)
@@ -61,8 +71,12 @@ impl KvService {
         compressed: bool,
     ) -> Result<Response<TxnResponse>, Status> {
         let memory_max = Call::current().response_bytes_max();
-        let select =
-            move |view: &View, work: &mut Work| view.select_txn(txn_of(&command), work, memory_max);
+        let select = move |published: &Published, work: &mut Work| {
+            Operation::Command(&command).authorize(published)?;
+            Ok(published
+                .view
+                .select_txn(txn_of(&command), work, memory_max)?)
+        };
         let selection = blocking_read::run(&self.context, select).await?;
         let mut selection =
             selection.ok_or_else(|| status::from_kv(&KvError::TooManyOperations))?;
@@ -81,9 +95,11 @@ impl Kv for KvService {
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
         let compressed = is_response_compressed(&request);
-        let request = request.into_inner();
-        self.context.admit_read(Operation::Range(&request)).await?;
-        let selection = self.select(request).await?;
+        let (request, caller) = (request.into_inner(), caller());
+        self.context
+            .admit_read(Operation::Range(&request, &caller))
+            .await?;
+        let selection = self.select(request, caller).await?;
         match large_response::is_small(selection.kvs_bytes(), compressed) {
             true => Ok(Response::new(selection.into_response())),
             false => large_response::of_read(selection.into_message()),
@@ -97,19 +113,23 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let request = request.into_inner();
+        let (request, caller) = (request.into_inner(), caller());
         self.context
-            .admit_read(Operation::RangeStream(&request))
+            .admit_read(Operation::RangeStream(&request, &caller))
             .await?;
         if request.count_only || !is_in_key_order(&request) {
             // Such a stream has one chunk.
-            let message = self.select(request).await?.into_message();
+            let message = self.select(request, caller).await?.into_message();
             Call::current().end_read_turn();
             let response = large_response::of_read(message.nested(TAG_RANGE_RESPONSE))?;
             return Ok(response.map(|empty| stream::iter([Ok(empty)]).boxed()));
         }
-        let open = move |view: &View, work: &mut Work| {
-            view.range_stream(&request, CHUNK_BYTES)?.counted(work)
+        let open = move |published: &Published, work: &mut Work| {
+            Operation::RangeStream(&request, &caller).authorize(published)?;
+            Ok(published
+                .view
+                .range_stream(&request, CHUNK_BYTES)?
+                .counted(work)?)
         };
         let chunks = blocking_read::run(&self.context, open).await?;
         // A client may pause a stream while it makes other calls.
@@ -147,8 +167,8 @@ impl Kv for KvService {
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let compressed = is_response_compressed(&request);
-        let command = Command::from(ReplicatedRequest::Txn(request.into_inner()));
-        let (admission, _reservation) = self.context.admit(Operation::Command(&command))?;
+        let command = Command::new(ReplicatedRequest::Txn(request.into_inner()), caller());
+        let (admission, _reservation) = self.context.admit(Operation::Command(&command)).await?;
         Call::current().request_decoded(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
         if admission != Admission::Propose {
             self.context.prepare_read(admission).await?;
@@ -171,7 +191,11 @@ impl Kv for KvService {
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
         let request = ReplicatedRequest::Compact(request.into_inner());
-        match self.context.propose(request.into()).await? {
+        match self
+            .context
+            .propose(Command::new(request, caller()))
+            .await?
+        {
             CommandResponse::Compact { mut response, .. } => {
                 self.context.complete(&mut response.header);
                 Ok(Response::new(response))

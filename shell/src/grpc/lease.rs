@@ -4,9 +4,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt};
+use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request as ReplicatedRequest};
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
 use metastore_core::api::response::CommandResponse;
+use metastore_core::auth::Access;
 use metastore_core::mvcc::work::BYTES_PER_UNIT;
 use metastore_proto::etcdserverpb::lease_server::Lease;
 use metastore_proto::etcdserverpb::{
@@ -17,6 +19,7 @@ use metastore_proto::etcdserverpb::{
 use prost::Message;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::authorization::caller;
 use super::until_stopped::until_stopped;
 use super::{Context, blocking_read, large_response, status};
 use crate::overload::Call;
@@ -52,7 +55,10 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let command = Command::from(ReplicatedRequest::LeaseRevoke(request.into_inner()));
+        let command = Command::new(
+            ReplicatedRequest::LeaseRevoke(request.into_inner()),
+            caller(),
+        );
         match self.context.propose(command).await? {
             CommandResponse::LeaseRevoked(mut response) => {
                 self.context.complete(&mut response.header);
@@ -70,12 +76,12 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let context = self.context.clone();
+        let (context, caller) = (self.context.clone(), caller().long_lived());
         let responses = request.into_inner().map(move |request| {
-            let context = context.clone();
+            let (context, caller) = (context.clone(), caller.clone());
             async move {
                 let request = request.map_err(status::from_request_stream)?;
-                keep_alive(&context, request.id).await
+                keep_alive(&context, &caller, request.id).await
             }
         });
         let responses = responses.buffered(KEEP_ALIVES_MAX);
@@ -87,6 +93,7 @@ impl Lease for LeaseService {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        self.context.authorize(&caller(), Access::AnyUser).await?;
         let query = LeaseRequestKind::TimeToLive { id, keys };
         let LeaseResponse::TimeToLive(status) = lease_request(&self.context, query).await? else {
             return Err(status::unexpected_response("a time-to-live request"));
@@ -104,6 +111,11 @@ impl Lease for LeaseService {
         if status.keys.is_empty() {
             return Ok(Response::new(response));
         }
+        // The keys are the leader's, so the rights must not be older.
+        self.context.catch_up().await?;
+        self.context
+            .authorize(&caller(), Access::ReadKeys(&status.keys))
+            .await?;
         let encoded = blocking_read::run(&self.context, move |_, work| {
             for key in status.keys.iter() {
                 work.add(1 + key.len() as u64 / BYTES_PER_UNIT)?;
@@ -118,6 +130,11 @@ impl Lease for LeaseService {
         &self,
         _: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
+        let caller = caller();
+        self.context.authorize(&caller, Access::AnyUser).await?;
+        if self.context.published().auth.is_enabled() {
+            self.context.catch_up().await?;
+        }
         // The member makes the list.
         Call::current().wait_for_read_turn(0).await;
         let LeaseResponse::List(ids) = lease_request(&self.context, LeaseRequestKind::List).await?
@@ -126,8 +143,12 @@ impl Lease for LeaseService {
         };
         Call::current().reserve_response(size_of_val(&*ids))?;
         let header = Some(self.context.current_header());
-        let encoded = blocking_read::run(&self.context, move |_, work| {
+        let encoded = blocking_read::run(&self.context, move |published, work| {
             work.add(ids.len() as u64)?;
+            for lease in ids.iter().filter_map(|id| published.leases.get(*id)) {
+                work.add(lease.keys.len() as u64)?;
+                published.authorize(&caller, Access::ReadKeys(&lease.keys))?;
+            }
             let leases = ids.iter().map(|id| LeaseStatus { id: *id }).collect();
             Ok(LeaseLeasesResponse { header, leases }.encode_to_vec())
         });
@@ -138,7 +159,7 @@ impl Lease for LeaseService {
 async fn grant(context: &Context, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
     let ttl = ttl.max(context.limits.lease_ttl_seconds_min);
     let request = LeaseGrantRequest { id, ttl };
-    let command = Command::from(ReplicatedRequest::LeaseGrant(request));
+    let command = Command::new(ReplicatedRequest::LeaseGrant(request), caller());
     match context.propose(command).await? {
         CommandResponse::LeaseGranted(mut response) => {
             context.complete(&mut response.header);
@@ -170,10 +191,21 @@ async fn lease_request(
     response.map_err(|error| status::from_request_error(&error))
 }
 
-async fn keep_alive(context: &Context, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+async fn keep_alive(
+    context: &Context,
+    caller: &Caller,
+    id: i64,
+) -> Result<LeaseKeepAliveResponse, Status> {
     // As in etcd, the header is that of the time before the renewal.
     let header = context.current_header();
-    let response = lease_request(context, LeaseRequestKind::Renew(id)).await?;
+    let response = match context.authorize(caller, Access::WriteLease(id)).await {
+        Ok(()) => lease_request(context, LeaseRequestKind::Renew(id)).await?,
+        // etcd ends the stream here, and the other leases on it expire. A TTL of 0 makes a client give up this one.
+        Err(status) if status.code() == Code::PermissionDenied => {
+            LeaseResponse::Renewed { ttl_seconds: 0 }
+        }
+        Err(status) => return Err(status),
+    };
     let LeaseResponse::Renewed { ttl_seconds } = response else {
         return Err(status::unexpected_response("a keep-alive"));
     };

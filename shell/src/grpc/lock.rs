@@ -7,6 +7,7 @@ use metastore_proto::v3lockpb::lock_server::Lock;
 use metastore_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
+use super::authorization::caller;
 use super::concurrency::{HeldKey, Ownership};
 use super::{Context, status};
 
@@ -36,7 +37,7 @@ impl LockService {
             key,
             ..DeleteRangeRequest::default()
         };
-        let command = Command::from(ReplicatedRequest::DeleteRange(request));
+        let command = Command::new(ReplicatedRequest::DeleteRange(request), caller());
         match self.context.propose(command).await? {
             CommandResponse::DeleteRange(mut response) => {
                 self.context.complete(&mut response.header);

@@ -3,7 +3,8 @@
 use std::pin::Pin;
 
 use futures_util::Stream;
-use metastore_core::mvcc::View;
+use metastore_core::auth::Access;
+use metastore_core::state::published::Published;
 use metastore_core::state::quota;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::maintenance_server::Maintenance;
@@ -15,6 +16,7 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
+use super::authorization::caller;
 use super::{Context, blocking_read, status};
 use crate::config;
 
@@ -89,6 +91,11 @@ impl Maintenance for MaintenanceService {
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
         let request = request.into_inner();
+        let access = match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) => Access::AnyUser,
+            _ => Access::Root,
+        };
+        self.context.authorize(&caller(), access).await?;
         let concerns = |alarm: &AlarmMember| {
             let same_kind = request.alarm == alarm.alarm;
             match AlarmAction::try_from(request.action) {
@@ -126,8 +133,8 @@ impl Maintenance for MaintenanceService {
         let revision = request.into_inner().revision;
         let hashes = self.context.compaction_hashes.clone();
         // It reads the whole store. The hashes of a compaction are recorded before its view can be read.
-        let hash = move |view: &View, _: &mut _| match hashes.get(revision) {
-            None => view.hash_kv(revision),
+        let hash = move |Published { view, .. }: &Published, _: &mut _| match hashes.get(revision) {
+            None => Ok(view.hash_kv(revision)?),
             Some(recorded) => Ok(HashKvResponse {
                 header: Some(ResponseHeader {
                     revision: view.revision(),

@@ -1,10 +1,8 @@
 //! Errors as etcd's statuses, with the exact code and text. Clients recognise an error by its text.
 
-use metastore_core::api::error::KvError;
-use metastore_core::api::error::LeaseError;
-use metastore_core::api::error::MembershipError;
-use metastore_core::api::error::RequestError;
-use metastore_core::api::error::TransferError;
+use metastore_core::api::error::{
+    AuthError, KvError, LeaseError, MembershipError, RequestError, TransferError,
+};
 use tonic::{Code, Status};
 
 use crate::overload::Overloaded;
@@ -87,44 +85,29 @@ pub(crate) fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// Authentication is off.
-pub(crate) fn auth_not_enabled() -> Status {
-    Status::failed_precondition("etcdserver: authentication is not enabled")
-}
-
-/// Authentication cannot be enabled without a root user.
-pub(crate) fn no_root_user() -> Status {
-    Status::failed_precondition("etcdserver: root user does not exist")
-}
-
-/// There is no user of that name.
-pub(crate) fn user_not_found() -> Status {
-    Status::failed_precondition("etcdserver: user name not found")
-}
-
-/// A user needs a name.
-pub(crate) fn user_name_empty() -> Status {
-    Status::invalid_argument("etcdserver: user name is empty")
-}
-
-/// There is no role of that name.
-pub(crate) fn role_not_found() -> Status {
-    Status::failed_precondition("etcdserver: role name not found")
-}
-
-/// A role needs a name.
-pub(crate) fn role_name_empty() -> Status {
-    Status::invalid_argument("etcdserver: role name is empty")
-}
-
-/// A permission without a valid range of keys.
-pub(crate) fn invalid_auth_management() -> Status {
-    Status::invalid_argument("etcdserver: invalid auth management")
-}
-
-/// A grant without a permission.
-pub(crate) fn permission_not_given() -> Status {
-    Status::invalid_argument("etcdserver: permission not given")
+/// The status of an error of auth.
+pub(crate) fn from_auth(error: AuthError) -> Status {
+    let code = match error {
+        AuthError::InvalidToken => Code::Unauthenticated,
+        AuthError::PermissionDenied => Code::PermissionDenied,
+        AuthError::NoPasswordUser => Code::Unknown,
+        AuthError::UserEmpty
+        | AuthError::OldRevision
+        | AuthError::AuthFailed
+        | AuthError::RoleEmpty
+        | AuthError::PermissionNotGiven
+        | AuthError::InvalidManagement => Code::InvalidArgument,
+        AuthError::NotEnabled
+        | AuthError::RootUserMissing
+        | AuthError::RootRoleMissing
+        | AuthError::UserExists
+        | AuthError::UserNotFound
+        | AuthError::RoleExists
+        | AuthError::RoleNotFound
+        | AuthError::RoleNotGranted
+        | AuthError::PermissionNotGranted => Code::FailedPrecondition,
+    };
+    Status::new(code, error.to_string())
 }
 
 /// The status that grpc-go has for an error of tonic; `None` if both have the same. They differ for messages that are
@@ -237,6 +220,7 @@ pub(crate) fn from_request_error(error: &RequestError) -> Status {
         RequestError::Lease(error) => from_lease(error),
         RequestError::Membership(error) => from_membership(*error),
         RequestError::Transfer(error) => from_transfer(*error),
+        RequestError::Auth(error) => from_auth(*error),
         RequestError::Corrupt => Status::data_loss("etcdserver: corrupt cluster"),
         RequestError::NotLeader { .. } => no_leader(),
         RequestError::LeaderChanged => Status::unavailable("etcdserver: leader changed"),
@@ -507,7 +491,7 @@ mod tests {
                 "etcdserver: server stopped",
             ),
             (
-                auth_not_enabled(),
+                from_auth(AuthError::NotEnabled),
                 Code::FailedPrecondition,
                 "etcdserver: authentication is not enabled",
             ),

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 
 use futures_util::Stream;
+use futures_util::future::BoxFuture;
 use http::Request as HttpRequest;
-use metastore_core::watch::{Response as HubResponse, StreamsEnded};
+use metastore_core::api::auth::Caller;
+use metastore_core::api::error::AuthError;
+use metastore_core::auth::Access;
+use metastore_core::watch::{Content, Response as HubResponse, StreamsEnded, requested_range};
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchRequest};
 use tonic::body::Body;
@@ -16,6 +20,7 @@ use tonic::server::{Grpc, StreamingService};
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use super::authorization::caller;
 use super::request_body::RequestBody;
 use super::watch_streams::WatchStream;
 use super::yielding_stream::YieldingStream;
@@ -29,9 +34,6 @@ pub(crate) struct WatchService {
     message_max: usize,
 }
 
-/// The path of the only method.
-const METHOD: &str = "/etcdserverpb.Watch/Watch";
-
 impl WatchService {
     pub(crate) fn new(context: Context, message_max: usize) -> Self {
         Self {
@@ -41,9 +43,6 @@ impl WatchService {
     }
 
     pub(crate) async fn call(&self, request: HttpRequest<RequestBody>) -> http::Response<Body> {
-        if request.uri().path() != METHOD {
-            return Status::unimplemented("").into_http();
-        }
         let mut gzip = EnabledCompressionEncodings::default();
         gzip.enable(Gzip);
         Grpc::new(WatchCodec)
@@ -64,7 +63,9 @@ impl StreamingService<WatchRequest> for WatchService {
             call: Call::current(),
             context: self.context.clone(),
             requests: Some(request.into_inner()),
-            stream: WatchStream::open(),
+            stream: WatchStream::open(caller()),
+            caller: caller().long_lived(),
+            denied: None,
             responses_in_a_row: 0,
         };
         let responses = YieldingStream::new(call, response_bytes);
@@ -80,6 +81,9 @@ pub(crate) struct WatchCall {
     /// `None` after the client has ended its requests. It may still take responses.
     requests: Option<Streaming<WatchRequest>>,
     stream: WatchStream,
+    caller: Caller,
+    /// A request that this member would deny, while it catches up. Later ones wait: clients rely on the order.
+    denied: Option<BoxFuture<'static, Result<WatchRequest, Status>>>,
     /// Responses since a request was last looked for.
     responses_in_a_row: u32,
 }
@@ -108,8 +112,50 @@ impl WatchCall {
         }
     }
 
-    /// The next request. It is pending also when there will be none.
+    /// The next request that can be decided.
     fn poll_request(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<WatchRequest, Status>> {
+        loop {
+            if let Some(denied) = &mut self.denied {
+                let request = ready!(denied.as_mut().poll(cx));
+                self.denied = None;
+                return Poll::Ready(request);
+            }
+            let request = ready!(self.poll_client(cx))?;
+            if !self.is_denied(&request) {
+                return Poll::Ready(Ok(request));
+            }
+            let context = self.context.clone();
+            self.denied = Some(Box::pin(async move {
+                context.catch_up().await.map(|()| request)
+            }));
+        }
+    }
+
+    fn is_denied(&self, request: &WatchRequest) -> bool {
+        let Some(RequestUnion::CreateRequest(create)) = &request.request_union else {
+            return false;
+        };
+        self.context
+            .published()
+            .authorize(&self.caller, Access::Read(requested_range(create)))
+            .is_err()
+    }
+
+    fn with_header(&self, response: HubResponse, term: u64) -> Result<EncodedResponse, Status> {
+        match response.content {
+            // Auth was enabled, or the login has ended. After this code, clients log in and resume their watches.
+            Content::Denied(error) if error != AuthError::PermissionDenied => {
+                Err(Status::unavailable(error.to_string()))
+            }
+            _ => Ok(EncodedResponse {
+                response,
+                header: self.context.ids.header(0, term),
+            }),
+        }
+    }
+
+    /// The next request. It is pending also when there will be none.
+    fn poll_client(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<WatchRequest, Status>> {
         let Some(requests) = &mut self.requests else {
             return Poll::Pending;
         };
@@ -133,8 +179,7 @@ impl Stream for WatchCall {
                 match self.stream.poll_next(cx) {
                     Poll::Ready(Ok((response, term))) => {
                         self.responses_in_a_row += 1;
-                        let header = self.context.ids.header(0, term);
-                        return Poll::Ready(Some(Ok(EncodedResponse { response, header })));
+                        return Poll::Ready(Some(self.with_header(response, term)));
                     }
                     Poll::Ready(Err(StreamsEnded)) => {
                         return Poll::Ready(Some(Err(status::server_stopped())));
@@ -230,7 +275,9 @@ mod tests {
             call: Call::alone(),
             context,
             requests: Some(empty_requests(100)),
-            stream: WatchStream::open(),
+            stream: WatchStream::open(caller()),
+            caller: caller().long_lived(),
+            denied: None,
             responses_in_a_row: 0,
         };
         let mut polls = 0;

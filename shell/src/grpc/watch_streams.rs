@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use metastore_core::api::auth::Caller;
 use metastore_core::api::error::RequestError;
 use metastore_core::state::published::Published;
 use metastore_core::watch::{
@@ -105,9 +106,9 @@ fn with_watches<T>(act: impl FnOnce(&mut ThreadWatches) -> T) -> T {
 }
 
 impl WatchStream {
-    pub(crate) fn open() -> Self {
+    pub(crate) fn open(caller: Caller) -> Self {
         with_watches(|watches| Self {
-            key: watches.streams.open(),
+            key: watches.streams.open(caller),
         })
     }
 
@@ -220,7 +221,10 @@ mod tests {
             feed.clone(),
             settings,
         );
-        let (one, other) = (WatchStream::open(), WatchStream::open());
+        let (one, other) = (
+            WatchStream::open(Caller::Anonymous),
+            WatchStream::open(Caller::Anonymous),
+        );
         let request = WatchCreateRequest {
             key: b"a".to_vec(),
             ..WatchCreateRequest::default()

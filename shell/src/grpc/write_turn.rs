@@ -5,8 +5,9 @@ use std::pin::pin;
 use futures_util::FutureExt;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::api::error::KvError;
+use metastore_core::mvcc::txn;
 use metastore_core::mvcc::work::{BYTES_PER_UNIT, Work};
-use metastore_core::mvcc::{View, txn};
+use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::TxnRequest;
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use tokio::time::{Instant, timeout_at};
@@ -69,9 +70,12 @@ impl Context {
             return Ok(work);
         }
         let own = command.clone();
-        let count = move |view: &View, work: &mut Work| match view.write_cost(own.request(), work) {
+        let count = move |published: &Published, work: &mut Work| match published
+            .view
+            .write_cost(own.request(), work)
+        {
             _ if work.done() > Work::ENTRY_MAX => Ok(Work::ENTRY_MAX),
-            counted => counted,
+            counted => Ok(counted?),
         };
         let work = Box::pin(blocking_read::run_from(self, 0, count)).await?;
         if work == Work::ENTRY_MAX && matches!(command.request(), Request::Txn(_)) {
@@ -86,9 +90,11 @@ impl Context {
     async fn reject_expensive_txn(&self, command: &Command) -> Result<(), Status> {
         let count = || {
             let command = command.clone();
-            blocking_read::run(self, move |view, work| {
+            blocking_read::run(self, move |published, work| {
                 work.add(Work::ENTRY_MAX)?;
-                Ok(view.txn_exceeds(txn_of(&command), Work::ENTRY_MAX))
+                Ok(published
+                    .view
+                    .txn_exceeds(txn_of(&command), Work::ENTRY_MAX))
             })
         };
         if count().await? {

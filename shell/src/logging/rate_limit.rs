@@ -12,7 +12,7 @@ pub(crate) struct LogRateLimit(BTreeMap<String, Instant>);
 /// How long a message is not repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Messages that are remembered; with more, all are forgotten.
+/// Different messages in that time. Further ones are not logged.
 const MESSAGES_MAX: usize = 64;
 
 impl LogRateLimit {
@@ -26,7 +26,11 @@ impl LogRateLimit {
             return false;
         }
         if self.0.len() >= MESSAGES_MAX {
-            self.0.clear();
+            self.0
+                .retain(|_, logged_at| now - *logged_at < REPEAT_INTERVAL);
+        }
+        if self.0.len() >= MESSAGES_MAX {
+            return false;
         }
         self.0.insert(message.to_owned(), now);
         true

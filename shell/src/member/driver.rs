@@ -24,6 +24,7 @@ use super::outbound_queue::{OutboundMessage, OutboundQueue};
 use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
 use super::view_feed::ViewFeed;
+use crate::auth::Tokens;
 use crate::disk::log_thread::LogOp;
 
 /// The tokens of the driver's own requests; no connection thread has them.
@@ -51,6 +52,7 @@ pub(crate) struct Driver {
     pub(crate) stepping_down: Option<Sender<()>>,
     /// Why the loop ends before its next wait.
     pub(crate) exit: Option<DriverExit>,
+    pub(crate) tokens: Arc<Tokens>,
     pub(crate) group_commit: GroupCommit,
     pub(crate) compaction_hasher: CompactionHasher,
     /// Zero of the member's time.
@@ -211,6 +213,9 @@ impl Driver {
                     STEP_DOWN_TOKEN => self.stepped_down(&result),
                     token => respond(token, result),
                 },
+                // Until this member has caught up, a login may be of any age.
+                Output::Login { .. } if !self.publish.committed => {}
+                Output::Login { index, login } => self.tokens.add(index, &login),
                 Output::Compacted { revision } => {
                     tracing::info!(compact_revision = revision, "finished scheduled compaction");
                 }

@@ -338,6 +338,8 @@ impl PeerConnection {
             peer_urls: local.peer_urls.clone(),
         };
         let queue = Rc::clone(&self.queue);
+        let stream = dial::secure(stream, &url, local.tls.as_ref()).await;
+        let stream = stream.map_err(|error| DialError::Unreachable(format!("{url}: {error}")))?;
         let connection = (stream, permit);
         dial::shake_hands(connection, &url, &handshake, queue, HANDSHAKE_TIMEOUT).await
     }

@@ -22,7 +22,8 @@ use super::handshake::Handshake;
 use super::local_task::{LocalExecutor, LocalTask};
 use super::send_queue::SharedSendQueue;
 use crate::config::{Endpoint, Url};
-use crate::transport::socket::{self, Stream};
+use crate::tls::Tls;
+use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
 /// The path of the method that receives messages.
 pub(super) const DELIVER: &str = "/metastore.peer.v1.Peer/Deliver";
@@ -128,7 +129,7 @@ impl Body for OutgoingFrames {
 /// Sends the handshake on a connection to `url`, and waits until the receiver accepts it. The second part of
 /// `connection` is kept until the connection ends.
 pub(super) async fn shake_hands<T: 'static>(
-    connection: (Stream, T),
+    connection: (MaybeTlsStream, T),
     url: &Url,
     handshake: &Handshake,
     queue: SharedSendQueue,
@@ -144,7 +145,7 @@ pub(super) async fn shake_hands<T: 'static>(
 }
 
 async fn request_delivery<T: 'static>(
-    (stream, kept): (Stream, T),
+    (stream, kept): (MaybeTlsStream, T),
     url: &Url,
     handshake: &Handshake,
     queue: SharedSendQueue,
@@ -196,6 +197,19 @@ pub(super) fn request_uri(url: &Url, method: &str) -> String {
     match url.is_unix() {
         true => format!("http://localhost{method}"),
         false => format!("{url}{method}"),
+    }
+}
+
+/// Does the TLS handshake, if the URL asks for one.
+pub(super) async fn secure(
+    stream: Stream,
+    url: &Url,
+    tls: Option<&Tls>,
+) -> Result<MaybeTlsStream, String> {
+    match (url.scheme.is_tls(), tls) {
+        (false, _) => Ok(Either::Left(stream)),
+        (true, Some(tls)) => tls.connect(stream, url).await,
+        (true, None) => Err("this member has no --peer-trusted-ca-file to verify it with".into()),
     }
 }
 
@@ -284,7 +298,14 @@ mod tests {
             peer_urls: Vec::new(),
         };
         let stream = connect(url).await.expect("a listener");
-        shake_hands((stream, ()), url, &handshake, Rc::clone(queue), TIMEOUT).await
+        shake_hands(
+            (Either::Left(stream), ()),
+            url,
+            &handshake,
+            Rc::clone(queue),
+            TIMEOUT,
+        )
+        .await
     }
 
     async fn within_a_second(seen: &mut mpsc::UnboundedReceiver<Seen>) -> Option<Seen> {

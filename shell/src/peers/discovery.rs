@@ -23,10 +23,11 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Code, Status};
 
-use super::dial::{connect, request_uri};
+use super::dial::{connect, request_uri, secure};
 use super::frame::{self, FrameDecoder};
 use super::local_task::{LocalExecutor, LocalTask};
 use crate::config::Url;
+use crate::tls::Tls;
 
 /// The path of the method that lists the members.
 pub(super) const LIST_MEMBERS: &str = "/metastore.peer.v1.Peer/ListMembers";
@@ -72,12 +73,13 @@ const STARTING_TIMEOUT: Duration = Duration::from_secs(30);
 /// The outer error means that the system refused a runtime.
 pub(crate) fn discover(
     urls: &[Url],
+    tls: Option<&Tls>,
     timeout: DiscoveryTimeout,
 ) -> io::Result<Vec<Result<DiscoveredCluster, String>>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let results = LocalSet::new().block_on(&runtime, ask_all(urls, timeout));
+    let results = LocalSet::new().block_on(&runtime, ask_all(urls, tls, timeout));
     // A DNS lookup may hang; nothing waits for its end.
     runtime.shutdown_background();
     Ok(results)
@@ -85,6 +87,7 @@ pub(crate) fn discover(
 
 async fn ask_all(
     urls: &[Url],
+    tls: Option<&Tls>,
     timeout: DiscoveryTimeout,
 ) -> Vec<Result<DiscoveredCluster, String>> {
     let no_response = |url| Err(format!("{url}: no answer within {:?}", timeout.total));
@@ -92,7 +95,9 @@ async fn ask_all(
     let (sender, mut responses) = mpsc::unbounded_channel();
     let requests = urls.iter().cloned().enumerate();
     let _requests: Vec<LocalTask> = requests
-        .map(|(index, url)| LocalTask::spawn(ask_repeatedly(index, url, sender.clone())))
+        .map(|(index, url)| {
+            LocalTask::spawn(ask_repeatedly(index, url, tls.cloned(), sender.clone()))
+        })
         .collect();
     let began = Instant::now();
     let mut deadline = began + timeout.total;
@@ -123,10 +128,11 @@ async fn ask_all(
 async fn ask_repeatedly(
     index: usize,
     url: Url,
+    tls: Option<Tls>,
     results: mpsc::UnboundedSender<(usize, Result<DiscoveredCluster, DiscoveryError>)>,
 ) {
     loop {
-        let result = list_members(&url).await;
+        let result = list_members(&url, tls.as_ref()).await;
         let done = result.is_ok();
         if results.send((index, result)).is_err() || done {
             return;
@@ -135,8 +141,9 @@ async fn ask_repeatedly(
     }
 }
 
-async fn list_members(url: &Url) -> Result<DiscoveredCluster, DiscoveryError> {
+async fn list_members(url: &Url, tls: Option<&Tls>) -> Result<DiscoveredCluster, DiscoveryError> {
     let stream = connect(url).await.map_err(failed)?;
+    let stream = secure(stream, url, tls).await.map_err(failed)?;
     let (mut sender, connection) = Builder::new(LocalExecutor)
         .handshake::<_, SingleFrame>(TokioIo::new(stream))
         .await

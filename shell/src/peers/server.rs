@@ -19,8 +19,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metastore_proto::peer::{ListMembersResponse, Member, Receipt};
 use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::either::Either;
 use tonic::Status;
 
+use super::address_check;
 use super::dial::{DELIVER, HTTP2_FRAME_BYTES_MAX};
 use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
 use super::frame::{self, FrameDecoder, NextFrame};
@@ -29,7 +31,7 @@ use super::inbound_limit::{InboundConnections, InboundPermit};
 use super::local_task::{LocalExecutor, LocalTask};
 use super::{LocalMember, PeerTransport};
 use crate::logging::rate_limit::LogRateLimit;
-use crate::transport::listeners::Listener;
+use crate::transport::listeners::{Encryption, Listener};
 use crate::transport::socket::{self, Stream};
 
 /// The flow-control window of a connection, in bytes.
@@ -49,7 +51,7 @@ const ACK_DELAY: Duration = Duration::from_millis(10);
 
 /// Accepts up to `inbound_max` connections at a time, for as long as the thread lives.
 pub(super) async fn accept(
-    listener: Listener,
+    (listener, encryption): (Listener, Encryption),
     inbound_max: usize,
     transport: Rc<RefCell<PeerTransport>>,
 ) {
@@ -72,7 +74,13 @@ pub(super) async fn accept(
                     }
                     continue;
                 };
-                let serving = serve(socket, permit, Rc::clone(&transport), Rc::clone(&log_limit));
+                let serving = serve(
+                    socket,
+                    encryption,
+                    permit,
+                    Rc::clone(&transport),
+                    Rc::clone(&log_limit),
+                );
                 tokio::task::spawn_local(async move {
                     tokio::select! {
                         () = serving => {}
@@ -93,6 +101,7 @@ pub(super) async fn accept(
 
 async fn serve(
     socket: Stream,
+    encryption: Encryption,
     permit: InboundPermit,
     transport: Rc<RefCell<PeerTransport>>,
     log_limit: Rc<RefCell<LogRateLimit>>,
@@ -100,6 +109,14 @@ async fn serve(
     if let Err(error) = socket::set_options(&socket) {
         return tracing::debug!(error = %error, "a connection ended before it began");
     }
+    let members = std::sync::Arc::clone(&transport.borrow().members);
+    let tls = transport.borrow().local.tls.clone();
+    let socket = match (encryption, tls) {
+        (Encryption::None, _) => Some(Either::Left(socket)),
+        (_, Some(tls)) => address_check::accept(&tls, socket, &members).await,
+        (_, None) => None,
+    };
+    let Some(socket) = socket else { return };
     let service = service_fn(move |request| {
         let response = respond(request, &transport, &log_limit);
         if let PeerResponse::Acks(acks) = response.body()

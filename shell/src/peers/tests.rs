@@ -47,14 +47,21 @@ fn listener() -> (TcpListener, SocketAddr) {
 impl TestMember {
     fn start(cluster_id: u64, id: u64, listener: TcpListener, others: &[MemberInfo]) -> Self {
         let local = LocalMember {
+            tls: None,
             cluster_id,
             member_id: id,
             peer_urls: vec![format!("http://{}", listener.local_addr().expect("bound"))],
             election_timeout: ELECTION_TIMEOUT,
         };
         let (queue, calls) = queue::new();
-        let peers = PeerThread::start(local, vec![listener.into()], LIMITS, queue, others.into())
-            .expect("a thread");
+        let peers = PeerThread::start(
+            local,
+            vec![(listener.into(), Encryption::None)],
+            LIMITS,
+            queue,
+            others.into(),
+        )
+        .expect("a thread");
         let outbound = peers.outbound();
         Self {
             peers,
@@ -449,7 +456,14 @@ async fn connect_as_non_member(from: u64, url: &crate::config::Url) -> dial::Acc
     };
     let stream = dial::connect(url).await.expect("a listener");
     let queue = Rc::new(RefCell::new(send_queue::SendQueue::new()));
-    let accepted = dial::shake_hands((stream, ()), url, &handshake, queue, TIMEOUT).await;
+    let accepted = dial::shake_hands(
+        (tokio_util::either::Either::Left(stream), ()),
+        url,
+        &handshake,
+        queue,
+        TIMEOUT,
+    )
+    .await;
     accepted.expect("a sender that joins is accepted")
 }
 
@@ -485,7 +499,7 @@ fn discovery_waits_for_a_member_that_is_replaying_its_log() {
         thread::sleep(DISCOVERY.total * 3);
         outbound.set_members([member(1, address), member(2, address)].into());
     });
-    let results = discovery::discover(&[url(address)], DISCOVERY).expect("a runtime");
+    let results = discovery::discover(&[url(address)], None, DISCOVERY).expect("a runtime");
     replaying.join().expect("no panic");
     let cluster = results[0].as_ref().expect("it knows in the end");
     let ids: Vec<u64> = cluster.members.iter().map(|it| it.id).collect();
@@ -508,7 +522,7 @@ fn discovery_finds_a_member_that_starts_late_and_does_not_wait_for_one_that_neve
         TestMember::start(CLUSTER, 1, socket, &[member(1, address)])
     });
     let began = Instant::now();
-    let results = discovery::discover(&[late, never], DISCOVERY).expect("a runtime");
+    let results = discovery::discover(&[late, never], None, DISCOVERY).expect("a runtime");
     assert!(began.elapsed() < Duration::from_secs(2));
     assert!(results[0].is_ok(), "{results:?}");
     let failed = results[1].as_ref().expect_err("nothing listens there");

@@ -16,9 +16,11 @@ use hyper_util::server::conn::auto;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
+use tokio_util::either::Either;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::auth::ConnectionAuth;
 use crate::cluster::auto_promote;
 use crate::grpc::{Context, ResponseBody, Services, admit_call, watch_streams};
 use crate::http as http_endpoints;
@@ -26,8 +28,9 @@ use crate::logging::rate_limit::LogRateLimit;
 use crate::member::pending_calls::{self, ResponseQueue};
 use crate::member::view_feed::ViewFeed;
 use crate::overload::{Budgets, Call, ConnectionLoad, Overloaded};
+use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
-use crate::transport::listeners::{Listener, Protocols};
+use crate::transport::listeners::{ClientListener, Encryption, Protocols};
 use crate::transport::preface::PREFACE_TIMEOUT;
 use crate::transport::socket::{self, DetachedStream};
 use crate::transport::write_buffer::BufferedSocket;
@@ -35,6 +38,7 @@ use crate::transport::write_buffer::BufferedSocket;
 /// The options of each connection.
 #[derive(Clone)]
 pub(super) struct ConnectionOptions {
+    pub(super) tls: Option<Tls>,
     pub(super) budgets: Budgets,
     /// Listeners for the health check have their own, so that they answer while clients overload the server.
     pub(super) health_budgets: Budgets,
@@ -93,7 +97,7 @@ const METADATA_BYTES_MAX: u32 = 1 << 20;
 impl Connections {
     /// Starts one thread for each of the queues. The first thread also accepts connections, for all threads.
     pub(super) fn start(
-        listeners: Vec<(Listener, Protocols)>,
+        listeners: Vec<ClientListener>,
         limits: ConnectionLimits,
         queues: Vec<ThreadQueues>,
         context: &Context,
@@ -151,6 +155,7 @@ struct ConnectionThread {
 /// A connection on its way to its thread.
 struct AcceptedConnection {
     socket: DetachedStream,
+    encryption: Encryption,
     protocols: Protocols,
     /// Counts the connection until it ends.
     permit: OwnedSemaphorePermit,
@@ -158,7 +163,7 @@ struct AcceptedConnection {
 
 /// The listeners, and the threads that get their connections.
 struct Accepting {
-    listeners: Vec<(Listener, Protocols)>,
+    listeners: Vec<ClientListener>,
     limits: ConnectionLimits,
     threads: Vec<mpsc::Sender<AcceptedConnection>>,
 }
@@ -229,24 +234,18 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
 
 impl Accepting {
     fn start(self, stopping: &watch::Receiver<bool>) {
-        let for_health = |it: &&(Listener, Protocols)| it.1 == Protocols::HealthOnly;
+        let for_health = |it: &&ClientListener| it.protocols == Protocols::HealthOnly;
         let health_listeners = self.listeners.iter().filter(for_health).count();
         let client_listeners = self.listeners.len() - health_listeners;
-        for (listener, protocols) in self.listeners {
+        for listener in self.listeners {
             // Each listener has its own share, so that many connections to one do not block the others.
-            let permits = match protocols {
+            let permits = match listener.protocols {
                 Protocols::HealthOnly => self.limits.health / health_listeners,
                 _ => self.limits.clients / client_listeners,
             };
             let permits = Arc::new(Semaphore::new(permits.clamp(1, Semaphore::MAX_PERMITS)));
             let threads = self.threads.clone();
-            tokio::spawn(accept(
-                listener,
-                protocols,
-                permits,
-                threads,
-                stopping.clone(),
-            ));
+            tokio::spawn(accept(listener, permits, threads, stopping.clone()));
         }
     }
 }
@@ -254,13 +253,17 @@ impl Accepting {
 /// Accepts connections and gives them to the threads in turn. At the limit, one accepted connection waits for a permit,
 /// and all others wait to be accepted.
 async fn accept(
-    listener: Listener,
-    protocols: Protocols,
+    listener: ClientListener,
     permits: Arc<Semaphore>,
     threads: Vec<mpsc::Sender<AcceptedConnection>>,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let listener = match listener.start() {
+    let ClientListener {
+        socket,
+        protocols,
+        encryption,
+    } = listener;
+    let listener = match socket.start() {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(error = %error, "cannot accept connections"),
     };
@@ -278,6 +281,7 @@ async fn accept(
             Ok::<_, io::Error>(AcceptedConnection {
                 socket,
                 protocols,
+                encryption,
                 // The semaphore is never closed, so this is no error.
                 permit: permit.map_err(io::Error::other)?,
             })
@@ -308,14 +312,15 @@ async fn serve(
     options: ConnectionOptions,
     mut stopping: watch::Receiver<bool>,
 ) {
-    let AcceptedConnection {
-        socket,
+    let protocols = accepted.protocols;
+    let established = establish(
+        accepted.socket,
+        accepted.encryption,
         protocols,
-        permit,
-    } = accepted;
-    let socket = match socket::attach(socket) {
-        Ok(socket) => BufferedSocket::new(socket),
-        Err(error) => return tracing::debug!(error = %error, "a connection ended before it began"),
+        options.tls.as_ref(),
+    );
+    let Some((socket, auth)) = Box::pin(established).await else {
+        return;
     };
     let load = ConnectionLoad::new(match protocols {
         Protocols::HealthOnly => &options.health_budgets,
@@ -327,6 +332,7 @@ async fn serve(
             protocols,
             services.clone(),
             Arc::clone(&context),
+            Arc::clone(&auth),
             call,
             request,
         )
@@ -356,10 +362,38 @@ async fn serve(
         }
     };
     let ended = socket.clone().drive(serving, || load.take_written()).await;
-    drop(permit);
+    drop(accepted.permit);
     if let Err(error) = ended {
         tracing::debug!(error = %error, "a connection broke");
     }
+}
+
+/// Shakes hands if the listener has TLS. `None` if the connection has ended.
+async fn establish(
+    socket: DetachedStream,
+    encryption: Encryption,
+    protocols: Protocols,
+    tls: Option<&Tls>,
+) -> Option<(BufferedSocket, Arc<ConnectionAuth>)> {
+    let socket = socket::attach(socket).ok()?;
+    let uses_tls = match encryption {
+        Encryption::None => false,
+        Encryption::Tls => true,
+        Encryption::Optional => {
+            tokio::time::timeout(PREFACE_TIMEOUT, socket::begins_with_tls(&socket))
+                .await
+                .ok()?
+        }
+    };
+    let (stream, names) = match uses_tls {
+        true => {
+            tls?.accept(socket, protocols == Protocols::HealthOnly)
+                .await?
+        }
+        false => (Either::Left(socket), None),
+    };
+    let auth = ConnectionAuth::new(names.as_ref().map(|it| it.common_name.as_str()));
+    Some((BufferedSocket::new(stream), Arc::new(auth)))
 }
 
 fn http_server(protocols: Protocols, options: &ConnectionOptions) -> auto::Builder<TokioExecutor> {
@@ -400,6 +434,7 @@ async fn respond(
     protocols: Protocols,
     services: Services,
     context: Arc<Context>,
+    auth: Arc<ConnectionAuth>,
     call: Result<Arc<Call>, Overloaded>,
     request: Request<Incoming>,
 ) -> Result<Response<ResponseBody>, Infallible> {
@@ -411,7 +446,7 @@ async fn respond(
         (Err(Overloaded), true, _) => Status::from(Overloaded).into_http(),
         (Err(Overloaded), false, _) => without_body(StatusCode::TOO_MANY_REQUESTS),
         (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => {
-            services.call(call, request).await
+            services.call(call, &auth, request).await
         }
         (Ok(_), false, Protocols::All | Protocols::HttpOnly) => {
             http_endpoints::serve(&context, &request).await

@@ -18,6 +18,7 @@ use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits};
 use crate::memory::MemoryBudget;
 use crate::overload::{Budgets, LoadLimits};
 use crate::peers::LocalMember;
+use crate::tls::Tls;
 
 /// Bytes of new log after which a checkpoint is written, so that a restart has little to replay.
 const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
@@ -88,9 +89,14 @@ pub(super) fn member_attributes(
     .into()
 }
 
-pub(super) fn local_member(config: &Config, identity: &MemberIdentity) -> LocalMember {
+pub(super) fn local_member(
+    config: &Config,
+    identity: &MemberIdentity,
+    tls: Option<Tls>,
+) -> LocalMember {
     let urls = config.initial_advertise_peer_urls.iter();
     LocalMember {
+        tls,
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         peer_urls: urls.map(Url::to_string).collect(),
@@ -129,9 +135,14 @@ fn request_timeout(config: &Config) -> Duration {
     REQUEST_TIMEOUT + 2 * config.election_timeout
 }
 
-pub(super) fn connection_options(config: &Config, memory: MemoryBudget) -> ConnectionOptions {
+pub(super) fn connection_options(
+    config: &Config,
+    memory: MemoryBudget,
+    tls: Option<Tls>,
+) -> ConnectionOptions {
     let limits = load_limits(config, memory);
     ConnectionOptions {
+        tls,
         budgets: Budgets::new(limits),
         health_budgets: Budgets::new(limits),
         streams_max: config.overload.connection_streams,
@@ -257,7 +268,7 @@ mod tests {
         assert_eq!(limits.election_timeout, time(250));
         assert!(limits.auto_promote_learners);
 
-        let connections = connection_options(&config, MemoryBudget::unlimited());
+        let connections = connection_options(&config, MemoryBudget::unlimited(), None);
         assert_eq!(connections.streams_max, 9);
         assert_eq!(connections.stall_timeout, time(5_000 + 2 * 250 + 1_000));
         assert_eq!(connections.keepalive_interval, Some(time(8_000)));
@@ -273,7 +284,7 @@ mod tests {
         let config = config_of(
             "--grpc-keepalive-interval=2562047h --grpc-keepalive-timeout=0 --auto-compaction-retention=5124095576030431",
         );
-        let connections = connection_options(&config, MemoryBudget::unlimited());
+        let connections = connection_options(&config, MemoryBudget::unlimited(), None);
         let AutoCompaction::Periodic(kept) = settings(&config, 1).auto_compaction else {
             panic!("the retention is a time");
         };

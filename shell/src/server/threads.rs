@@ -16,6 +16,7 @@ use metastore_core::state::published::Published;
 
 use super::Stopped;
 use super::connections::ThreadQueues;
+use crate::auth::Tokens;
 use crate::background;
 use crate::disk::checkpoint_file::Checkpoints;
 use crate::disk::checkpoint_thread;
@@ -66,6 +67,7 @@ pub(super) struct MemberThread {
     pub(super) compaction_hasher: CompactionHasher,
     pub(super) queues: Vec<ThreadQueues>,
     pub(super) outbound: OutboundQueue,
+    pub(super) tokens: Arc<Tokens>,
     /// The request that publishes this member's attributes.
     pub(super) attributes: Command,
     pub(super) ready: SyncSender<Readiness>,
@@ -123,6 +125,7 @@ impl MemberThread {
             members: Arc::new([]),
             stepping_down: None,
             exit: None,
+            tokens: self.tokens,
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,
             origin: self.origin,

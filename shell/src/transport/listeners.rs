@@ -39,6 +39,31 @@ pub(crate) enum Protocols {
     HealthOnly,
 }
 
+/// Whether the connections of a listener begin with a TLS handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encryption {
+    None,
+    Tls,
+    /// The port is listed with `http://` and with `https://`. The client chooses.
+    Optional,
+}
+
+impl Encryption {
+    fn of(url: &Url) -> Self {
+        match url.scheme.is_tls() {
+            true => Self::Tls,
+            false => Self::None,
+        }
+    }
+}
+
+/// A listener for clients.
+pub(crate) struct ClientListener {
+    pub(crate) socket: Listener,
+    pub(crate) protocols: Protocols,
+    pub(crate) encryption: Encryption,
+}
+
 /// A listening socket that belongs to no runtime yet.
 #[derive(Debug)]
 pub(crate) enum Listener {
@@ -93,7 +118,7 @@ impl Acceptor {
 }
 
 /// The listeners for clients, each with what it serves.
-pub(crate) fn client_listeners(config: &Config) -> Result<Vec<(Listener, Protocols)>, ListenError> {
+pub(crate) fn client_listeners(config: &Config) -> Result<Vec<ClientListener>, ListenError> {
     let split = !config.listen_client_http_urls.is_empty();
     let grpc = match split {
         true => Protocols::GrpcOnly,
@@ -111,17 +136,32 @@ pub(crate) fn client_listeners(config: &Config) -> Result<Vec<(Listener, Protoco
         .listen_metrics_urls
         .iter()
         .map(|url| (url, Protocols::HealthOnly, "--listen-metrics-urls"));
-    clients
-        .chain(http)
-        .chain(metrics)
-        .map(|(url, protocols, flag)| Ok((listen(url, flag)?, protocols)))
-        .collect()
+    let all: Vec<_> = clients.chain(http).chain(metrics).collect();
+    let mut listeners = Vec::new();
+    for &(url, protocols, flag) in &all {
+        let has_twin = !url.is_unix()
+            && all.iter().any(|(other, _, other_flag)| {
+                *other_flag == flag && other.endpoint == url.endpoint && other.scheme != url.scheme
+            });
+        let encryption = match (has_twin, Encryption::of(url)) {
+            (true, Encryption::None) => continue,
+            (true, _) => Encryption::Optional,
+            (false, encryption) => encryption,
+        };
+        listeners.push(ClientListener {
+            socket: listen(url, flag)?,
+            protocols,
+            encryption,
+        });
+    }
+    Ok(listeners)
 }
 
 /// The listeners for other members.
-pub(crate) fn peer_listeners(config: &Config) -> Result<Vec<Listener>, ListenError> {
+pub(crate) fn peer_listeners(config: &Config) -> Result<Vec<(Listener, Encryption)>, ListenError> {
     let urls = config.listen_peer_urls.iter();
-    urls.map(|url| listen(url, "--listen-peer-urls")).collect()
+    urls.map(|url| Ok((listen(url, "--listen-peer-urls")?, Encryption::of(url))))
+        .collect()
 }
 
 fn listen(url: &Url, flag: &'static str) -> Result<Listener, ListenError> {

@@ -1,10 +1,12 @@
 //! Connections over TCP or over a unix socket, and their options.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 /// The system probes a connection that was silent for so long, and then again at this interval.
@@ -13,8 +15,29 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 /// A connection on the runtime of this thread.
 pub(crate) type Stream = Either<TcpStream, UnixStream>;
 
+/// The same after the TLS handshake, if there is one.
+pub(crate) type MaybeTlsStream = Either<Stream, Box<TlsStream<Stream>>>;
 /// A connection on its way to the runtime that serves it.
 pub(crate) type DetachedStream = Either<std::net::TcpStream, std::os::unix::net::UnixStream>;
+
+/// The address of the other end; `None` for a unix socket, and for a connection that has ended.
+pub(crate) fn remote_address(stream: &Stream) -> Option<SocketAddr> {
+    let Either::Left(stream) = stream else {
+        return None;
+    };
+    stream
+        .peer_addr()
+        .ok()
+        .map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()))
+}
+
+/// Waits for the first byte, and returns whether a TLS handshake begins with it.
+pub(crate) async fn begins_with_tls(stream: &Stream) -> bool {
+    const HANDSHAKE_RECORD: u8 = 22;
+    let mut first = [0];
+    matches!(stream, Either::Left(tcp) if tcp.peek(&mut first).await.is_ok())
+        && first == [HANDSHAKE_RECORD]
+}
 
 /// Removes a connection from the runtime that accepted it.
 pub(crate) fn detach(stream: Stream) -> io::Result<DetachedStream> {

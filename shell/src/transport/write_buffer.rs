@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frames::{Flood, FrameCounter};
 use super::preface::PrefaceDetector;
-use super::socket::Stream;
+use super::socket::MaybeTlsStream;
 
 /// Bytes that are buffered at most; with more, writing waits for the socket.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
@@ -27,7 +27,7 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 pub(crate) struct BufferedSocket(Arc<Mutex<SocketState>>);
 
 struct SocketState {
-    io: Stream,
+    io: MaybeTlsStream,
     /// Sees what is read, until the preface is complete.
     preface: PrefaceDetector,
     frames: FrameCounter,
@@ -61,7 +61,7 @@ const TURN_READ_BYTES: usize = 64 << 10;
 const BLOCKED_CALLS_MAX: usize = 256;
 
 impl BufferedSocket {
-    pub(crate) fn new(stream: Stream) -> Self {
+    pub(crate) fn new(stream: MaybeTlsStream) -> Self {
         Self(Arc::new(Mutex::new(SocketState {
             io: stream,
             frames: FrameCounter::new(Instant::now()),
@@ -138,7 +138,8 @@ impl SocketState {
             self.written += written;
             self.calls_while_blocked = 0;
         }
-        Poll::Ready(Ok(()))
+        // TLS has a buffer of its own.
+        Pin::new(&mut self.io).poll_flush(cx)
     }
 
     /// Drops the written part once it is the larger one. So the buffer does not grow for a client that never takes all,
@@ -268,7 +269,10 @@ mod tests {
             .await
             .expect("a connection");
         let (server, _) = listener.accept().await.expect("a connection");
-        (BufferedSocket::new(Either::Left(server)), client)
+        (
+            BufferedSocket::new(Either::Left(Either::Left(server))),
+            client,
+        )
     }
 
     #[tokio::test]
@@ -322,7 +326,10 @@ mod tests {
             .await
             .expect("a connection");
         let (server, _) = listener.accept().await.expect("a connection");
-        (BufferedSocket::new(Either::Left(server)), client)
+        (
+            BufferedSocket::new(Either::Left(Either::Left(server))),
+            client,
+        )
     }
 
     #[tokio::test]

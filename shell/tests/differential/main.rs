@@ -3,6 +3,7 @@
 //! The etcd is the one that `cargo x etcd` builds, or the one that `METASTORE_TEST_ETCD` names;
 //! `METASTORE_TEST_SEED` replays a run, `METASTORE_TEST_OPS` sets its length.
 
+mod auth;
 mod comparison;
 mod comparison_tests;
 mod generator;

@@ -7,3 +7,4 @@ mod api;
 mod cluster;
 mod etcdctl;
 mod process;
+mod security;

@@ -107,6 +107,7 @@ impl Ending {
                     RequestError::Kv(_)
                         | RequestError::Lease(_)
                         | RequestError::Membership(_)
+                        | RequestError::Auth(_)
                         | RequestError::NotLeader { .. }
                         | RequestError::TooManyRequests
                         | RequestError::DeadlineExceeded

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use metastore_core::state::published::Published;
 
+pub mod auth;
 pub mod bank;
 pub mod bounds;
 pub mod deadlines;

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::time::sleep;
+use metastore_core::api::auth::Caller;
 use metastore_core::api::error::KvError;
 use metastore_core::api::error::RequestError;
 
@@ -22,6 +23,7 @@ pub(crate) struct Client {
     pub(crate) cluster: Rc<Cluster>,
     pub(crate) number: u64,
     pub(crate) rng: Rng,
+    pub(crate) caller: Caller,
     /// The member it talks to.
     pub(crate) member: u64,
     /// The newest revision in any response to it.
@@ -52,6 +54,7 @@ impl Client {
         let stalls = Rng::new(cluster.world.seed, &stream("standstills"));
         Self {
             stalls,
+            caller: Caller::Server,
             number,
             rng,
             member,
@@ -120,7 +123,11 @@ impl Client {
             None => Ending::Refused(RequestError::NotLeader { leader: None }),
             Some(process) => {
                 let answer = Channel::new();
-                process.inbox.push(Call::Client(op.clone(), answer.clone()));
+                process.inbox.push(Call::Client(
+                    op.clone(),
+                    self.caller.clone(),
+                    answer.clone(),
+                ));
                 // A process that ends fails the requests that it knows of. It may not have seen this one.
                 let ending = answer.recv_until(Some(asked + TIMEOUT)).await;
                 ending.unwrap_or_else(|| {

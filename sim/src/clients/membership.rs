@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::time::sleep;
+use metastore_core::api::auth::Caller;
 use metastore_core::api::error::MembershipError;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::membership::MembershipChange;
@@ -246,7 +247,7 @@ pub(crate) async fn publish(cluster: Rc<Cluster>, process: Rc<Process>) {
         let publication = Op::Publish { id: process.id };
         process
             .inbox
-            .push(Call::Client(publication, answer.clone()));
+            .push(Call::Client(publication, Caller::Server, answer.clone()));
         // A process that ends before it has read the request does not answer.
         let ending = answer.recv_until(Some(now() + TIMEOUT)).await;
         if let Some(Ending::Wrote(_)) = ending {

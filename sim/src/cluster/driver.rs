@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use metastore_core::api::auth::{AuthChange, Caller};
 use metastore_core::api::error::RequestError;
 use metastore_core::api::lease::LeaseResponse;
 use metastore_core::api::response::{ClientResponse, CommandResponse};
@@ -33,7 +34,9 @@ use metastore_checkers::model::Op;
 /// What reaches a member from outside.
 pub(crate) enum Call {
     /// A client's request, and where its response goes.
-    Client(Op, Channel<Ending>),
+    Client(Op, Caller, Channel<Ending>),
+    /// A change of users and roles. An error is sent as `None`.
+    Auth(AuthChange, Channel<Option<ClientResponse>>),
     Peer {
         from: u64,
         message: PeerMessage,
@@ -145,7 +148,7 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             }
             Output::Publish(published) => publish(cluster, process, member, published),
             Output::Response { token, result } => respond(cluster, process, token, result),
-            Output::Compacted { .. } => {}
+            Output::Compacted { .. } | Output::Login { .. } => {}
             Output::Removed => removed = true,
             Output::Diverged { leader, index } => {
                 let id = process.id;
@@ -282,7 +285,7 @@ fn observe_membership(cluster: &Cluster, process: &Process, member: &Member) {
 fn ending(process: &Process, pending: &PendingRequest, response: ClientResponse) -> Ending {
     match response {
         ClientResponse::Applied(response) => Ending::Wrote(response),
-        ClientResponse::ReadIndexReached => read(process, &pending.op),
+        ClientResponse::ReadIndexReached => read(process, &pending.op, &pending.caller),
         ClientResponse::Lease(LeaseResponse::Renewed { ttl_seconds }) => {
             Ending::Renewed { ttl_seconds }
         }
@@ -332,6 +335,9 @@ fn respond(
     token: u64,
     result: Result<ClientResponse, RequestError>,
 ) {
+    if let Some(answer) = process.auth_changes.borrow_mut().remove(&token) {
+        return answer.push(result.ok());
+    }
     let pending = process.pending.borrow_mut().remove(&token);
     let pending = pending.expect("one response per token, and only for a pending request");
     if cluster.world.injected_fault == Some(InjectedFault::DropsResponses)

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::task::spawn_local;
+use metastore_core::api::auth::Caller;
+use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
 use metastore_core::member::{Member, Recovered};
@@ -58,6 +60,7 @@ pub(crate) struct Process {
     pub(crate) last_paused: Cell<Option<Duration>>,
     /// The clients' requests without a response, by token.
     pub(crate) pending: RefCell<BTreeMap<u64, PendingRequest>>,
+    pub(crate) auth_changes: RefCell<BTreeMap<u64, Channel<Option<ClientResponse>>>>,
     pub(crate) log: Channel<storage::LogOp>,
     pub(crate) checkpoints: Channel<Option<Checkpoint>>,
     pub(crate) unwritten_checkpoints: Cell<u64>,
@@ -79,6 +82,7 @@ pub(crate) struct Process {
 /// A client's request without a response.
 pub(crate) struct PendingRequest {
     pub(crate) op: Op,
+    pub(crate) caller: Caller,
     pub(crate) answer: Channel<Ending>,
     /// The leader that the member knew when the request came.
     pub(crate) leader: Option<u64>,
@@ -88,10 +92,11 @@ pub(crate) struct PendingRequest {
 
 impl PendingRequest {
     /// A request that reaches a member now.
-    pub(crate) fn new(process: &Process, op: Op, answer: Channel<Ending>) -> Self {
+    pub(crate) fn new(process: &Process, op: Op, caller: Caller, answer: Channel<Ending>) -> Self {
         let published = process.published.borrow();
         Self {
             op,
+            caller,
             answer,
             leader: published.leader,
             last_published: published.view.revision(),
@@ -142,6 +147,7 @@ impl Cluster {
             is_deleting: Cell::default(),
             last_paused: Cell::default(),
             pending: RefCell::default(),
+            auth_changes: RefCell::default(),
             log: Channel::new(),
             checkpoints: Channel::new(),
             unwritten_checkpoints: Cell::default(),

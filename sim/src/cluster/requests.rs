@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use metastore_core::api::command::Request;
+use metastore_core::api::auth::Caller;
+use metastore_core::api::command::{Command, Request};
+use metastore_core::api::error::RequestError;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::validate::TxnLimits;
 use metastore_core::member::admission::{
@@ -45,20 +47,36 @@ pub(super) fn inputs(
                 message,
                 reason: "the network lost it".into(),
             }),
-            Call::Client(op, answer) => {
+            Call::Client(op, caller, answer) => {
                 *next_token += 1;
                 enqueue(
                     cluster,
                     process,
                     &mut batch,
                     *next_token,
-                    PendingRequest::new(process, op, answer),
+                    PendingRequest::new(process, op, caller, answer),
+                );
+            }
+            Call::Auth(change, answer) => {
+                *next_token += 1;
+                process
+                    .auth_changes
+                    .borrow_mut()
+                    .insert(*next_token, answer);
+                batch.request(
+                    *next_token,
+                    ClientRequest::Propose(Command::new(change.into(), Caller::Server)),
                 );
             }
             Call::StepDown(answer) => {
                 *next_token += 1;
                 let token = *next_token;
-                let pending = PendingRequest::new(process, Op::Transfer { to: process.id }, answer);
+                let pending = PendingRequest::new(
+                    process,
+                    Op::Transfer { to: process.id },
+                    Caller::Server,
+                    answer,
+                );
                 process.pending.borrow_mut().insert(token, pending);
                 batch.request(token, ClientRequest::StepDown);
             }
@@ -85,14 +103,17 @@ fn enqueue(
         if admit(
             cluster,
             process,
-            Operation::Command(&request.clone().into()),
+            Operation::Command(&Command::new(request.clone(), Caller::Server)),
         )
         .is_none()
         {
             bump(&cluster.counts.full);
             return pending.answer.push(Ending::NoSpace);
         }
-        let command = with_injected_fault(cluster, process, request).into();
+        let command = Command::new(
+            with_injected_fault(cluster, process, request),
+            pending.caller.clone(),
+        );
         match op {
             // Lock keys. Their clients have to know the outcome, as on a server.
             Op::Campaign { .. } => {
@@ -112,7 +133,7 @@ fn enqueue(
             && token.is_multiple_of(5);
         let ending = match older {
             true => read_before(process, op),
-            false => read(process, op),
+            false => read(process, op, &pending.caller),
         };
         coverage::read_at_once(cluster, op, &ending);
         coverage::listed_at_once(cluster, process, op);
@@ -123,7 +144,8 @@ fn enqueue(
     process.pending.borrow_mut().insert(token, pending);
 }
 
-/// What an operation needs; `None` if the quota leaves no space for it.
+/// What an operation needs; `None` if the quota leaves no space for it. Rights are not checked here, as if this member
+/// were far behind: the later checks have to be enough.
 fn admit(cluster: &Cluster, process: &Process, operation: Operation<'_>) -> Option<Admission> {
     let injected = cluster.world.injected_fault == Some(InjectedFault::QuotaHalved);
     let quota_bytes = cluster.world.quota_bytes.map(|bytes| match injected {
@@ -164,11 +186,13 @@ fn skips_read_index(cluster: &Cluster, process: &Process, op: &Op) -> bool {
         _ => false,
     };
     let serializable = op.is_serializable();
-    let txn = op.read_txn().map(|it| Request::Txn(it).into());
+    let txn = op
+        .read_txn()
+        .map(|it| Command::new(Request::Txn(it), Caller::Server));
     let range = op.range().map(|it| RangeRequest { serializable, ..it });
     let operation = match (&txn, &range) {
         (Some(command), _) => Operation::Command(command),
-        (_, Some(range)) => Operation::Range(range),
+        (_, Some(range)) => Operation::Range(range, &Caller::Server),
         _ => Operation::Read { serializable },
     };
     injected || admit(cluster, process, operation) == Some(Admission::View)
@@ -193,7 +217,7 @@ fn cluster_request(op: &Op) -> Option<ClientRequest> {
     }
 }
 
-pub(super) fn read(process: &Process, op: &Op) -> Ending {
+pub(super) fn read(process: &Process, op: &Op, caller: &Caller) -> Ending {
     if let Op::List { .. } = op {
         return Ending::Listed(Arc::clone(&process.published.borrow().committed_members));
     }
@@ -202,7 +226,10 @@ pub(super) fn read(process: &Process, op: &Op) -> Ending {
         return Ending::ReadTxnDone(view.txn_read_only(&read_txn));
     }
     let range = op.range().expect("only reads wait for a read index");
-    Ending::Read(view.range(&range))
+    match Operation::Range(&range, caller).authorize(&process.published.borrow()) {
+        Ok(()) => Ending::Read(view.range(&range)),
+        Err(error) => Ending::Refused(RequestError::Auth(error)),
+    }
 }
 
 /// An injected fault: reads the revision before the newest, if there is one.
@@ -218,6 +245,6 @@ fn read_before(process: &Process, op: &Op) -> Ending {
                 answer
             }))
         }
-        _ => read(process, op),
+        _ => read(process, op, &Caller::Server),
     }
 }

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use madsim::time::sleep;
+use metastore_core::api::auth::Caller;
 use metastore_core::failpoint::Failpoints;
 use metastore_core::state::published::Published;
 use metastore_core::watch::{
@@ -85,7 +86,12 @@ impl WatchStreams {
 
     /// Opens a stream.
     pub(crate) fn open(&self) -> StreamKey {
-        self.0.borrow_mut().open()
+        self.open_as(Caller::Server)
+    }
+
+    /// Opens a stream of this caller.
+    pub(crate) fn open_as(&self, caller: Caller) -> StreamKey {
+        self.0.borrow_mut().open(caller)
     }
 
     /// Closes a stream.

@@ -337,6 +337,18 @@ impl InjectedFault {
             &["liveness"],
         ),
         Mutant::new(
+            InjectedFault::Core(CoreFault::SkipsAuthAtApply),
+            "skips-auth-at-apply",
+            100,
+            &["auth"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::KeepsDeniedWatchers),
+            "keeps-denied-watchers",
+            100,
+            &["auth"],
+        ),
+        Mutant::new(
             InjectedFault::FailureBranchReadsOld,
             "failure-branch-reads-old",
             200,

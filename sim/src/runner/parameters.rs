@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 36] = [
+pub(crate) const ALL: [Parameter; 37] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -41,6 +41,7 @@ pub(crate) const ALL: [Parameter; 36] = [
     number!(watch_clients, Some(0)),
     number!(lock_clients, Some(0)),
     number!(sticky_read_clients, Some(0)),
+    number!(auth_clients, Some(0)),
     number!(watch_resume_clients, Some(0)),
     number!(lease_clients, Some(0)),
     number!(transfer_clients, Some(0)),

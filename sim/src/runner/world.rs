@@ -35,6 +35,8 @@ pub(crate) struct World {
     pub(crate) watch_resume_clients: u64,
     /// Clients that read from one member only.
     pub(crate) sticky_read_clients: u64,
+    /// Administrators, each with a user whose rights change.
+    pub(crate) auth_clients: u64,
     /// The quota of the store. None for no quota.
     pub(crate) quota_bytes: Option<u64>,
     /// Leases that each client of a storm grants and lets expire together.
@@ -210,6 +212,7 @@ impl World {
             membership_clients,
             lock_clients: 0,
             sticky_read_clients: 0,
+            auth_clients: 0,
             watch_resume_clients: 0,
             quota_bytes: None,
             lease_storm_size: 0,
@@ -262,6 +265,7 @@ impl World {
         self.sticky_read_clients = [0, 0, 1][more.index(3)];
         self.watch_resume_clients = [0, 0, 1][more.index(3)];
         self.quota_bytes = [None, None, None, Some(40_000), Some(15_000)][more.index(5)];
+        self.auth_clients = more.permille(200).into();
         self.mixed_txn_permille = 30;
         self.read_txn_permille = 40;
     }
@@ -390,7 +394,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -400,6 +404,7 @@ impl fmt::Display for World {
             self.membership_clients,
             self.lock_clients,
             self.sticky_read_clients,
+            self.auth_clients,
             self.watch_resume_clients,
             self.quota_bytes
                 .map_or("none".to_owned(), |bytes| format!("{bytes}B")),
@@ -449,7 +454,7 @@ mod tests {
     fn every_parameter_of_a_world_can_be_set_and_is_fixed_in_scenarios() {
         let world = World::draw(1, &Options::default());
         let mut numbers = numbers!(world,
-            members key_clients transfer_clients lease_clients membership_clients lock_clients watch_resume_clients sticky_read_clients watch_clients quota_bytes
+            members key_clients transfer_clients lease_clients membership_clients lock_clients watch_resume_clients sticky_read_clients auth_clients watch_clients quota_bytes
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries

@@ -24,10 +24,6 @@ pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
         77,
     ),
     (
-        "shell/src/config/tests/errors.rs::settings_that_would_be_dangerous_to_ignore_are_refused_by_name",
-        93,
-    ),
-    (
         "shell/src/config/tests/values.rs::the_defaults_are_those_users_know",
         77,
     ),
@@ -35,6 +31,11 @@ pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
 
 /// Imports from outside a folder's world.
 pub(crate) const IMPORTS: &[Exception] = &[
+    Exception {
+        file: "shell/src/auth/jwt.rs",
+        path: "std::time::SystemTime",
+        why: "a JWT names its end by the wall clock",
+    },
     Exception {
         file: "shell/src/grpc/cluster.rs",
         path: "std::time::SystemTime",

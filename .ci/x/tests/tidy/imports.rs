@@ -62,10 +62,12 @@ const BANS: &[Ban] = &[
     },
     Ban {
         inside: &[
+            "shell/src/auth",
             "shell/src/config",
             "shell/src/disk",
             "shell/src/logging",
             "shell/src/memory",
+            "shell/src/tls",
             "shell/src/transport",
         ],
         except: &[],

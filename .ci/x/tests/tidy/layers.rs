@@ -10,6 +10,7 @@ const LAYERS: &[&str] = &[
     "failpoint",
     "api",
     "mvcc",
+    "auth",
     "storage",
     "state",
     "config",

@@ -36,7 +36,10 @@ impl Cluster {
         let leader = cluster.leader().expect("a leader");
         cluster.write_in_batches(leader, 0..600);
         cluster.pass(Duration::from_secs(12));
-        assert_eq!(cluster.corrupt, [], "equal states have equal hashes");
+        assert_eq!(
+            cluster.corrupt, [0_u64; 0],
+            "equal states have equal hashes"
+        );
         let wrong = pick(&cluster, leader);
         {
             let mut machine_data = cluster.members[&wrong].cx.state_machine.borrow_mut();
@@ -116,7 +119,7 @@ fn without_a_majority_a_follower_gives_way_to_its_leader_after_some_checks() {
     let interval = cluster.members[&wrong].cx.config.comparison_interval;
     let interval = interval.expect("states are compared");
     cluster.pass(interval * 2);
-    assert_eq!(cluster.corrupt, [], "the third may decide");
+    assert_eq!(cluster.corrupt, [0_u64; 0], "the third may decide");
     cluster.pass(interval * 2);
     assert_eq!(cluster.corrupt, [wrong]);
     assert_eq!(cluster.leader(), Some(leader));

@@ -79,7 +79,7 @@ fn a_member_continues_if_its_leader_has_all_applied_entries() {
         cluster.start_with_commit_index(leader, committed);
         cluster.pass(Duration::from_secs(3));
     }
-    assert_eq!(cluster.diverged, []);
+    assert_eq!(cluster.diverged, [0_u64; 0]);
     let hashes: Vec<u64> = cluster.members.values().map(Member::state_hash).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
 }

@@ -77,7 +77,7 @@ fn messages_of_unknown_senders_change_nothing() {
         cluster.say_all(to, to);
     }
     cluster.pass(Duration::from_secs(5));
-    assert_eq!(cluster.removed, []);
+    assert_eq!(cluster.removed, [0_u64; 0]);
     assert_eq!(cluster.leader(), Some(leader));
     for member in cluster.members.values() {
         assert_eq!(member.published().term, term);
@@ -94,7 +94,7 @@ fn a_single_member_ignores_all_senders() {
     cluster.pass(Duration::from_secs(10));
     cluster.say_all(NON_MEMBER, 1);
     cluster.pass(Duration::from_secs(1));
-    assert_eq!(cluster.removed, []);
+    assert_eq!(cluster.removed, [0_u64; 0]);
     assert!(cluster.members[&1].published().reads_need_no_quorum);
     cluster.assert_serves(1);
 }
@@ -110,7 +110,7 @@ fn a_removal_notice_with_a_members_id_does_not_stop_another() {
         }
     }
     cluster.pass(Duration::from_secs(2));
-    assert_eq!(cluster.removed, []);
+    assert_eq!(cluster.removed, [0_u64; 0]);
     assert_eq!(cluster.leader(), Some(leader));
     cluster.assert_serves(1);
 }
@@ -127,7 +127,7 @@ fn members_continue_after_a_forced_new_cluster_has_removed_them() {
         discovery.handle_reply(&member.cx, alone, &Reply::Removed);
     }
     cluster.pass(Duration::from_secs(3));
-    assert_eq!(cluster.removed, []);
+    assert_eq!(cluster.removed, [0_u64; 0]);
     assert_eq!(cluster.leader(), Some(leader));
     cluster.assert_serves(1);
 }
@@ -198,7 +198,7 @@ fn a_member_rejects_clients_until_a_majority_confirms_its_removal() {
     cluster.cut_off = others[1..].to_vec();
     cluster.start(gone, 5, 1);
     cluster.pass(Duration::from_secs(5));
-    assert_eq!(cluster.removed, [], "one of four is not enough");
+    assert_eq!(cluster.removed, [0_u64; 0], "one of four is not enough");
     let rejection = &cluster.members[&gone].published().rejection;
     assert_eq!(*rejection, Some(RequestError::Stopped));
     cluster.cut_off.clear();
@@ -241,7 +241,7 @@ fn replace_others_while_down(stay: usize) {
     let hashes: Vec<u64> = cluster.members.values().map(Member::state_hash).collect();
     assert_eq!(hashes.len(), 3);
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:x?}");
-    assert_eq!(cluster.removed, []);
+    assert_eq!(cluster.removed, [0_u64; 0]);
 }
 
 #[test]
@@ -265,6 +265,6 @@ fn a_joining_member_accepts_the_members_that_the_operator_named() {
     assert_eq!(cluster.members[&4].published().term, 0);
     cluster.cut_off.clear();
     cluster.pass(Duration::from_secs(3));
-    assert_eq!(cluster.removed, []);
+    assert_eq!(cluster.removed, [0_u64; 0]);
     assert_eq!(cluster.members[&4].published().leader, Some(leader));
 }

@@ -123,7 +123,11 @@ fn pending_requests_are_limited_and_results_keep_their_order() {
     let calls = wire.sent();
     assert_eq!(calls.len(), REQUESTS_MAX);
     wire.reply(calls[1], AppendEntriesResponse::Success);
-    assert_eq!(wire.acknowledged(), [], "the first has no result yet");
+    assert_eq!(
+        wire.acknowledged(),
+        [0_u64; 0],
+        "the first has no result yet"
+    );
     wire.reply(calls[0], AppendEntriesResponse::Success);
     assert_eq!(wire.acknowledged(), [1, 2]);
     let more = wire.sent();

@@ -105,8 +105,7 @@ fn a_file_with_every_key_of_etcds_sample_starts() {
     .to_vec();
     expected.push(ignored("discovery-fallback"));
     expected.push(
-        "accepted, but without effect in this version: --cipher-suites, --enable-pprof, --max-snapshots, --max-wals, \
-         --tls-max-version"
+        "accepted, but without effect in this version: --enable-pprof, --max-snapshots, --max-wals"
             .to_owned(),
     );
     let sorted = |mut lines: Vec<String>| {
@@ -358,43 +357,28 @@ fn errors_of_a_file_have_exit_code_one_and_name_the_key() {
 
 #[test]
 fn dangerous_settings_of_a_file_are_refused_too() {
-    let cases = [
+    for (file, start) in [
         (
             "client-transport-security: {cert-file: c}",
-            "cert-file",
-            "client-transport-security.cert-file",
+            "--cert-file needs",
         ),
         (
             "client-transport-security: {client-cert-auth: true}",
-            "client-cert-auth",
-            "client-transport-security.client-cert-auth",
+            "--client-cert-auth needs",
         ),
         (
             "client-transport-security: {allowed-cn: [a]}",
-            "client-cert-allowed-hostname",
-            "client-transport-security.allowed-cn",
-        ),
-        (
-            "peer-transport-security: {auto-tls: yes}",
-            "peer-auto-tls",
-            "peer-transport-security.auto-tls",
+            "--client-cert-allowed-cn needs",
         ),
         (
             "peer-transport-security: {allowed-hostname: [a, b]}",
-            "peer-cert-allowed-hostname",
-            "peer-transport-security.allowed-hostname",
+            "--peer-cert-allowed-hostname needs",
         ),
-        ("cert-file: c", "cert-file", "cert-file"),
-        (
-            "discovery-config: {token: t}",
-            "discovery-endpoints",
-            "discovery-config",
-        ),
-    ];
-    for (file, flag, key) in cases {
+        ("cert-file: c", "--cert-file needs"),
+        ("discovery-config: {token: t}", "--discovery-"),
+    ] {
         let (text, code) = file_fault(file);
-        let start = format!("--{flag} ({key} in the configuration file) is not supported yet: ");
-        assert!(text.starts_with(&start), "{file}: {text}");
+        assert!(text.starts_with(start), "{file}: {text}");
         assert_eq!(code, 1, "{file}");
     }
 }

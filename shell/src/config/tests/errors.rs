@@ -5,56 +5,11 @@ use super::*;
 #[test]
 fn settings_that_would_be_dangerous_to_ignore_are_refused_by_name() {
     let cases = [
-        ("--cert-file c.pem", "--cert-file", "TLS"),
-        ("--key-file k.pem", "--key-file", "TLS"),
-        ("--client-cert-auth", "--client-cert-auth", "TLS"),
-        ("--trusted-ca-file ca.pem", "--trusted-ca-file", "TLS"),
-        ("--client-cert-file c", "--client-cert-file", "TLS"),
-        ("--client-key-file k", "--client-key-file", "TLS"),
-        ("--client-crl-file r", "--client-crl-file", "TLS"),
-        (
-            "--client-cert-allowed-hostname h",
-            "--client-cert-allowed-hostname",
-            "TLS",
-        ),
-        ("--auto-tls", "--auto-tls", "TLS"),
-        ("--peer-cert-file c", "--peer-cert-file", "TLS"),
-        ("--peer-key-file k", "--peer-key-file", "TLS"),
-        (
-            "--peer-client-cert-auth=true",
-            "--peer-client-cert-auth",
-            "TLS",
-        ),
-        ("--peer-trusted-ca-file ca", "--peer-trusted-ca-file", "TLS"),
-        (
-            "--peer-client-cert-file c",
-            "--peer-client-cert-file",
-            "TLS",
-        ),
-        ("--peer-client-key-file k", "--peer-client-key-file", "TLS"),
-        ("--peer-crl-file r", "--peer-crl-file", "TLS"),
-        ("--peer-auto-tls", "--peer-auto-tls", "TLS"),
-        ("--peer-cert-allowed-cn n", "--peer-cert-allowed-cn", "TLS"),
-        (
-            "--peer-cert-allowed-hostname h",
-            "--peer-cert-allowed-hostname",
-            "TLS",
-        ),
-        (
-            "--peer-skip-client-san-verification",
-            "--peer-skip-client-san-verification",
-            "TLS",
-        ),
         ("--cors http://a", "--cors", "browsers"),
         (
             "--host-whitelist example.com",
             "--host-whitelist",
             "browsers",
-        ),
-        (
-            "--auth-token jwt,sign-method=RS256",
-            "--auth-token",
-            "simple",
         ),
         (
             "--discovery-srv example.com",
@@ -111,49 +66,72 @@ fn refused_flags_may_spell_out_their_defaults() {
 #[test]
 fn refused_variables_are_named_beside_their_flag() {
     assert_eq!(
-        fault(run("", &["ETCD_CERT_FILE=c.pem"])).0,
-        "--cert-file (set by ETCD_CERT_FILE) is not supported yet: TLS is not built yet and traffic would be in \
-         plain text; unset it and keep the ports on a trusted network"
+        fault(run("", &["ETCD_DISCOVERY_TOKEN=t"])).0,
+        "--discovery-token (set by ETCD_DISCOVERY_TOKEN) is not supported yet: discovery of other members is not built; \
+         list them in --initial-cluster"
     );
 }
 
 #[test]
-fn some_values_of_supported_flags_are_refused() {
-    let tls = "TLS is not built; use http:// on a trusted network";
-    let sockets = "TLS is not built; use unix://, which only processes on this machine reach";
-    let client = "--advertise-client-urls http://localhost:2379 --listen-client-urls";
-    let cases = [
+fn tls_settings_that_cannot_protect_are_errors() {
+    for (args, text) in [
+        ("--cert-file c", "--cert-file needs --key-file"),
         (
-            format!("{client} https://localhost:2379"),
-            format!("--listen-client-urls: https://localhost:2379 is not supported yet: {tls}"),
+            "--peer-key-file k",
+            "--peer-key-file needs --peer-cert-file",
         ),
         (
-            format!("{client} unixs:///run/m.sock"),
-            format!("--listen-client-urls: unixs:///run/m.sock is not supported yet: {sockets}"),
+            "--peer-client-cert-file c",
+            "--peer-client-cert-file needs --peer-client-key-file",
         ),
         (
-            "--listen-peer-urls https://10.0.0.1:2380".to_owned(),
-            format!("--listen-peer-urls: https://10.0.0.1:2380 is not supported yet: {tls}"),
+            "--auto-tls --client-cert-auth",
+            "--client-cert-auth needs --trusted-ca-file",
         ),
         (
-            "--listen-metrics-urls unixs://m".to_owned(),
-            format!("--listen-metrics-urls: unixs://m is not supported yet: {sockets}"),
+            "--client-crl-file r",
+            "--client-crl-file needs --trusted-ca-file",
         ),
         (
-            "--advertise-client-urls https://a:1".to_owned(),
-            format!("--advertise-client-urls: https://a:1 is not supported yet: {tls}"),
+            "--peer-cert-allowed-cn n",
+            "--peer-cert-allowed-cn needs --peer-trusted-ca-file",
         ),
         (
-            "--initial-advertise-peer-urls https://a:1".to_owned(),
-            format!("--initial-advertise-peer-urls: https://a:1 is not supported yet: {tls}"),
+            "--client-cert-allowed-hostname h",
+            "--client-cert-allowed-hostname needs --trusted-ca-file",
         ),
         (
-            "--initial-cluster default=https://a:1".to_owned(),
-            format!("--initial-cluster: https://a:1 is not supported yet: {tls}"),
+            "--listen-metrics-urls unixs://m",
+            "listening on unixs://m needs --cert-file and --key-file, or --auto-tls",
         ),
-    ];
-    for (args, text) in cases {
-        assert_eq!(fault(run(&args, &[])), (text, 1), "{args}");
+    ] {
+        assert_eq!(fault(run(args, &[])), (text.to_owned(), 1));
+    }
+    let (_, warnings) = started(run("--trusted-ca-file ca", &[]));
+    assert!(warnings[0].starts_with("http://localhost:2379 is plain text"));
+}
+
+#[test]
+fn a_port_that_others_can_use_freely_is_warned_of() {
+    let clients = |rest| format!("--advertise-client-urls http://a:1 --listen-client-urls {rest}");
+    for (args, is_auth_enabled, warns) in [
+        (String::new(), false, false),
+        (clients("http://0.0.0.0:1"), true, true),
+        (clients("https://0.0.0.0:1 --auto-tls"), false, true),
+        (clients("https://0.0.0.0:1 --auto-tls"), true, false),
+        (
+            clients("https://0.0.0.0:1 --auto-tls --trusted-ca-file ca"),
+            false,
+            false,
+        ),
+        (
+            "--listen-peer-urls https://0.0.0.0:1 --peer-auto-tls".into(),
+            true,
+            true,
+        ),
+    ] {
+        let (config, _) = started(run(&args, &[]));
+        assert_eq!(config.exposure(is_auth_enabled).is_some(), warns, "{args}");
     }
 }
 

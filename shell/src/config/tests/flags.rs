@@ -21,7 +21,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         cluster-active-size cluster-remove-delay cluster-sync-interval config force max-result-buffer
         max-retry-attempts peer-heartbeat-interval peer-election-timeout retry-interval snapshot v vv
         cert-file key-file client-cert-auth trusted-ca-file client-cert-file client-key-file client-crl-file
-        client-cert-allowed-hostname auto-tls peer-cert-file peer-key-file peer-client-cert-auth peer-trusted-ca-file
+        client-cert-allowed-cn client-cert-allowed-hostname auto-tls peer-cert-file peer-key-file peer-client-cert-auth peer-trusted-ca-file
         peer-client-cert-file peer-client-key-file peer-crl-file peer-auto-tls peer-cert-allowed-cn
         peer-cert-allowed-hostname peer-skip-client-san-verification self-signed-cert-validity cipher-suites
         tls-min-version tls-max-version cors host-whitelist
@@ -388,6 +388,7 @@ fn every_flag_can_be_set_by_its_variable() {
                         }
                     );
                 }
+                Err(ConfigError::Needs { setting, .. }) => assert_eq!(setting[2..], *flag.name),
                 Err(other) => panic!("{variable}: {other}"),
             }
         }

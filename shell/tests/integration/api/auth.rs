@@ -1,4 +1,4 @@
-//! Authentication is not built. The API answers as etcd does while authentication is disabled.
+//! The Auth service of a new cluster. `security` has the tests with users.
 
 use metastore_proto::authpb::Permission;
 use metastore_proto::etcdserverpb::{
@@ -91,30 +91,6 @@ fn calls_that_need_a_user_or_a_role_have_etcds_errors() {
         ];
         for ((code, text), expected, message) in errors {
             assert_eq!((code, text), (expected, format!("etcdserver: {message}")));
-        }
-    });
-}
-
-#[test]
-fn adding_users_and_roles_is_not_implemented() {
-    let mut server = ServerProcess::metastore(&[]);
-    server.start();
-    single_threaded_runtime().block_on(async {
-        let mut auth = server.connect().await.auth;
-        let user = AuthUserAddRequest {
-            name: "root".to_owned(),
-            ..AuthUserAddRequest::default()
-        };
-        let role = AuthRoleAddRequest {
-            name: "root".to_owned(),
-        };
-        let added = [
-            error_of(auth.user_add(user).await),
-            error_of(auth.role_add(role).await),
-        ];
-        for (code, text) in added {
-            assert_eq!(code, Code::Unimplemented);
-            assert_eq!(text, "authentication is not implemented yet");
         }
     });
 }

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use futures_util::stream;
+use metastore_core::raft::PEER_PROTOCOL;
 use metastore_proto::peer::peer_client::PeerClient;
 use metastore_proto::peer::{ListMembersRequest, MessageBatch};
 use metastore_test_support::{
@@ -28,7 +29,7 @@ async fn send(member: &ServerProcess, from: u64, messages: Vec<Vec<u8>>) {
     let messages = messages.into_iter().map(Into::into).collect();
     let mut request = Request::new(stream::iter([MessageBatch { messages }]));
     for (name, value) in [
-        ("metastore-protocol", 2),
+        ("metastore-protocol", PEER_PROTOCOL.into()),
         ("metastore-cluster", cluster_id),
         ("metastore-from", from),
         ("metastore-to", to),

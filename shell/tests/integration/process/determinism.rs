@@ -187,6 +187,7 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
                     checkpoint.description.encode()
                 )
             }
+            Output::Login { index, .. } => writeln!(text, "login {index}"),
             Output::Disk(DiskOp::DropCovered { index }) => writeln!(text, "drop {index}"),
             Output::Send { to, message } => writeln!(text, "send {to} {message:?}"),
             Output::Publish(published) => writeln!(

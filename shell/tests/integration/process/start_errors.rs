@@ -164,6 +164,7 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
         differing.collect::<Vec<_>>(),
         [
             "auto-promote-learners",
+            "client-cert-allowed-cn",
             "max-inflight-calls",
             "max-inflight-request-bytes",
             "max-inflight-response-bytes",

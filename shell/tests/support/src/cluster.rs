@@ -34,6 +34,12 @@ impl Cluster {
         }
     }
 
+    /// Makes all URLs https, and adds these flags.
+    pub fn use_tls(&mut self, flags: &[String]) {
+        self.members.iter_mut().for_each(|it| it.use_tls(flags));
+        self.set_initial_clusters("new");
+    }
+
     /// The value of `--initial-cluster` for these members.
     pub fn initial_cluster(&self) -> String {
         let each = self

@@ -5,11 +5,13 @@
     reason = "stubs, requests and responses have the names that the API gives them"
 )]
 
+pub mod certificates;
 pub mod cluster;
 pub mod connection;
 pub mod etcd_programs;
 pub mod etcdctl;
 pub mod eventually;
+pub mod json_client;
 pub mod membership;
 pub mod operation;
 #[path = "../../../../benches/src/ports.rs"]

@@ -25,6 +25,7 @@ pub struct ServerProcess {
     /// Has `data/` and one stderr file for each start.
     folder: TempDir,
     name: String,
+    scheme: &'static str,
     client_port: u16,
     peer_port: u16,
     /// The advertised peer URL, if it is not the one it listens on.
@@ -63,6 +64,7 @@ impl ServerProcess {
             extra_flags: extra_flags.iter().map(|flag| (*flag).to_owned()).collect(),
             folder: TempDir::new().expect("a temporary folder"),
             name: NAME.to_owned(),
+            scheme: "http",
             client_port,
             peer_port,
             advertised_peer_url: None,
@@ -73,6 +75,12 @@ impl ServerProcess {
             starts: 0,
             child: None,
         }
+    }
+
+    /// Makes all its URLs https, and adds these flags.
+    pub fn use_tls(&mut self, flags: &[String]) {
+        self.scheme = "https";
+        self.extra_flags.extend_from_slice(flags);
     }
 
     /// Sets its `--name`.
@@ -148,8 +156,11 @@ impl ServerProcess {
         output
     }
 
-    /// Waits until `/health` says that it is healthy.
+    /// Waits until `/health` says that it is healthy; with TLS, until it is ready.
     pub fn wait_until_healthy(&mut self) {
+        if self.scheme == "https" {
+            return self.wait_until_ready();
+        }
         let deadline = Instant::now() + START_LIMIT;
         while !is_healthy(self.client_address()) {
             let child = self.child.as_mut().expect("the server was started");
@@ -239,12 +250,12 @@ impl ServerProcess {
 
     /// The same as a URL.
     pub fn client_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.client_port)
+        format!("{}://127.0.0.1:{}", self.scheme, self.client_port)
     }
 
     /// The peer URL that a member advertises.
     pub fn peer_url(&self) -> String {
-        let own = || format!("http://{}", self.peer_address());
+        let own = || format!("{}://{}", self.scheme, self.peer_address());
         self.advertised_peer_url.clone().unwrap_or_else(own)
     }
 
@@ -279,7 +290,11 @@ impl ServerProcess {
             .arg(format!("--data-dir={}", self.data_dir().display()))
             .arg(format!("--listen-client-urls={client}"))
             .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls=http://{}", self.peer_address()))
+            .arg(format!(
+                "--listen-peer-urls={}://{}",
+                self.scheme,
+                self.peer_address()
+            ))
             .arg(format!("--initial-advertise-peer-urls={peer}"))
             .arg(format!("--initial-cluster={members}"))
             .arg(format!("--initial-cluster-state={state}"))

@@ -1,0 +1,18 @@
+//! Users, roles, and what each request needs.
+//!
+//! [`AuthStore`] is replicated state. Each change makes a new one, in which the permissions of every user are merged
+//! already. It is published with the keys, so a check takes no lock, allocates nothing, and sees the rights of exactly
+//! the log index that it reads.
+
+mod access;
+mod encoding;
+mod interval_set;
+mod store;
+pub mod token;
+
+pub use access::Access;
+pub(crate) use encoding::EncodedAuth;
+pub use store::{AuthStore, ROOT};
+
+#[cfg(test)]
+mod tests;

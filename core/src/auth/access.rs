@@ -1,0 +1,232 @@
+//! What a request needs, and whether its caller has that. Errors and their order are those of etcd 3.7.
+
+use metastore_proto::etcdserverpb::request_op::Request as Op;
+use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+
+use super::interval_set::IntervalSet;
+use super::store::{AuthStore, Rights, User};
+use crate::api::auth::{Caller, Credential};
+use crate::api::command::Request;
+use crate::api::error::AuthError;
+use crate::api::key::{KeyRange, Keys};
+use crate::mvcc::leases::Leases;
+use crate::mvcc::txn::is_read_only;
+
+/// What a caller wants.
+#[derive(Debug, Clone, Copy)]
+pub enum Access<'a> {
+    /// What needs no name. Only an invalid token is rejected.
+    Public,
+    /// What every user may do.
+    AnyUser,
+    /// What only users with the role root may do.
+    Root,
+    /// To see the roles of this user: root, and the user.
+    GetUser(&'a str),
+    /// To see the permissions of this role: root, and users who have it.
+    GetRole(&'a str),
+    /// To read or watch every key of a range.
+    Read(KeyRange<'a>),
+    /// To see the keys of a lease.
+    ReadKeys(&'a Keys),
+    /// To renew or revoke this lease, which decides about every key on it.
+    WriteLease(i64),
+    /// To execute a request. A transaction needs the rights for both branches, at all depths.
+    Execute(&'a Request),
+}
+
+impl AuthStore {
+    /// Checks that a caller has an access. `leases` are those of the same log index.
+    ///
+    /// # Errors
+    /// Only while auth is enabled: if the caller is not a valid user, or lacks the right.
+    pub fn authorize(
+        &self,
+        caller: &Caller,
+        access: Access<'_>,
+        leases: &Leases,
+    ) -> Result<(), AuthError> {
+        if !self.enabled {
+            return Ok(());
+        }
+        let identity = match caller {
+            Caller::Server => return Ok(()),
+            Caller::InvalidToken => return Err(AuthError::InvalidToken),
+            Caller::Anonymous => None,
+            Caller::User(name, credential) => Some(self.identify(name, *credential)?),
+        };
+        Check { identity, leases }.access(access)
+    }
+
+    fn identify<'a>(
+        &'a self,
+        name: &'a str,
+        credential: Credential,
+    ) -> Result<Identity<'a>, AuthError> {
+        let user = self.users.get(name).map(|user| &**user);
+        let has_same_password = |revision| {
+            user.is_some_and(|user| user.password_revision <= revision) && revision <= self.revision
+        };
+        match credential {
+            Credential::Login(revision)
+                if !has_same_password(revision) || revision < self.disabled_revision =>
+            {
+                Err(AuthError::InvalidToken)
+            }
+            // Unlike in etcd, such a JWT is good for nothing, also if it is root's.
+            Credential::Jwt(revision) if !has_same_password(revision) => {
+                Err(AuthError::OldRevision)
+            }
+            _ => {
+                let is_old =
+                    matches!(credential, Credential::Jwt(revision) if revision != self.revision);
+                Ok(Identity { name, user, is_old })
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Identity<'a> {
+    name: &'a str,
+    /// `None` for a certificate whose name is that of no user.
+    user: Option<&'a User>,
+    /// Whether it is a JWT of an earlier auth revision.
+    is_old: bool,
+}
+
+/// One check of one caller.
+struct Check<'a> {
+    identity: Option<Identity<'a>>,
+    leases: &'a Leases,
+}
+
+type Checked = Result<(), AuthError>;
+
+impl<'a> Check<'a> {
+    fn access(&self, access: Access<'_>) -> Checked {
+        match access {
+            Access::Public => Ok(()),
+            Access::AnyUser => self.identity().map(drop),
+            Access::GetUser(name) if self.identity()?.name == name => Ok(()),
+            Access::GetRole(name)
+                if self
+                    .identity()?
+                    .user
+                    .is_some_and(|it| it.roles.contains(name)) =>
+            {
+                Ok(())
+            }
+            Access::Root | Access::GetUser(_) | Access::GetRole(_) => self.root(),
+            Access::Read(range) => self.read(range),
+            Access::ReadKeys(keys) => self.all_keys(Some(keys), |rights| &rights.read),
+            Access::WriteLease(id) => self.write_lease(id),
+            Access::Execute(request) => self.request(request),
+        }
+    }
+
+    fn request(&self, request: &Request) -> Checked {
+        match request {
+            Request::Put(put) => self.put(put),
+            Request::DeleteRange(delete) => self.delete(delete),
+            // Also if it is empty.
+            Request::Txn(_) if self.identity.is_some_and(|it| it.is_old) => {
+                Err(AuthError::OldRevision)
+            }
+            // Nested and empty, it would need no right and still be an entry of the log.
+            Request::Txn(txn) if self.identity.is_none() && !is_read_only(txn) => {
+                Err(AuthError::UserEmpty)
+            }
+            Request::Txn(txn) => self.txn(txn),
+            Request::LeaseGrant(_) => self.identity().map(drop),
+            Request::LeaseRevoke(revoke) => self.write_lease(revoke.id),
+            Request::Compact(_) | Request::Auth(_) => self.root(),
+            // No client can send these: members make them.
+            Request::Publish(_)
+            | Request::LeaseExpire(_)
+            | Request::LeaseRemaining(_)
+            | Request::Login(_) => Ok(()),
+        }
+    }
+
+    fn txn(&self, txn: &TxnRequest) -> Checked {
+        for compare in &txn.compare {
+            self.read(KeyRange::new(&compare.key, &compare.range_end))?;
+        }
+        let mut operations = txn.success.iter().chain(&txn.failure);
+        operations.try_for_each(|operation| match &operation.request {
+            Some(Op::RequestRange(range)) => self.read(KeyRange::new(&range.key, &range.range_end)),
+            Some(Op::RequestPut(put)) => self.put(put),
+            Some(Op::RequestDeleteRange(delete)) => self.delete(delete),
+            Some(Op::RequestTxn(nested)) => self.txn(nested),
+            None => Ok(()),
+        })
+    }
+
+    fn put(&self, put: &PutRequest) -> Checked {
+        self.write(KeyRange::One(&put.key), put.prev_kv)?;
+        // Otherwise a key of this user would lock the owner out of the lease.
+        match put.lease {
+            0 => Ok(()),
+            id => self.write_lease(id),
+        }
+    }
+
+    fn delete(&self, delete: &DeleteRangeRequest) -> Checked {
+        self.write(
+            KeyRange::new(&delete.key, &delete.range_end),
+            delete.prev_kv,
+        )
+    }
+
+    fn read(&self, range: KeyRange<'_>) -> Checked {
+        let rights = self.key_rights()?;
+        allow_if(rights.is_root || rights.read.covers(range))
+    }
+
+    fn write(&self, range: KeyRange<'_>, reads_too: bool) -> Checked {
+        let rights = self.key_rights()?;
+        allow_if(
+            rights.is_root
+                || rights.write.covers(range) && (!reads_too || rights.read.covers(range)),
+        )
+    }
+
+    fn write_lease(&self, id: i64) -> Checked {
+        self.all_keys(self.leases.get(id).map(|lease| &lease.keys), |rights| {
+            &rights.write
+        })
+    }
+
+    fn all_keys(&self, keys: Option<&Keys>, allowed: fn(&Rights) -> &IntervalSet) -> Checked {
+        self.identity()?;
+        match keys {
+            Some(keys) if !keys.is_empty() && self.root().is_err() => {
+                allow_if(allowed(self.key_rights()?).covers_all(keys))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn root(&self) -> Checked {
+        match self.identity()? {
+            Identity { name: "", .. } => Err(AuthError::UserEmpty),
+            Identity { user, .. } => allow_if(user.ok_or(AuthError::UserNotFound)?.rights.is_root),
+        }
+    }
+
+    fn key_rights(&self) -> Result<&'a Rights, AuthError> {
+        match self.identity()? {
+            Identity { is_old: true, .. } => Err(AuthError::OldRevision),
+            Identity { user, .. } => Ok(&user.ok_or(AuthError::PermissionDenied)?.rights),
+        }
+    }
+
+    fn identity(&self) -> Result<Identity<'a>, AuthError> {
+        self.identity.ok_or(AuthError::UserEmpty)
+    }
+}
+
+fn allow_if(is_allowed: bool) -> Checked {
+    is_allowed.then_some(()).ok_or(AuthError::PermissionDenied)
+}

@@ -1,0 +1,95 @@
+//! Authentication: passwords and tokens. It finds out who calls. The core decides what that caller may do.
+
+mod jwt;
+mod passwords;
+mod tokens;
+mod worker;
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use metastore_core::api::auth::{Caller, Credential};
+use metastore_core::auth::token::SimpleToken;
+
+pub(crate) use self::jwt::{Jwt, SignError};
+pub(crate) use self::passwords::{PASSWORD_BYTES_MAX, Passwords};
+use self::tokens::Session;
+pub(crate) use self::tokens::{Tokens, digest, random_secret};
+use crate::config::{AuthConfig, AuthToken};
+
+/// What one member knows of passwords and tokens.
+pub(crate) struct Authenticator {
+    pub(crate) passwords: Passwords,
+    pub(crate) tokens: Arc<Tokens>,
+    /// `None` if tokens are simple.
+    pub(crate) jwt: Option<Jwt>,
+}
+
+/// What is known of the client of one connection.
+#[derive(Default)]
+pub(crate) struct ConnectionAuth {
+    /// The caller of requests without a token.
+    pub(crate) by_certificate: Caller,
+    /// The last good token. A client sends the same one again and again, so nothing shared is looked at.
+    last: Mutex<Option<(Vec<u8>, Arc<Session>)>>,
+    /// One signature at a time, so that connections take turns.
+    verifying: tokio::sync::Mutex<()>,
+}
+
+impl ConnectionAuth {
+    /// A connection whose verified certificate has this common name, if names count as users.
+    pub(crate) fn new(common_name: Option<&str>) -> Self {
+        let user = |name: &str| Caller::User(name.into(), Credential::Certificate);
+        Self {
+            by_certificate: common_name.map_or(Caller::Anonymous, user),
+            ..Self::default()
+        }
+    }
+}
+
+impl Authenticator {
+    /// # Errors
+    /// One line for the operator, if the options or the keys of JWTs cannot be used.
+    pub(crate) fn new(config: &AuthConfig) -> Result<Self, String> {
+        let jwt = match &config.token {
+            AuthToken::Simple => None,
+            AuthToken::Jwt(options) => {
+                Some(Jwt::new(options).map_err(|error| format!("--auth-token: {error}"))?)
+            }
+        };
+        Ok(Self {
+            passwords: Passwords::new(config.bcrypt_cost),
+            tokens: Arc::new(Tokens::new(config.token_ttl)),
+            jwt,
+        })
+    }
+
+    /// Whose token this is. The core checks whether the password has changed since.
+    pub(crate) async fn identify(&self, token: &[u8], connection: &ConnectionAuth) -> Caller {
+        let last = || {
+            connection
+                .last
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        // In constant time: behind a proxy, several clients share a connection.
+        if let Some((known, session)) = &*last()
+            && verify_slices_are_equal(known, token).is_ok()
+        {
+            return self.tokens.touch(session).unwrap_or(Caller::InvalidToken);
+        }
+        let Some(session) = Box::pin(self.find(token, connection)).await else {
+            return Caller::InvalidToken;
+        };
+        *last() = Some((token.to_vec(), Arc::clone(&session)));
+        self.tokens.touch(&session).unwrap_or(Caller::InvalidToken)
+    }
+
+    async fn find(&self, token: &[u8], connection: &ConnectionAuth) -> Option<Arc<Session>> {
+        let Some(jwt) = &self.jwt else {
+            return self.tokens.find_simple(&SimpleToken::parse(token)?);
+        };
+        let _turn = connection.verifying.lock().await;
+        self.tokens.find_jwt(token, jwt.verify(token)).await
+    }
+}

@@ -1,0 +1,141 @@
+//! Checks the flags of TLS against each other and against the URLs. A setting that promises protection and cannot give
+//! it is an error.
+
+use std::fmt;
+
+use super::{Config, ConfigError, SecurityConfig, TlsConfig, Url};
+
+/// Whom a member talks to. Each side has its own listeners and its own TLS settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    /// Clients.
+    Client,
+    /// Other members.
+    Peer,
+}
+
+impl Side {
+    /// The flag of this side for a setting such as `cert-file`.
+    pub(crate) fn flag(self, setting: &str) -> String {
+        match (self, setting) {
+            (Self::Peer, _) | (_, "crl-file" | "cert-allowed-cn" | "cert-allowed-hostname") => {
+                format!("--{self}-{setting}")
+            }
+            (Self::Client, _) => format!("--{setting}"),
+        }
+    }
+}
+
+impl fmt::Display for Side {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Client => "client",
+            Self::Peer => "peer",
+        })
+    }
+}
+
+impl SecurityConfig {
+    pub(crate) fn tls(&self, side: Side) -> &TlsConfig {
+        match side {
+            Side::Client => &self.client_tls,
+            Side::Peer => &self.peer_tls,
+        }
+    }
+}
+
+impl Config {
+    /// The listeners of a side that give access to data.
+    pub(crate) fn listen_urls(&self, side: Side) -> impl Iterator<Item = &Url> {
+        let lists: [&[Url]; 2] = match side {
+            Side::Client => [&self.listen_client_urls, &self.listen_client_http_urls],
+            Side::Peer => [&self.listen_peer_urls, &[]],
+        };
+        lists.into_iter().flatten()
+    }
+
+    /// One warning if other machines can reach this member without TLS or without proving who they are.
+    pub(crate) fn exposure(&self, is_auth_enabled: bool) -> Option<String> {
+        let open = |side, has_passwords| {
+            let is_checked = has_passwords || self.security.tls(side).trusted_ca_file.is_some();
+            self.listen_urls(side)
+                .find(|url| !(url.is_local() || url.scheme.is_tls() && is_checked))
+        };
+        let clients = open(Side::Client, is_auth_enabled).map(|url| {
+            format!("{url} with https://, --cert-file, --key-file, and --trusted-ca-file or `etcdctl auth enable`")
+        });
+        let peers = open(Side::Peer, false).map(|url| {
+            format!(
+                "{url} with https://, --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+            )
+        });
+        let steps: Vec<String> = clients.into_iter().chain(peers).collect();
+        (!steps.is_empty()).then(|| {
+            format!(
+                "others on the network can read and change the data; protect {}",
+                steps.join("; and ")
+            )
+        })
+    }
+}
+
+pub(super) fn check(
+    config: &Config,
+    side: Side,
+    warnings: &mut Vec<String>,
+) -> Result<(), ConfigError> {
+    let tls = config.security.tls(side);
+    let (cert, key) = (
+        ("cert-file", tls.cert_file.is_some()),
+        ("key-file", tls.key_file.is_some()),
+    );
+    let client_cert = ("client-cert-file", tls.client_cert_file.is_some());
+    let client_key = ("client-key-file", tls.client_key_file.is_some());
+    let ca = ("trusted-ca-file", tls.trusted_ca_file.is_some());
+    for ((setting, is_set), (needed, is_there)) in [
+        (cert, key),
+        (key, cert),
+        (client_cert, client_key),
+        (client_key, client_cert),
+        // etcd would trust every public CA.
+        (("client-cert-auth", tls.client_cert_auth), ca),
+        (("crl-file", tls.crl_file.is_some()), ca),
+        (("cert-allowed-cn", !tls.allowed_cns.is_empty()), ca),
+        (
+            ("cert-allowed-hostname", !tls.allowed_hostnames.is_empty()),
+            ca,
+        ),
+    ] {
+        if is_set && !is_there {
+            return Err(ConfigError::Needs {
+                setting: side.flag(setting),
+                needed: side.flag(needed),
+            });
+        }
+    }
+    let has_certificate = cert.1 || tls.auto_tls;
+    let metrics = config
+        .listen_metrics_urls
+        .iter()
+        .filter(|_| side == Side::Client);
+    if !has_certificate
+        && let Some(url) = config
+            .listen_urls(side)
+            .chain(metrics)
+            .find(|url| url.scheme.is_tls())
+    {
+        let [cert, key, auto] = [cert.0, key.0, "auto-tls"].map(|it| side.flag(it));
+        return Err(ConfigError::Needs {
+            setting: format!("listening on {url}"),
+            needed: format!("{cert} and {key}, or {auto}"),
+        });
+    }
+    if (has_certificate || ca.1)
+        && let Some(url) = config.listen_urls(side).find(|url| !url.scheme.is_tls())
+    {
+        warnings.push(format!(
+            "{url} is plain text and asks for no certificate; the TLS flags count only for https://"
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! Who makes a call, and whether that caller may.
+//!
+//! This member may be behind. A right that it still sees is checked again where it counts: at the log index of a write,
+//! and in the view that answers a read. A right that it does not see yet is why every denial is confirmed after a read
+//! index. So the first request after a change finds that change, on any member.
+
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use metastore_core::api::auth::Caller;
+use metastore_core::api::error::RequestError;
+use metastore_core::auth::Access;
+use metastore_core::auth::token::{self, SimpleToken};
+use tokio::task::futures::TaskLocalFuture;
+use tonic::Status;
+
+use super::methods::Right;
+use super::{Context, status};
+use crate::auth::ConnectionAuth;
+
+const TOKEN: HeaderName = HeaderName::from_static("token");
+
+tokio::task_local! {
+    static CALLER: Caller;
+}
+
+/// Runs a handler for a caller.
+pub(super) fn scope<F: Future>(caller: Caller, handler: F) -> TaskLocalFuture<Caller, F> {
+    CALLER.scope(caller, handler)
+}
+
+/// The caller of the running handler. Streams and spawned tasks have to take it with them, or they are anonymous.
+pub(super) fn caller() -> Caller {
+    CALLER.try_with(Caller::clone).unwrap_or_default()
+}
+
+impl Context {
+    /// Finds the caller of a method, and checks the right that does not depend on the request.
+    pub(super) async fn authenticate(
+        &self,
+        right: Right,
+        headers: &HeaderMap,
+        connection: &ConnectionAuth,
+    ) -> Result<Caller, Status> {
+        let access = match right {
+            Right::Nothing => return Ok(Caller::Anonymous),
+            Right::Handler(_) => return self.identify(headers, connection).await,
+            Right::NoBadToken => Access::Public,
+            Right::AnyUser => Access::AnyUser,
+            Right::Root => Access::Root,
+        };
+        let caller = self.identify(headers, connection).await?;
+        self.authorize(&caller, access).await?;
+        Ok(caller)
+    }
+
+    async fn identify(
+        &self,
+        headers: &HeaderMap,
+        connection: &ConnectionAuth,
+    ) -> Result<Caller, Status> {
+        let value = |name| headers.get(name).map(HeaderValue::as_bytes);
+        let Some(token) = token::from_metadata(value(TOKEN), value(header::AUTHORIZATION)) else {
+            return Ok(connection.by_certificate.clone());
+        };
+        let caller = self.auth.identify(token, connection).await;
+        if caller != Caller::InvalidToken {
+            return Ok(caller);
+        }
+        let Some(simple) = SimpleToken::parse(token) else {
+            return Ok(caller);
+        };
+        if self.published().applied < simple.index {
+            self.catch_up().await?;
+        }
+        Ok(self.auth.identify(token, connection).await)
+    }
+
+    /// Checks an access. What needs root is always checked after a read index: not all of it passes through the log.
+    pub(super) async fn authorize(
+        &self,
+        caller: &Caller,
+        access: Access<'_>,
+    ) -> Result<(), Status> {
+        let needs_root = matches!(access, Access::Root) && self.published().auth.is_enabled();
+        if needs_root || self.published().authorize(caller, access).is_err() {
+            self.catch_up().await?;
+            return self
+                .published()
+                .authorize(caller, access)
+                .map_err(status::from_auth);
+        }
+        Ok(())
+    }
+
+    /// Waits until the published view has all acknowledged changes of rights. A member without a leader, and a corrupt
+    /// one, go by what they know: an operator has to reach them.
+    pub(super) async fn catch_up(&self) -> Result<(), Status> {
+        if self.published().reads_need_no_quorum || self.published().leader.is_none() {
+            return Ok(());
+        }
+        self.wait_for_rights().await
+    }
+
+    /// The same, but it waits for a leader.
+    pub(super) async fn wait_for_rights(&self) -> Result<(), Status> {
+        // Boxed, so that this rare wait adds nothing to the size of every call.
+        match Box::pin(self.member.read_index()).await {
+            Ok(()) | Err(RequestError::Corrupt) => Ok(()),
+            Err(error) => Err(status::from_request_error(&error)),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! TLS of one side: towards clients, or between members. All listeners of a side share it.
+//!
+//! Each side has a thread for its handshakes, so that their arithmetic delays no request and no heartbeat. That thread
+//! reads the files before every handshake. So a new certificate, key, CA or revocation list counts from the next
+//! connection on, and open connections go on.
+
+mod certificate;
+mod files;
+mod protocol;
+mod self_signed;
+mod verifier;
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fmt, io};
+
+use rustls::pki_types::ServerName;
+use tokio::runtime::{Builder, Handle};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_util::either::Either;
+
+pub(crate) use self::certificate::Names;
+use self::files::{Configs, Files};
+use crate::config::{Config, Endpoint, Side, Url};
+use crate::logging::rate_limit::LogRateLimit;
+use crate::transport::socket::{self, MaybeTlsStream, Stream};
+
+const ERROR_BYTES_MAX: usize = 600;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Cloning copies a pointer.
+#[derive(Clone)]
+pub(crate) struct Tls(Arc<Shared>);
+
+struct Shared {
+    side: Side,
+    files: Mutex<Files>,
+    handshakes: Handle,
+    /// Whether the names in a client's certificate count: as a user, or as the address of a member.
+    uses_names: bool,
+    log_limit: Mutex<LogRateLimit>,
+}
+
+impl Tls {
+    /// `None` if the side has no TLS settings. The data directory must exist.
+    ///
+    /// # Errors
+    /// One line for the operator, if a file cannot be used.
+    pub(crate) fn start(config: &Config, side: Side) -> Result<Option<Self>, String> {
+        let mut settings = config.security.tls(side).clone();
+        settings.auto_tls &= settings.cert_file.is_none();
+        if settings.auto_tls {
+            let (cert, key) = self_signed::provide(config, side)?;
+            (settings.cert_file, settings.key_file) = (Some(cert), Some(key));
+        }
+        if settings.cert_file.is_none() && settings.trusted_ca_file.is_none() {
+            return Ok(None);
+        }
+        let uses_names = match side {
+            Side::Client => settings.client_cert_auth,
+            Side::Peer => !settings.skip_client_san_verification,
+        };
+        let files = Files::load(side, settings, protocol::Protocol::new(&config.security)?)?;
+        let handshakes =
+            spawn_thread(side).map_err(|error| format!("cannot start a thread: {error}"))?;
+        Ok(Some(Self(Arc::new(Shared {
+            side,
+            files: Mutex::new(files),
+            handshakes,
+            uses_names,
+            log_limit: Mutex::default(),
+        }))))
+    }
+
+    /// Shakes hands with a client. Returns the names of its verified certificate too, if they count. A failure is logged.
+    pub(crate) async fn accept(
+        &self,
+        stream: Stream,
+        http1_only: bool,
+    ) -> Option<(MaybeTlsStream, Option<Names>)> {
+        let remote = socket::remote_address(&stream);
+        let accepted = self.handshake(async move |configs| {
+            let mut server = configs
+                .server
+                .ok_or_else(|| io::Error::other("this member has no certificate"))?;
+            if http1_only {
+                Arc::make_mut(&mut server)
+                    .alpn_protocols
+                    .retain(|it| it != b"h2");
+            }
+            TlsAcceptor::from(server).accept(stream).await
+        });
+        match accepted.await {
+            Ok(stream) => {
+                let leaf = stream
+                    .get_ref()
+                    .1
+                    .peer_certificates()
+                    .and_then(<[_]>::first);
+                let names = leaf.filter(|_| self.0.uses_names).map(|it| Names::of(it));
+                Some((Either::Right(Box::new(stream.into())), names))
+            }
+            // Probes connect and leave.
+            Err(error)
+                if [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset]
+                    .contains(&error.kind()) =>
+            {
+                None
+            }
+            Err(error) => {
+                self.log_rejection(remote, &explain(&error));
+                None
+            }
+        }
+    }
+
+    /// Shakes hands with the member at a URL.
+    pub(crate) async fn connect(
+        &self,
+        stream: Stream,
+        url: &Url,
+    ) -> Result<MaybeTlsStream, String> {
+        let host = match &url.endpoint {
+            Endpoint::Tcp { host, .. } => host,
+            Endpoint::Unix(_) => "localhost",
+        };
+        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+        let connected = self.handshake(async |configs| {
+            TlsConnector::from(configs.client)
+                .connect(name, stream)
+                .await
+        });
+        let stream = connected.await.map_err(|error| explain(&error))?;
+        Ok(Either::Right(Box::new(stream.into())))
+    }
+
+    /// Logs in etcd's words why a connection was closed. Most clients only report a timeout, so this is all that their
+    /// users can go by.
+    pub(crate) fn log_rejection(&self, remote: Option<std::net::SocketAddr>, error: &str) {
+        // It has names from the certificate, which anybody can choose.
+        let error = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
+        let mut limit = self
+            .0
+            .log_limit
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if limit.allows(
+            &format!("{:?} {error}", remote.map(|it| it.ip())),
+            Instant::now(),
+        ) {
+            let remote_addr = remote.map_or_else(|| "unix socket".to_owned(), |it| it.to_string());
+            tracing::warn!(
+                "remote-addr" = remote_addr,
+                error,
+                "rejected connection on {} endpoint",
+                self.0.side
+            );
+        }
+    }
+
+    /// Runs a handshake on the thread for them. The socket stays with the runtime of the caller.
+    async fn handshake<T, F>(
+        &self,
+        begin: impl FnOnce(Configs) -> F + Send + 'static,
+    ) -> io::Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = io::Result<T>> + Send,
+    {
+        let shared = Arc::clone(&self.0);
+        let handshake = async move {
+            let configs = shared
+                .files
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .reload();
+            begin(configs).await
+        };
+        // Dropping the set ends the task.
+        let mut task = JoinSet::new();
+        task.spawn_on(handshake, &self.0.handshakes);
+        let ended = timeout(HANDSHAKE_TIMEOUT, task.join_next()).await;
+        let ended = ended.map_err(|_| {
+            io::Error::other(format!("no TLS handshake within {HANDSHAKE_TIMEOUT:?}"))
+        })?;
+        ended.expect("the set has a task")?
+    }
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Tls").field(&self.0.side).finish()
+    }
+}
+
+/// The thread ends with the process.
+fn spawn_thread(side: Side) -> io::Result<Handle> {
+    let runtime = Builder::new_current_thread().build()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name(format!("tls-{side}"));
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+    Ok(handle)
+}
+
+/// Why a handshake failed, and what to do.
+fn explain(error: &io::Error) -> String {
+    use rustls::{CertificateError, Error, InvalidMessage};
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
+            "the other side speaks plain text where TLS is expected; use https:// on both sides".into()
+        }
+        Some(Error::NoCertificatesPresented) => {
+            "the client has no certificate; give it one of the trusted CA (etcdctl --cert and --key)".into()
+        }
+        Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.to_string(),
+        Some(Error::AlertReceived(alert)) => format!(
+            "the other side ended the handshake with {alert:?}; it must trust the CA of this member (etcdctl --cacert), \
+             and connect by a name in its certificate"
+        ),
+        Some(Error::PeerIncompatible(reason)) => {
+            format!("no common version or cipher ({reason:?}); see --tls-min-version, --tls-max-version and --cipher-suites")
+        }
+        _ => error.to_string(),
+    }
+}

@@ -1,0 +1,119 @@
+//! What a single certificate says: its names, dates and purposes.
+
+use std::net::IpAddr;
+
+use rustls::pki_types::UnixTime;
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
+
+/// A command that makes a certificate which is good for every use here.
+pub(super) const REISSUE: &str = "issue a new one: openssl req -x509 -newkey rsa:2048 -nodes -days 365 -CA ca.crt -CAkey ca.key \
+    -subj /CN=NAME -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST,IP:ADDRESS -keyout NAME.key -out NAME.crt";
+
+/// The names in a certificate.
+#[derive(Debug, Default)]
+pub(crate) struct Names {
+    /// The last one, as in etcd. Empty if there is none.
+    pub(crate) common_name: String,
+    pub(crate) hosts: Vec<String>,
+    pub(crate) addresses: Vec<IpAddr>,
+}
+
+/// The end of a connection that shows a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Server,
+    Client,
+}
+
+impl Names {
+    pub(super) fn of(der: &[u8]) -> Self {
+        let mut names = Self::default();
+        let Ok(certificate) = parse(der) else {
+            return names;
+        };
+        let common_name = certificate.subject().iter_common_name().last();
+        names.common_name = common_name
+            .and_then(|it| it.as_str().ok())
+            .unwrap_or_default()
+            .to_owned();
+        let alternatives = certificate.subject_alternative_name().ok().flatten();
+        for name in alternatives.iter().flat_map(|it| &it.value.general_names) {
+            match *name {
+                GeneralName::DNSName(host) => names.hosts.push(host.to_ascii_lowercase()),
+                GeneralName::IPAddress(bytes) => {
+                    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+                    let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+                    names.addresses.extend(address.map(|it| it.to_canonical()));
+                }
+                _ => {}
+            }
+        }
+        names
+    }
+
+    /// Whether it has no subject alternative name.
+    pub(crate) fn names_no_host(&self) -> bool {
+        self.hosts.is_empty() && self.addresses.is_empty()
+    }
+}
+
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+    let parsed = X509Certificate::from_der(der)
+        .map_err(|error| format!("a certificate cannot be read: {error}"))?;
+    Ok(parsed.1)
+}
+
+/// Whether it may sign others. Version 1 has no way to say that it may not, so there it counts if it is self-signed.
+pub(super) fn is_ca(certificate: &X509Certificate<'_>) -> bool {
+    let may_sign = certificate
+        .key_usage()
+        .is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()));
+    certificate.is_ca() && may_sign
+        || certificate.version() == X509Version::V1 && is_self_issued(certificate)
+}
+
+pub(super) fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
+    certificate.subject().as_raw() == certificate.issuer().as_raw()
+}
+
+pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), String> {
+    let (from, to) = (
+        certificate.validity().not_before,
+        certificate.validity().not_after,
+    );
+    match (from.timestamp()..=to.timestamp()).contains(&now.as_secs().cast_signed()) {
+        true => Ok(()),
+        false => Err(format!(
+            "the certificate of {} is valid only from {from} to {to}; renew it, or set the clock",
+            certificate.subject()
+        )),
+    }
+}
+
+pub(super) fn check_purpose(
+    certificate: &X509Certificate<'_>,
+    purpose: Purpose,
+) -> Result<(), String> {
+    let usage = certificate
+        .extended_key_usage()
+        .map_err(|error| error.to_string())?;
+    let missing = match (usage.map(|it| it.value).filter(|it| !it.any), purpose) {
+        (Some(usage), Purpose::Server) if !usage.server_auth => "serverAuth",
+        (Some(usage), Purpose::Client) if !usage.client_auth => "clientAuth",
+        _ => return Ok(()),
+    };
+    Err(format!(
+        "the certificate of {} lacks the extended key usage {missing}; {REISSUE}",
+        certificate.subject()
+    ))
+}
+
+pub(super) fn check_version(certificate: &X509Certificate<'_>) -> Result<(), String> {
+    match certificate.version() {
+        X509Version::V3 => Ok(()),
+        _ => Err(format!(
+            "the certificate of {} is not of X.509 version 3; {REISSUE}",
+            certificate.subject()
+        )),
+    }
+}

@@ -1,0 +1,327 @@
+//! The files of one side, and the configurations of rustls that are made from them.
+//!
+//! A file that cannot be used stops the start. Later, the last good contents stay in use: a certificate and its key are
+//! not replaced at the same moment.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::client::Resumption;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig};
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
+
+use super::certificate::{self, Names, Purpose, REISSUE};
+use super::protocol::Protocol;
+use super::verifier::{Revoked, Verifier};
+use crate::config::{Side, TlsConfig};
+
+#[derive(Clone)]
+pub(super) struct Configs {
+    /// `None` without a certificate.
+    pub(super) server: Option<Arc<ServerConfig>>,
+    pub(super) client: Arc<ClientConfig>,
+}
+
+pub(super) struct Files {
+    side: Side,
+    settings: TlsConfig,
+    protocol: Protocol,
+    server_pair: Source<Arc<CertifiedKey>>,
+    client_pair: Source<Arc<CertifiedKey>>,
+    trusted: Source<Vec<CertificateDer<'static>>>,
+    revoked: Source<Revoked>,
+    /// `None` after a change.
+    configs: Option<Configs>,
+}
+
+/// Files that are read together, and their last good value.
+struct Source<T> {
+    /// Each with its flag. Empty if the flags are not set.
+    paths: Vec<(String, PathBuf)>,
+    parse: fn(&[Vec<u8>]) -> Result<T, String>,
+    last_read: Result<Vec<Vec<u8>>, String>,
+    value: Option<T>,
+}
+
+impl Files {
+    pub(super) fn load(
+        side: Side,
+        settings: TlsConfig,
+        protocol: Protocol,
+    ) -> Result<Self, String> {
+        let path = |flag, path: &Option<PathBuf>| Some((side.flag(flag), path.clone()?));
+        let server = [
+            path("cert-file", &settings.cert_file),
+            path("key-file", &settings.key_file),
+        ];
+        let client = [
+            path("client-cert-file", &settings.client_cert_file),
+            path("client-key-file", &settings.client_key_file),
+        ];
+        let files = Self {
+            server_pair: Source::load(&server, |files| key_pair(files, Purpose::Server))?,
+            client_pair: Source::load(&client, |files| key_pair(files, Purpose::Client))?,
+            trusted: Source::load(
+                &[path("trusted-ca-file", &settings.trusted_ca_file)],
+                |files| trusted(&files[0]),
+            )?,
+            revoked: Source::load(&[path("crl-file", &settings.crl_file)], |files| {
+                revoked(&files[0])
+            })?,
+            configs: None,
+            side,
+            settings,
+            protocol,
+        };
+        files.check_as_peer()?;
+        Ok(files)
+    }
+
+    /// The configurations for the files as they are now.
+    pub(super) fn reload(&mut self) -> Configs {
+        let changed = self.server_pair.reload()
+            | self.client_pair.reload()
+            | self.trusted.reload()
+            | self.revoked.reload();
+        let configs = self
+            .configs
+            .take()
+            .filter(|_| !changed)
+            .unwrap_or_else(|| self.build());
+        self.configs.insert(configs).clone()
+    }
+
+    /// The other members will verify this one's certificate as it verifies theirs.
+    fn check_as_peer(&self) -> Result<(), String> {
+        let (Side::Peer, Some(pair), Some(_)) =
+            (self.side, self.shown_as_client(), &self.trusted.value)
+        else {
+            return Ok(());
+        };
+        certificate::check_purpose(&certificate::parse(&pair.cert[0])?, Purpose::Client).map_err(
+            |error| {
+                format!("--peer-cert-file is also shown when this member connects, and {error}")
+            },
+        )?;
+        // Only a warning: their CA files may differ from this one's.
+        if let Err(error) = self.verifier().verify(
+            &pair.cert[0],
+            &pair.cert[1..],
+            Purpose::Client,
+            UnixTime::now(),
+        ) {
+            tracing::warn!(error, "members with the same CA file will reject this one");
+        }
+        Ok(())
+    }
+
+    fn shown_as_client(&self) -> Option<&Arc<CertifiedKey>> {
+        self.client_pair
+            .value
+            .as_ref()
+            .or(self.server_pair.value.as_ref())
+    }
+
+    fn verifier(&self) -> Arc<Verifier> {
+        let trusted = self.trusted.value.clone().unwrap_or_else(system_roots);
+        let parsed = trusted.iter().flat_map(|der| certificate::parse(der));
+        let hints = parsed.map(|it| match certificate::is_ca(&it) {
+            true => it.subject().as_raw().to_vec().into(),
+            false => it.issuer().as_raw().to_vec().into(),
+        });
+        Arc::new(Verifier {
+            side: self.side,
+            settings: self.settings.clone(),
+            hints: hints.collect(),
+            trusted,
+            revoked: self.revoked.value.clone().unwrap_or_default(),
+            algorithms: self.protocol.provider.signature_verification_algorithms,
+        })
+    }
+
+    /// Sessions are never resumed, so every connection shows a certificate that is valid now.
+    fn build(&self) -> Configs {
+        let Protocol { provider, versions } = &self.protocol;
+        let resolver = |pair| Arc::new(SingleCertAndKey::from(Arc::clone(pair)));
+        let server = self.server_pair.value.as_ref().map(|pair| {
+            let mut server = ServerConfig::builder_with_provider(Arc::clone(provider))
+                .with_protocol_versions(versions)
+                .expect("each version has a suite")
+                .with_client_cert_verifier(self.verifier())
+                .with_cert_resolver(resolver(pair));
+            server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            server.send_tls13_tickets = 0;
+            Arc::new(server)
+        });
+        let client = ClientConfig::builder_with_provider(Arc::clone(provider))
+            .with_protocol_versions(versions)
+            .expect("each version has a suite")
+            .dangerous()
+            .with_custom_certificate_verifier(self.verifier());
+        let mut client = match self.shown_as_client() {
+            Some(pair) => client.with_client_cert_resolver(resolver(pair)),
+            None => client.with_no_client_auth(),
+        };
+        client.alpn_protocols = vec![b"h2".to_vec()];
+        client.resumption = Resumption::disabled();
+        Configs {
+            server,
+            client: Arc::new(client),
+        }
+    }
+}
+
+impl<T> Source<T> {
+    fn load(
+        paths: &[Option<(String, PathBuf)>],
+        parse: fn(&[Vec<u8>]) -> Result<T, String>,
+    ) -> Result<Self, String> {
+        let paths = paths.iter().flatten().cloned().collect();
+        let mut source = Self {
+            paths,
+            parse,
+            last_read: Ok(Vec::new()),
+            value: None,
+        };
+        source.read()?;
+        Ok(source)
+    }
+
+    /// Returns whether there is a new value.
+    fn reload(&mut self) -> bool {
+        let read = self.read();
+        match &read {
+            Ok(true) => tracing::info!(files = self.names(), "reloaded TLS files"),
+            Ok(false) => {}
+            Err(error) => tracing::error!(
+                error,
+                "cannot reload TLS files; the last good ones stay in use"
+            ),
+        }
+        read == Ok(true)
+    }
+
+    /// The same, but returns each error once.
+    fn read(&mut self) -> Result<bool, String> {
+        let read = self.paths.iter().map(|(flag, path)| {
+            std::fs::read(path)
+                .map_err(|error| format!("{flag}: cannot read {}: {error}", path.display()))
+        });
+        let read = read.collect();
+        if read == self.last_read {
+            return Ok(false);
+        }
+        self.last_read = read;
+        let value = (self.parse)(self.last_read.as_ref()?);
+        self.value = Some(value.map_err(|error| format!("{}: {error}", self.names()))?);
+        Ok(true)
+    }
+
+    fn names(&self) -> String {
+        let names = self
+            .paths
+            .iter()
+            .map(|(flag, path)| format!("{flag} {}", path.display()));
+        names.collect::<Vec<_>>().join(" and ")
+    }
+}
+
+/// Without a CA file these verify the servers that this member connects to, as in etcd. They never verify a client.
+fn system_roots() -> Vec<CertificateDer<'static>> {
+    let bundles = [
+        "/etc/ssl/certs/ca-certificates.crt",
+        "/etc/pki/tls/certs/ca-bundle.crt",
+        "/etc/ssl/ca-bundle.pem",
+    ];
+    let mut paths = std::env::var_os("SSL_CERT_FILE")
+        .into_iter()
+        .chain(bundles.map(Into::into));
+    let bundle = paths.find_map(|path| CertificateDer::pem_file_iter(path).ok());
+    bundle.into_iter().flatten().map_while(Result::ok).collect()
+}
+
+/// At least one certificate. No error quotes the file, which may hold a key.
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let all = all.ok().filter(|all| !all.is_empty());
+    let all = all.ok_or("found no complete PEM certificate; convert other formats with `openssl x509 -in FILE -out FILE.pem`")?;
+    for der in &all {
+        if let Err(error) = certificate::check_dates(&certificate::parse(der)?, UnixTime::now()) {
+            tracing::warn!("{error}");
+        }
+    }
+    Ok(all)
+}
+
+fn key_pair(files: &[Vec<u8>], purpose: Purpose) -> Result<Arc<CertifiedKey>, String> {
+    let chain = certificates(&files[0])?;
+    let key = PrivateKeyDer::from_pem_slice(&files[1])
+        .map_err(|_| "found no unencrypted PEM key; decrypt or convert it with `openssl pkey -in FILE -out FILE.pem`")?;
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(|_| {
+        format!(
+            "the key is not RSA of 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519; {REISSUE}"
+        )
+    })?;
+    let pair = CertifiedKey::new(chain, key);
+    let leaf = certificate::parse(&pair.cert[0])?;
+    certificate::check_version(&leaf)?;
+    pair.keys_match().map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            "the key is not that of the first certificate; put its CAs after it, or name its key"
+                .to_owned()
+        }
+        other => format!("the certificate cannot be used ({other}); {REISSUE}"),
+    })?;
+    certificate::check_purpose(&leaf, purpose)?;
+    // Some clients still go by the common name.
+    if purpose == Purpose::Server && Names::of(&pair.cert[0]).names_no_host() {
+        tracing::warn!(
+            "the certificate of {} has no subjectAltName, so most clients reject it; {REISSUE}",
+            leaf.subject()
+        );
+    }
+    Ok(Arc::new(pair))
+}
+
+fn trusted(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all = certificates(pem)?;
+    for parsed in all
+        .iter()
+        .flat_map(|der| certificate::parse(der))
+        .filter(|it| !certificate::is_ca(it))
+    {
+        tracing::warn!(
+            "the trusted certificate of {} is no CA, so it counts only for itself",
+            parsed.subject()
+        );
+    }
+    Ok(all)
+}
+
+/// PEM or DER. As in etcd, the file is trusted: its signature and dates are not looked at.
+fn revoked(file: &[u8]) -> Result<Revoked, String> {
+    const INVALID: &str = "found no complete revocation list; make one with `openssl ca -gencrl`";
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();
+    let lists = lists.map_err(|_| INVALID)?;
+    let der = match lists.is_empty() {
+        true => file.to_vec(),
+        false => lists.iter().flat_map(|it| it.to_vec()).collect(),
+    };
+    let (mut rest, mut revoked) = (der.as_slice(), Revoked::new());
+    loop {
+        let list;
+        (rest, list) = CertificateRevocationList::from_der(rest).map_err(|_| INVALID)?;
+        let serials = list
+            .iter_revoked_certificates()
+            .map(|it| it.serial().to_bytes_be());
+        revoked.extend(serials.map(|serial| (list.issuer().to_string(), serial)));
+        if rest.trim_ascii().is_empty() {
+            return Ok(revoked);
+        }
+    }
+}

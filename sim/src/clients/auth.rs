@@ -1,0 +1,226 @@
+//! An administrator who gives a new user the right to one key, and takes it away while the user writes, reads and
+//! watches. All other clients act as the server itself, so auth does not concern them.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::time::Duration;
+
+use madsim::task::spawn_local;
+use madsim::time::{sleep, timeout};
+use metastore_checkers::auth::{self, Attempt, Revocation};
+use metastore_checkers::history::Ending;
+use metastore_checkers::model::Op;
+use metastore_core::api::auth::{AuthChange, Caller, Credential, UserPassword};
+use metastore_core::api::error::RequestError;
+use metastore_core::api::response::{ClientResponse, CommandResponse};
+use metastore_core::auth::ROOT;
+use metastore_core::watch::Content;
+use metastore_proto::authpb::{Permission, permission};
+use metastore_proto::etcdserverpb::{
+    AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest, AuthUserGrantRoleRequest,
+    AuthUserRevokeRoleRequest, WatchCreateRequest,
+};
+
+use crate::clients::client::Client;
+use crate::cluster::Process;
+use crate::cluster::channel::Channel;
+use crate::cluster::driver::Call;
+use crate::runner::trace::now;
+
+const KEY: &[u8] = b"user";
+
+/// Runs until the fault phase ends.
+pub(crate) async fn run(mut admin: Client, mut user: Client) {
+    while admin.is_active()
+        && change(&mut admin, AuthChange::SetEnabled(true))
+            .await
+            .is_none()
+    {
+        change(&mut admin, AuthChange::UserAdd(password(ROOT))).await;
+        change(&mut admin, grant_role(ROOT)).await;
+    }
+    while admin.is_active() {
+        // A change with an unknown result may be applied at any time, so no name is used twice.
+        let name = String::from_utf8_lossy(&admin.unique_word()).into_owned();
+        if let Some(auth_revision) = grant(&mut admin, &name).await {
+            user.caller = Caller::User(name.as_str().into(), Credential::Login(auth_revision));
+            user = revoke_while_used(&mut admin, user, &name).await;
+        }
+        change(&mut admin, AuthChange::UserDelete(name.clone())).await;
+        change(&mut admin, AuthChange::RoleDelete(name)).await;
+    }
+}
+
+/// Returns the auth revision at which the user has the right.
+async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
+    change(admin, AuthChange::UserAdd(password(name))).await?;
+    change(admin, AuthChange::RoleAdd(name.into())).await?;
+    change(admin, grant_role(name)).await?;
+    let perm = Some(Permission {
+        perm_type: permission::Type::Readwrite.into(),
+        key: KEY.into(),
+        range_end: Vec::new(),
+    });
+    let grant = AuthRoleGrantPermissionRequest {
+        name: name.into(),
+        perm,
+    };
+    Some(
+        change(admin, AuthChange::RoleGrantPermission(grant))
+            .await?
+            .0,
+    )
+}
+
+async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Client {
+    let is_over = Rc::new(Cell::new(false));
+    let watching = spawn_local(watch(
+        user.cluster.process(user.member),
+        user.caller.clone(),
+        Rc::clone(&is_over),
+    ));
+    let using = spawn_local(use_key(user, Rc::clone(&is_over)));
+    sleep(Duration::from_millis(admin.rng.between(1, 1000))).await;
+    let revoke = match admin.rng.index(5) {
+        0 => AuthChange::UserDelete(name.into()),
+        1 => AuthChange::RoleDelete(name.into()),
+        2 => AuthChange::UserChangePassword(password(name)),
+        3 => AuthChange::UserRevokeRole(AuthUserRevokeRoleRequest {
+            name: name.into(),
+            role: name.into(),
+        }),
+        _ => AuthChange::RoleRevokePermission(AuthRoleRevokePermissionRequest {
+            role: name.into(),
+            key: KEY.into(),
+            range_end: Vec::new(),
+        }),
+    };
+    let (begun, revoked, ended) = (now(), change(admin, revoke).await, now());
+    if admin.is_active() {
+        let secret = Op::put(KEY.into(), admin.unique_word());
+        admin.perform(secret).await;
+        sleep(Duration::from_millis(300)).await;
+    }
+    is_over.set(true);
+    let (user, mut attempts) = using.await.expect("no panic");
+    attempts.extend(watching.await.expect("no panic"));
+    if let Some((_, revision)) = revoked
+        && let Err(failure) = auth::check(
+            Revocation {
+                begun,
+                ended,
+                revision,
+            },
+            &attempts,
+        )
+    {
+        admin.cluster.fail(failure);
+    }
+    user
+}
+
+async fn use_key(mut user: Client, is_over: Rc<Cell<bool>>) -> (Client, Vec<Attempt>) {
+    let mut attempts = Vec::new();
+    while user.is_active() && !is_over.get() {
+        user.pick_member();
+        let op = match user.rng.index(3) {
+            0 => Op::put(KEY.into(), user.unique_word()),
+            kind => Op::Read {
+                key: KEY.into(),
+                end: Vec::new(),
+                revision: 0,
+                serializable: kind == 1,
+            },
+        };
+        let (is_linearizable, begun) = (!op.is_serializable(), now());
+        let ending = user.perform(op).await;
+        if ending.revision().is_some() || matches!(ending, Ending::Refused(RequestError::Auth(_))) {
+            attempts.push(Attempt {
+                time: is_linearizable.then_some((begun, now())),
+                revision: ending.revision(),
+            });
+        }
+        sleep(Duration::from_millis(user.rng.between(1, 100))).await;
+    }
+    (user, attempts)
+}
+
+async fn watch(
+    process: Option<Rc<Process>>,
+    caller: Caller,
+    is_over: Rc<Cell<bool>>,
+) -> Vec<Attempt> {
+    let mut attempts = Vec::new();
+    let Some(process) = process else {
+        return attempts;
+    };
+    let (streams, stream) = (
+        &process.watch_streams,
+        process.watch_streams.open_as(caller),
+    );
+    let request = WatchCreateRequest {
+        key: KEY.into(),
+        ..WatchCreateRequest::default()
+    };
+    streams.create(process.clock.at(now()), stream, &request);
+    while !is_over.get() {
+        match timeout(
+            Duration::from_millis(100),
+            poll_fn(|cx| streams.poll_next(stream, cx)),
+        )
+        .await
+        {
+            Ok(Ok((response, _))) if matches!(response.content, Content::Events(_)) => {
+                attempts.push(Attempt {
+                    time: None,
+                    revision: Some(response.revision),
+                });
+            }
+            Ok(Err(_)) => break,
+            _ => {}
+        }
+    }
+    streams.close(stream);
+    attempts
+}
+
+/// The auth revision and the revision of the keys, if the change is acknowledged.
+async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
+    sleep(Duration::from_millis(20)).await;
+    admin.pick_member();
+    let process = admin
+        .cluster
+        .process(admin.member)
+        .filter(|_| admin.is_active())?;
+    admin.cluster.trace.detail(format_args!(
+        "client {} asks m{}: {change:?}",
+        admin.number, admin.member
+    ));
+    let answer = Channel::new();
+    process.inbox.push(Call::Auth(change, answer.clone()));
+    match answer
+        .recv_until(Some(now() + Duration::from_secs(2)))
+        .await??
+    {
+        ClientResponse::Applied(CommandResponse::AuthChanged {
+            auth_revision,
+            revision,
+        }) => Some((auth_revision, revision)),
+        other => panic!("a change of auth has the response {other:?}"),
+    }
+}
+
+fn password(name: &str) -> UserPassword {
+    UserPassword {
+        name: name.into(),
+        hash: Some(Vec::new()),
+    }
+}
+
+fn grant_role(name: &str) -> AuthChange {
+    AuthChange::UserGrantRole(AuthUserGrantRoleRequest {
+        user: name.into(),
+        role: name.into(),
+    })
+}
