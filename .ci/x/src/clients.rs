@@ -1,11 +1,15 @@
 //! The suites of real clients, run against a server of ours, and what may fail in them.
 
+mod auth;
 mod crate_suite;
+mod go_suite;
+mod java_suite;
 mod joiner;
 mod node_suite;
 mod python_suite;
 mod results;
 mod server;
+mod tls;
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -95,6 +99,18 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "etcd-client",
         run: crate_suite::run,
+    },
+    Suite {
+        name: "go-clientv3",
+        run: go_suite::clientv3,
+    },
+    Suite {
+        name: "kubernetes",
+        run: go_suite::kubernetes,
+    },
+    Suite {
+        name: "jetcd",
+        run: java_suite::run,
     },
     Suite {
         name: "python-etcd3",

@@ -1,6 +1,7 @@
 //! Scenarios of our own, driven through the Node package `etcd3`.
 
 use super::Place;
+use super::auth::with_each_token;
 use super::results::{Ended, got_through};
 use super::server::Server;
 use crate::command::{Child, Failure};
@@ -14,23 +15,34 @@ pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {
         }
     }
     install(place)?;
+    let server = Server::start(&place.program, &place.built.join("server"), &[])?;
+    let endpoint = format!("http://{}", server.address());
+    let mut ended = scenarios(place, &FILES, |node| {
+        node.variable("METASTORE_CLIENTS_ENDPOINT", endpoint)
+    })?;
+    ended.extend(with_each_token(place, |servers| {
+        scenarios(place, &["auth"], |node| servers.given_to(node))
+    })?);
+    Ok(ended)
+}
+
+fn scenarios(
+    place: &Place,
+    files: &[&str],
+    with_servers: impl FnOnce(Child) -> Child,
+) -> Result<Vec<Ended>, Failure> {
     let ends = place.built.join("ends.txt");
     let _ = std::fs::remove_file(&ends);
-    let server = Server::start(&place.program, &place.built.join("server"), &[])?;
-    let outcome = Child::new(
+    let files: Vec<String> = files.iter().map(|it| format!("{it}.test.mjs")).collect();
+    let node = Child::new(
         "node",
         "--test --test-reporter=spec --test-reporter-destination=stdout",
     )
     .argument("--test-reporter=./ends.mjs")
     .argument(format!("--test-reporter-destination={}", ends.display()))
-    .arguments(&FILES.map(|name| format!("{name}.test.mjs")))
-    .inside(place.built.clone())
-    .variable(
-        "METASTORE_CLIENTS_ENDPOINT",
-        format!("http://{}", server.address()),
-    )
-    .run();
-    got_through(outcome)?;
+    .arguments(&files)
+    .inside(place.built.clone());
+    got_through(with_servers(node).run())?;
     Ended::read_all(&ends)
 }
 
@@ -53,5 +65,5 @@ fn install(place: &Place) -> Result<(), Failure> {
         .map_err(|error| Failure::new(format!("{}: {error}", receipt.display())))
 }
 
-/// The files of scenarios.
+/// The files of scenarios without TLS.
 const FILES: [&str; 5] = ["kv", "watch", "lease", "coordination", "stm"];

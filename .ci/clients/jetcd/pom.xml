@@ -1,0 +1,14 @@
+<!-- Maven only fetches the client: `cargo x clients jetcd` compiles and runs the scenarios. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>metastore</groupId>
+  <artifactId>scenarios</artifactId>
+  <version>0</version>
+  <dependencies>
+    <dependency>
+      <groupId>io.etcd</groupId>
+      <artifactId>jetcd-core</artifactId>
+      <version>0.8.7</version>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,116 @@
+//! Scenarios of our own in Go: through etcd's client, and through an API server of Kubernetes.
+
+use std::fs;
+use std::path::Path;
+
+use super::Place;
+use super::auth::with_each_token;
+use super::results::{Ended, got_through};
+use super::tls::{Tls, broken, free_addresses};
+use crate::command::{Child, Failure, at_root};
+
+pub(super) fn clientv3(place: &Place) -> Result<Vec<Ended>, Failure> {
+    // Files that are named are built with the module of the current folder: that of etcd, which is compiled already.
+    let file = |name| format!("{}/{name}_test.go", place.kept.display());
+    Child::new("go", "test -c -vet=off -mod=readonly -o")
+        .argument(tests(place))
+        .arguments(&["scenario", "auth", "differences"].map(file))
+        .inside(at_root(".ci/etcd"))
+        .run()?;
+    with_each_token(place, |servers| {
+        ends(place, servers.given_to(runner(place)))
+    })
+}
+
+pub(super) fn kubernetes(place: &Place) -> Result<Vec<Ended>, Failure> {
+    let program = place.built.join("apiserver");
+    for (verb, output, package) in [
+        (
+            "build",
+            program.display().to_string(),
+            "k8s.io/apiextensions-apiserver",
+        ),
+        ("test -c -vet=off", tests(place), "."),
+    ] {
+        // Optimising takes minutes, and they run for seconds.
+        Child::new("go", &format!("{verb} -mod=readonly -trimpath"))
+            .argument("-gcflags=all=-N -l -dwarf=false")
+            .argument("-ldflags=-s -w")
+            .argument(format!("-o={output}"))
+            .argument(package)
+            .variable("CGO_ENABLED", "0")
+            .inside(place.kept.clone())
+            .run()?;
+    }
+    // With its cache the API server answers lists and watches itself; without, each one reaches the members.
+    let mut ended = Vec::new();
+    for (kind, cache) in [("cached", true), ("uncached", false)] {
+        for Ended { name, passed } in with_api_server(place, &program, kind, cache)? {
+            let name = format!("{kind}/{name}");
+            ended.push(Ended { name, passed });
+        }
+    }
+    Ok(ended)
+}
+
+fn with_api_server(
+    place: &Place,
+    program: &Path,
+    kind: &str,
+    cache: bool,
+) -> Result<Vec<Ended>, Failure> {
+    let tls = Tls::new(place, kind)?;
+    let cluster = tls.start("member", 3, "")?;
+    tls.etcdctl(&cluster, "endpoint health")?;
+    let address = free_addresses(1)?[0];
+    let template = place.kept.join("kubeconfig.yaml");
+    let text = fs::read_to_string(&template).map_err(broken(&template))?;
+    let config = tls.folder.join("kubeconfig");
+    fs::write(&config, text.replace("ADDRESS", &address.to_string())).map_err(broken(&config))?;
+    let (port, endpoints) = (address.port(), &cluster.endpoints);
+    let flags = format!(
+        "{API_SERVER} --watch-cache={cache} --secure-port={port} --etcd-servers={endpoints}"
+    );
+    let _api_server = tls.spawn("apiserver", program, &flags)?;
+    let ids: Vec<String> = cluster
+        .members
+        .iter()
+        .map(|it| it.id().to_string())
+        .collect();
+    let runner = runner(place)
+        .variable("METASTORE_CLIENTS_ENDPOINT", endpoints)
+        .variable("METASTORE_CLIENTS_PROCESSES", ids.join(","))
+        .inside(tls.folder);
+    ends(place, runner)
+}
+
+fn tests(place: &Place) -> String {
+    place.built.join("tests").display().to_string()
+}
+
+fn runner(place: &Place) -> Child {
+    Child::new(tests(place), "-test.v -test.parallel=8 -test.timeout=4m")
+}
+
+/// Every test that the program lists has failed unless it says that it passed.
+fn ends(place: &Place, runner: Child) -> Result<Vec<Ended>, Failure> {
+    let listed = Child::new(tests(place), "-test.list=.").output()?;
+    let path = place.built.join("tests.log");
+    let outcome = runner.run_into(&path);
+    let log = fs::read_to_string(&path).map_err(broken(&path))?;
+    print!("{log}");
+    got_through(outcome)?;
+    let end = |name: &str| Ended {
+        name: name.to_owned(),
+        passed: log.contains(&format!("--- PASS: {name} (")),
+    };
+    Ok(listed.lines().map(end).collect())
+}
+
+/// There is no main API server to ask, so what needs one is off.
+const API_SERVER: &str = "--bind-address=127.0.0.1 --tls-cert-file=server.crt --tls-private-key-file=server.key \
+    --client-ca-file=ca.crt --etcd-cafile=ca.crt --etcd-certfile=root.crt --etcd-keyfile=root.key \
+    --kubeconfig=kubeconfig --authentication-kubeconfig=kubeconfig --authorization-kubeconfig=kubeconfig \
+    --authentication-skip-lookup --enable-priority-and-fairness=false \
+    --disable-admission-plugins=NamespaceLifecycle,MutatingAdmissionWebhook,ValidatingAdmissionWebhook,\
+    MutatingAdmissionPolicy,ValidatingAdmissionPolicy";
