@@ -2,6 +2,7 @@
 
 mod auth;
 mod crate_suite;
+mod gateway_suite;
 mod go_suite;
 mod java_suite;
 mod joiner;
@@ -119,6 +120,18 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "aetcd",
         run: python_suite::aetcd,
+    },
+    Suite {
+        name: "etcd3gw",
+        run: gateway_suite::etcd3gw,
+    },
+    Suite {
+        name: "tooz",
+        run: gateway_suite::tooz,
+    },
+    Suite {
+        name: "patroni",
+        run: gateway_suite::patroni,
     },
     Suite {
         name: "node-etcd3",
