@@ -5,13 +5,14 @@ use std::{env, error::Error, fs, path::Path};
 use protox::prost::Message;
 
 /// The roots of the API's import graph; together they reach every file of `PROTO_DIR` but the next.
-const ROOTS: [&str; 6] = [
+const ROOTS: [&str; 7] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
     "lock.proto",
     "election.proto",
     "health.proto",
+    "batch.proto",
 ];
 /// What members say to each other, which is no part of the API.
 const PEER: &str = "peer.proto";

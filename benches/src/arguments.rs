@@ -166,6 +166,9 @@ pub(crate) struct TxnPut {
     /// Puts per transaction
     #[arg(long, default_value_t = 10)]
     txn_ops: u64,
+    /// Use BatchPut, which etcd does not have
+    #[arg(long)]
+    batch: bool,
 }
 
 #[derive(Args)]
@@ -348,8 +351,10 @@ impl Range {
 
 impl TxnPut {
     pub(crate) fn workload(&self, load: &LoadArgs) -> io::Result<Workload> {
-        load.workload(RequestKind::TxnPut {
-            operations: self.txn_ops,
+        let operations = self.txn_ops;
+        load.workload(match self.batch {
+            true => RequestKind::BatchPut { operations },
+            false => RequestKind::TxnPut { operations },
         })
     }
 }

@@ -1,5 +1,6 @@
 //! Requests, responses, keys and errors of the client API. This layer knows no store.
 
+pub mod alarm;
 pub mod auth;
 pub mod command;
 pub mod error;

@@ -1,8 +1,8 @@
 //! Users, roles, and what each request needs.
 //!
 //! [`AuthStore`] is replicated state. Each change makes a new one, in which the permissions of every user are merged
-//! already. It is published with the keys, so a check takes no lock, allocates nothing, and sees the rights of exactly
-//! the log index that it reads.
+//! already. It is published with the keys, so a check takes no lock, and sees the rights of exactly
+//! the log index that it reads. It allocates nothing, except a set of the leases in a transaction.
 
 mod access;
 mod encoding;

@@ -17,8 +17,10 @@ use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
 use crate::mvcc::work::Work;
 use crate::mvcc::{Changes, CompactionProgress, NEVER_COMPACTED, Store, View};
+use crate::state::cluster::ClusterState;
 
 pub mod checkpoint;
+pub mod cluster;
 pub mod concurrency;
 mod digest;
 mod large_delete;
@@ -35,6 +37,7 @@ const AUTH_CHANGE_WORK: u64 = 1000 * Work::WRITE;
 pub struct State {
     kv: Store,
     auth: Arc<AuthStore>,
+    cluster: ClusterState,
     members: BTreeMap<u64, MemberAttributes>,
     /// The ids of all removed members. Shared with the views.
     removed: Arc<BTreeSet<u64>>,
@@ -56,6 +59,8 @@ pub struct StateView {
     pub leases: Leases,
     /// The users and roles.
     pub auth: Arc<AuthStore>,
+    /// The cluster version and the alarms.
+    pub cluster: ClusterState,
     /// The published attributes of the members, by member id.
     pub members: BTreeMap<u64, MemberAttributes>,
     /// The ids of all removed members.
@@ -72,6 +77,8 @@ pub struct StateMetadata<'a> {
     pub leases: &'a [LeaseTerms],
     /// The users and roles.
     pub auth: AuthStore,
+    /// The cluster version and the alarms.
+    pub cluster: ClusterState,
     /// The ids of all removed members.
     pub removed: Vec<u64>,
     /// The checksum of the effects of all entries so far.
@@ -90,6 +97,7 @@ impl State {
         Self {
             kv: Store::new(),
             auth: Arc::default(),
+            cluster: ClusterState::default(),
             members: BTreeMap::new(),
             removed: Arc::default(),
             digest: Digest::default(),
@@ -112,6 +120,7 @@ impl State {
         Ok(Self {
             kv,
             auth: Arc::new(rest.auth),
+            cluster: rest.cluster,
             members: members.collect(),
             removed: Arc::new(rest.removed.into_iter().collect()),
             digest: rest.digest,
@@ -127,6 +136,7 @@ impl State {
         Self {
             kv,
             auth: Arc::clone(&view.auth),
+            cluster: view.cluster.clone(),
             members: view.members.clone(),
             removed: Arc::clone(&view.removed),
             digest: view.digest,
@@ -185,7 +195,7 @@ impl State {
         changes: &mut Changes,
         with_response: bool,
     ) -> Result<CommandResponse, ApplyError> {
-        self.authorize(command)?;
+        self.check_allowed(command)?;
         match command.request() {
             Request::Put(put) => Ok(CommandResponse::Put(self.kv.put(put, changes)?)),
             Request::DeleteRange(delete) => Ok(CommandResponse::DeleteRange(
@@ -220,6 +230,7 @@ impl State {
                 }
                 self.members
                     .insert(attributes.member_id, attributes.clone());
+                self.cluster.raise_version(&self.members);
                 Ok(CommandResponse::MemberAnnounced)
             }
             Request::LeaseGrant(grant) => Ok(CommandResponse::LeaseGranted(
@@ -236,17 +247,23 @@ impl State {
                 Ok(CommandResponse::LeaseRemainingRecorded)
             }
             Request::Auth(request) => Ok(self.change_auth(request)?),
+            Request::Alarm(change) => Ok(CommandResponse::AlarmChanged {
+                was_active: self.cluster.change_alarm(change),
+            }),
             Request::Login(_) => Ok(CommandResponse::LoggedIn { index }),
         }
     }
 
-    /// The rights may have changed since the request arrived. Those at its index decide.
-    fn authorize(&self, command: &Command) -> Result<(), AuthError> {
-        self.auth.authorize(
+    /// Rights and alarms may have changed since the request arrived. Those at its index decide.
+    fn check_allowed(&self, command: &Command) -> Result<(), ApplyError> {
+        if self.cluster.stops(command.request()) {
+            return Err(ApplyError::Corrupt);
+        }
+        Ok(self.auth.authorize(
             command.caller(),
             Access::Execute(command.request()),
             self.kv.leases(),
-        )
+        )?)
     }
 
     fn change_auth(&mut self, request: &AuthRequest) -> Result<CommandResponse, AuthError> {
@@ -284,6 +301,7 @@ impl State {
         }
         if !ids.is_empty() {
             Arc::make_mut(&mut self.removed).extend(ids);
+            self.cluster.raise_version(&self.members);
         }
     }
 
@@ -324,6 +342,7 @@ impl State {
             bytes_in_use: self.kv.bytes_in_use(),
             leases: self.kv.leases().clone(),
             auth: Arc::clone(&self.auth),
+            cluster: self.cluster.clone(),
             members: self.members.clone(),
             removed: Arc::clone(&self.removed),
             digest: self.digest,
@@ -345,6 +364,7 @@ impl State {
                 .iter()
                 .flat_map(prost::Message::encode_to_vec),
         );
+        bytes.extend(prost::Message::encode_to_vec(&self.cluster));
         bytes.extend(self.removed.iter().flat_map(|id| id.to_le_bytes()));
         bytes.extend(self.digest.value().to_le_bytes());
         let digest = Sha1::digest(&bytes);

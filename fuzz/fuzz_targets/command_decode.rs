@@ -98,7 +98,8 @@ fn admitted(command: &Command) -> bool {
         | Request::LeaseExpire(_)
         | Request::LeaseRemaining(_)
         | Request::Auth(_)
-        | Request::Login(_) => true,
+        | Request::Login(_)
+        | Request::Alarm(_) => true,
     }
 }
 

@@ -46,6 +46,12 @@ pub mod health {
     include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
 }
 
+/// MetaStore's own services.
+#[allow(missing_docs, clippy::all, clippy::clone_on_ref_ptr)]
+pub mod metastorepb {
+    include!(concat!(env!("OUT_DIR"), "/metastorepb.rs"));
+}
+
 /// What members say to each other.
 #[allow(missing_docs, clippy::all, clippy::clone_on_ref_ptr)]
 pub mod peer {

@@ -262,8 +262,12 @@ fn put(key: &str, value: &str) -> rpc::RequestOp {
     }
 }
 
+/// Those of etcd's API, without our own services.
 fn descriptors() -> FileDescriptorSet {
-    FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("the build wrote a descriptor set")
+    let mut set =
+        FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("the build wrote a descriptor set");
+    set.file.retain(|file| file.package() != "metastorepb");
+    set
 }
 
 fn message<'a>(set: &'a FileDescriptorSet, file: &str, name: &str) -> &'a DescriptorProto {

@@ -2,4 +2,6 @@
 
 pub(crate) mod auto_promote;
 pub(crate) mod bootstrap;
+pub(crate) mod discovery;
 pub(crate) mod ids;
+mod srv;

@@ -2,15 +2,17 @@
 //!
 //! [`parse`] gets arguments, variables and a function that reads a file, and uses nothing else. A configuration file
 //! replaces all other sources. Without one, the command line overrides `METASTORE_…`, that overrides `ETCD_…`, and that
-//! overrides the default. A setting whose feature is not implemented is an error if it would be dangerous to ignore.
+//! overrides the default.
 
 mod assemble;
 mod command_line;
+mod discovery;
 pub mod duration;
 mod environment;
 mod error;
 mod feature_gates;
 pub mod flag_table;
+mod generate;
 mod help;
 mod security;
 mod support;
@@ -27,9 +29,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use discovery::{Discovery, DiscoveryService};
 pub use error::{ConfigError, Setting, SettingOrigin};
 pub use feature_gates::{FEATURES, FeatureGates};
-pub use help::{ETCD_VERSION, usage, version_text};
+pub use help::{ETCD_CLUSTER_VERSION, ETCD_VERSION, usage, version_text};
 pub use metastore_core::config::AutoCompaction;
 pub use security::Side;
 pub use url::{Endpoint, Scheme, Url, UrlError};
@@ -48,7 +51,9 @@ pub struct Startup {
 pub enum Action {
     /// Run a member.
     Run(Box<Config>),
-    /// Print this flag list on stdout and exit with 0.
+    /// Check that a member could start, and exit.
+    Check(Box<Config>),
+    /// Print this text about the flags on stdout and exit with 0.
     Help(String),
     /// Print this version on stdout and exit with 0.
     Version(String),
@@ -56,7 +61,7 @@ pub enum Action {
 
 /// The configuration of one member. Lists of URLs are sorted and without duplicates.
 ///
-/// Flags that are not supported yet, see [`flag_table::Support`], are also parsed and checked, so that mistakes in them
+/// Flags without effect, see [`flag_table::Support`], are also parsed and checked, so that mistakes in them
 /// are reported. Nothing else uses their fields.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
@@ -73,7 +78,7 @@ pub struct Config {
     pub listen_client_urls: Vec<Url>,
     /// Listeners only for HTTP clients. If not empty, `listen_client_urls` serve gRPC only.
     pub listen_client_http_urls: Vec<Url>,
-    /// Listeners for the health check only.
+    /// Listeners for metrics and probes only.
     pub listen_metrics_urls: Vec<Url>,
     /// The URLs at which other members connect. At least one.
     pub initial_advertise_peer_urls: Vec<Url>,
@@ -82,6 +87,8 @@ pub struct Config {
 
     /// The initial members with their peer URLs; by default only this member. See [`Config::check_bootstrap`].
     pub initial_cluster: BTreeMap<String, Vec<Url>>,
+    /// Replaces `initial_cluster` at the first start.
+    pub discovery: Option<Discovery>,
     /// Whether the cluster exists already. Ignored if the member has data.
     pub initial_cluster_state: ClusterState,
     /// Mixed into the ids of cluster and members.
@@ -352,21 +359,29 @@ pub fn parse(
     read_file: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Startup, ConfigError> {
     let mut warnings = Vec::new();
+    let at_once = |action| {
+        Ok(Startup {
+            action,
+            warnings: Vec::new(),
+        })
+    };
     let flags = match command_line::read(args)? {
-        command_line::CommandLine::Help => {
-            return Ok(Startup {
-                action: Action::Help(usage()),
-                warnings,
-            });
+        command_line::CommandLine::Help(group) => {
+            return at_once(Action::Help(usage(group.as_deref())));
         }
         command_line::CommandLine::Flags(settings) => settings,
     };
     if flags.bool("version") {
-        return Ok(Startup {
-            action: Action::Version(version_text()),
-            warnings,
-        });
+        return at_once(Action::Version(version_text()));
     }
+    if let Some(text) = generate::text(&flags.text("generate")) {
+        return at_once(Action::Help(text));
+    }
+    let action = if flags.bool("check-config") {
+        Action::Check
+    } else {
+        Action::Run
+    };
     let environment = environment::Environment::new(env);
     let config_file = flags
         .path("config-file")
@@ -377,7 +392,9 @@ pub fn parse(
                 path: path.clone(),
                 error,
             })?;
-            let is_alone = flags.given().all(|(flag, ..)| flag.name == "config-file")
+            let is_alone = flags
+                .given()
+                .all(|(flag, ..)| ["config-file", "check-config"].contains(&flag.name))
                 && environment
                     .names()
                     .all(|name| name.ends_with("_CONFIG_FILE"));
@@ -397,7 +414,7 @@ pub fn parse(
     };
     let config = assemble::assemble(&settings, config_file, &mut warnings)?;
     Ok(Startup {
-        action: Action::Run(Box::new(config)),
+        action: action(Box::new(config)),
         warnings,
     })
 }

@@ -2,13 +2,15 @@
 //! response.
 
 mod admission;
+mod alarms;
 mod auth;
 mod authorization;
+mod batch;
 mod blocking_read;
 mod cluster;
 mod concurrency;
 mod context;
-mod deadline;
+pub(crate) mod deadline;
 mod election;
 mod health;
 mod key_cleanup;
@@ -35,13 +37,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
-use hyper::body::Incoming;
 use metastore_proto::etcdserverpb::auth_server::AuthServer;
 use metastore_proto::etcdserverpb::cluster_server::ClusterServer;
 use metastore_proto::etcdserverpb::kv_server::KvServer;
 use metastore_proto::etcdserverpb::lease_server::LeaseServer;
 use metastore_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use metastore_proto::health::health_server::HealthServer;
+use metastore_proto::metastorepb::batch_server::BatchServer;
 use metastore_proto::v3electionpb::election_server::ElectionServer;
 use metastore_proto::v3lockpb::lock_server::LockServer;
 use tonic::Status;
@@ -51,7 +53,9 @@ use tower_service::Service;
 
 pub(crate) use context::{Context, HeaderIds, RequestLimits};
 pub(crate) use key_cleanup::KeyCleanup;
-pub(crate) use response_body::ResponseBody;
+pub(crate) use maintenance::allocated;
+pub(crate) use request_body::{Messages, PREFIX_BYTES};
+pub(crate) use response_body::{ResponseBody, messages};
 
 use self::request_body::RequestBody;
 use crate::auth::ConnectionAuth;
@@ -74,6 +78,7 @@ pub(crate) struct Services(Arc<ServiceTable>);
 
 struct ServiceTable {
     auth: AuthServer<auth::AuthService>,
+    batch: BatchServer<batch::BatchService>,
     kv: KvServer<kv::KvService>,
     lease: LeaseServer<lease::LeaseService>,
     cluster: ClusterServer<cluster::ClusterService>,
@@ -108,21 +113,29 @@ fn is_response_compressed<T>(request: &tonic::Request<T>) -> bool {
 pub(crate) fn admit_call<B>(
     connection: &Arc<ConnectionLoad>,
     request: &Request<B>,
+    method: Option<&'static methods::Method>,
 ) -> Result<Arc<Call>, Overloaded> {
     /// The memory of a header beside its text, in bytes.
     const HEADER_OVERHEAD_BYTES: usize = 128;
     let (uri, headers) = (request.uri(), request.headers());
-    let kind = methods::find(uri.path()).map_or(CallKind::Unary, |method| method.kind);
+    let kind = method.map_or(CallKind::Unary, |method| method.kind);
     let fields = headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
     let target = uri.path_and_query().map_or(0, |it| it.as_str().len());
-    Call::admit(
+    let rpc = method.map(|it| it.details().metrics.start());
+    let call = Call::admit(
         connection,
         kind,
         target + fields.sum::<usize>(),
         deadline::client_timeout(headers),
-    )
+    );
+    match (&call, rpc) {
+        (Ok(call), Some(rpc)) => drop(call.rpc.set(rpc)),
+        (Err(Overloaded), Some(rpc)) => rpc.finish(Status::from(Overloaded).code()),
+        (_, None) => {}
+    }
+    call
 }
 
 impl Services {
@@ -146,6 +159,7 @@ impl Services {
         let own = || context.clone();
         Self(Arc::new(ServiceTable {
             auth: configure!(AuthServer, auth::AuthService::new(own())),
+            batch: configure!(BatchServer, batch::BatchService::new(own())),
             kv: configure!(KvServer, kv::KvService::new(own())),
             lease: configure!(LeaseServer, lease::LeaseService::new(own())),
             cluster: configure!(ClusterServer, cluster::ClusterService::new(own())),
@@ -162,12 +176,21 @@ impl Services {
         }))
     }
 
+    pub(crate) fn context(&self) -> &Context {
+        &self.0.context
+    }
+
+    /// The longest message that is read, in bytes.
+    pub(crate) fn message_max(&self) -> usize {
+        self.0.message_max
+    }
+
     /// Serves one call.
     pub(crate) async fn call(
         &self,
         call: &Arc<Call>,
         connection: &ConnectionAuth,
-        request: Request<Incoming>,
+        request: Request<Messages>,
     ) -> Response<Body> {
         let request =
             request.map(|body| RequestBody::new(body, Arc::clone(call), self.0.message_max));
@@ -212,6 +235,7 @@ impl Services {
             "etcdserverpb.Maintenance" => self.0.maintenance.clone().call(request).await,
             "etcdserverpb.Auth" => self.0.auth.clone().call(request).await,
             "etcdserverpb.Watch" => Ok(self.0.watch.call(request).await),
+            "metastorepb.Batch" => self.0.batch.clone().call(request).await,
             "v3lockpb.Lock" => self.0.lock.clone().call(request).await,
             "v3electionpb.Election" => self.0.election.clone().call(request).await,
             "grpc.health.v1.Health" => self.0.health.clone().call(request).await,

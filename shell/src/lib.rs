@@ -12,6 +12,7 @@
 //! | `overload` | the shares of each connection and call | |
 //! | `disk` | the data directory, the log, checkpoints | |
 //! | `transport` | sockets and their limits | |
+//! | `metrics` | what all other parts count | |
 //! | `memory` | how much memory the process may use | |
 //! | `config`, `logging` | flags and the configuration file; log lines | |
 
@@ -32,6 +33,7 @@ mod grpc;
 mod http;
 mod member;
 mod memory;
+mod metrics;
 mod overload;
 mod peers;
 mod tls;

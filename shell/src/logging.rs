@@ -19,10 +19,10 @@ use std::time::SystemTime;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::SetGlobalDefaultError;
 use tracing::{Event, Subscriber};
-use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::Registry;
+use tracing_subscriber::{Layer, reload};
 
 use crate::config::{LogConfig, LogFormat, LogLevel, LogOutput};
 
@@ -42,23 +42,35 @@ pub enum LoggingError {
     SecondTime(#[from] SetGlobalDefaultError),
 }
 
-/// Opens the outputs and makes them the log of the process. Call it once.
-pub fn init(config: &LogConfig) -> Result<(), LoggingError> {
+/// Opens the outputs and makes them the log of the process. Call it once. Returns what changes its level.
+pub fn init(config: &LogConfig) -> Result<impl Fn(LogLevel) + use<>, LoggingError> {
     let outputs = config
         .outputs
         .iter()
         .map(Sink::open)
         .collect::<Result<Vec<_>, _>>()?;
-    tracing::subscriber::set_global_default(subscriber(config, outputs))?;
-    Ok(())
+    let (subscriber, levels) = subscriber(config, outputs);
+    tracing::subscriber::set_global_default(subscriber)?;
+    Ok(move |level| {
+        levels
+            .reload(filter(level))
+            .expect("the log lives as long as the process")
+    })
 }
 
-fn subscriber(config: &LogConfig, sinks: Vec<Sink>) -> impl Subscriber + Send + Sync + use<> {
+fn subscriber(
+    config: &LogConfig,
+    sinks: Vec<Sink>,
+) -> (
+    impl Subscriber + Send + Sync + use<>,
+    reload::Handle<Targets, Registry>,
+) {
     let lines = Lines {
         format: config.format,
         sinks,
     };
-    Registry::default().with(lines.with_filter(filter(config.level)))
+    let (filter, levels) = reload::Layer::new(filter(config.level));
+    (Registry::default().with(lines.with_filter(filter)), levels)
 }
 
 /// The events of this program from the level on. Libraries log only warnings and errors, unless the level is debug.

@@ -3,13 +3,16 @@
 #![forbid(unsafe_code)]
 
 use std::env;
+use std::error::Error;
 use std::fs;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use metastore::config::{self, Action, Config};
+use metastore::config::{
+    self, Action, Config, ConfigError, LogConfig, LogFormat, LogLevel, LogOutput, Startup,
+};
 use metastore::logging;
 use metastore::notify;
 use metastore::server::{Server, Stopped};
@@ -19,11 +22,7 @@ use metastore::signals;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let variables = env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let startup = match config::parse(env::args_os().skip(1), variables, |path| {
-        fs::read_to_string(path)
-    }) {
+    let startup = match read_config() {
         Ok(startup) => startup,
         Err(error) => {
             print_error(&error.to_string());
@@ -36,8 +35,62 @@ fn main() -> ExitCode {
             let _ = io::stdout().write_all(text.as_bytes());
             ExitCode::SUCCESS
         }
+        Action::Check(config) => check(&config, &startup.warnings),
         Action::Run(config) => serve(&config, &startup.warnings),
     }
+}
+
+fn read_config() -> Result<Startup, ConfigError> {
+    let variables = env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    config::parse(env::args_os().skip(1), variables, |path| {
+        fs::read_to_string(path)
+    })
+}
+
+fn check(config: &Config, warnings: &[String]) -> ExitCode {
+    let log = LogConfig {
+        level: LogLevel::Warn,
+        format: LogFormat::Console,
+        outputs: vec![LogOutput::Stderr],
+    };
+    drop(logging::init(&log));
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    match Server::check(config) {
+        Ok(()) => {
+            let _ = writeln!(io::stdout(), "the configuration is valid");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            print_error(&error.to_string());
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Opens the log, and has SIGHUP reload its level. The files of TLS need no signal: every handshake reads them.
+fn start_log(config: &Config) -> Result<(), Box<dyn Error>> {
+    let mut signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGHUP])?;
+    let (set_level, mut running) = (logging::init(&config.log)?, config.clone());
+    std::thread::Builder::new().name("reload".into()).spawn(move || {
+        for _ in signals.forever() {
+            match read_config().map(|it| it.action) {
+                Ok(Action::Run(new)) => {
+                    running.log.level = new.log.level;
+                    set_level(new.log.level);
+                    tracing::info!("reloaded the log level");
+                    if *new != running {
+                        tracing::warn!("other changes of the configuration need a restart");
+                    }
+                }
+                Ok(_) => unreachable!("the command line has not changed"),
+                Err(error) => tracing::error!(%error, "cannot reload the configuration; the old one stays"),
+            }
+        }
+    })?;
+    Ok(())
 }
 
 fn serve(config: &Config, warnings: &[String]) -> ExitCode {
@@ -45,7 +98,7 @@ fn serve(config: &Config, warnings: &[String]) -> ExitCode {
         print_error(&format!("cannot handle signals: {error}"));
         return ExitCode::FAILURE;
     }
-    if let Err(error) = logging::init(&config.log) {
+    if let Err(error) = start_log(config) {
         print_error(&error.to_string());
         return ExitCode::FAILURE;
     }

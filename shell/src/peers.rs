@@ -21,6 +21,7 @@ mod inbound_limit;
 mod local_task;
 mod send_queue;
 mod server;
+pub(crate) mod unary;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

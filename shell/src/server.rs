@@ -17,8 +17,10 @@
 //! | `tls-client`, `tls-peer` | do the TLS handshakes, see `tls.rs` |
 //! | `bcrypt`, `jwt` | hash one password, or sign one token, see `auth/worker.rs` |
 //! | `signals` | turns signals into messages |
+//! | `reload` | waits for SIGHUP |
 //! | `last-words` | logs that a second signal ends the process, which does not wait for it |
 
+mod client_connection;
 mod connections;
 mod options;
 mod threads;
@@ -38,6 +40,7 @@ use self::connections::{Connections, ThreadQueues};
 use self::threads::MemberThread;
 use crate::auth::Authenticator;
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
+use crate::cluster::discovery;
 use crate::config::{Config, Side, Url};
 use crate::disk::data_dir::{DataDir, DataDirError};
 use crate::disk::files::RealFiles;
@@ -50,6 +53,7 @@ use crate::member::driver::Readiness;
 use crate::member::handle::{MemberCall, MemberHandle};
 use crate::member::queue::{self, CallQueue};
 use crate::memory::MemoryBudget;
+use crate::metrics;
 use crate::peers::PeerThread;
 use crate::tls::Tls;
 use crate::transport::connection_limits::{self, TooFewFiles};
@@ -102,7 +106,7 @@ pub enum Stopped {
     DiskFailed(String),
     /// The member was removed from its cluster.
     Removed,
-    /// The member has applied an entry that its leader does not have. The text says what to do.
+    /// The member has applied an entry that its leader does not have, or one of a newer release. The text says what to do.
     Diverged(String),
     /// The member thread panicked. Only builds whose panics unwind get here; a release build ends at once.
     Panicked,
@@ -129,11 +133,35 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
+    /// Checks what a start would check, except ports and data. It writes nothing, so a member may be running.
+    ///
+    /// # Errors
+    /// The first reason why the start would fail.
+    pub fn check(config: &Config) -> Result<(), StartError> {
+        let mut config = config.clone();
+        (
+            config.security.client_tls.auto_tls,
+            config.security.peer_tls.auto_tls,
+        ) = (false, false);
+        load_keys(&config).map_err(StartError::Security)?;
+        let has_data = config
+            .data_dir
+            .read_dir()
+            .is_ok_and(|mut it| it.next().is_some());
+        if has_data || config.discovery.is_some() {
+            return Ok(());
+        }
+        config
+            .check_bootstrap()
+            .map_err(|error| StartError::Bootstrap(error.to_string()))
+    }
+
     /// Starts a member and returns when it serves.
     ///
     /// # Errors
     /// The listeners are opened first, so a port in use leaves the data untouched.
     pub fn start(config: &Config) -> Result<Self, StartError> {
+        metrics::start(config);
         let (stop, stopped) = channel();
         let signals_end_at_once = threads::spawn_signals(stop.clone())?;
         let client_listeners = listeners::client_listeners(config)?;
@@ -174,10 +202,7 @@ impl Server {
             ready,
         };
         let member = member.spawn(stop)?;
-        let published = wait_until_ready(&readiness, &stopped)?;
-        if let Some(warning) = config.exposure(published.load().auth.is_enabled()) {
-            tracing::warn!("{warning}");
-        }
+        let published = wait_until_ready(config, &readiness, &stopped)?;
         let context = Context {
             auth: Arc::new(auth),
             member: MemberHandle::new(calls.clone(), published),
@@ -189,14 +214,8 @@ impl Server {
             compaction_hashes,
             key_cleanup: KeyCleanup::default(),
         };
-        let connections = Connections::start(
-            client_listeners,
-            limits,
-            queues,
-            &context,
-            &options::connection_options(config, memory, client_tls),
-            options::watch_settings(config),
-        )?;
+        let options = options::connection_options(config, memory, client_tls);
+        let connections = Connections::start(client_listeners, limits, queues, &context, &options)?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
             connections,
@@ -266,6 +285,7 @@ fn log_stats(stats: &LogStats) {
 
 /// Waits until the member runs, and then for a while until it is ready.
 fn wait_until_ready(
+    config: &Config,
     readiness: &Receiver<Readiness>,
     stopped: &Receiver<Stopped>,
 ) -> Result<Arc<ArcSwap<Published>>, StartError> {
@@ -275,9 +295,12 @@ fn wait_until_ready(
         Ok(_) => {}
         Err(RecvTimeoutError::Timeout) => tracing::warn!(
             waited = ?READY_TIMEOUT,
-            "no leader has taken this member in yet; serving what needs none, such as serializable reads"
+            "no leader has taken this member in yet; serving what needs none"
         ),
         Err(RecvTimeoutError::Disconnected) => return Err(failed()),
+    }
+    if let Some(warning) = config.exposure(published.load().auth.is_enabled()) {
+        tracing::warn!("{warning}");
     }
     Ok(published)
 }
@@ -307,6 +330,8 @@ fn open_data(
     tls: Option<&Tls>,
 ) -> Result<(Bootstrap, OpenedData), StartError> {
     let fresh = data.identity().is_none();
+    let discover = || discovery::resolve(config).map_err(StartError::Bootstrap);
+    let config = if fresh { &discover()? } else { config };
     let mut bootstrap = bootstrap(config, data.identity(), tls)
         .map_err(|error| StartError::Bootstrap(error.to_string()))?;
     let identity = bootstrap.identity.clone();
@@ -325,7 +350,7 @@ fn open_data(
         let urls = urls.map(Url::to_string).collect();
         opened.force_new_cluster(identity.member_id, urls)?;
     } else if opened.has_empty_log() {
-        bootstrap.repeat_first_start(config, tls);
+        bootstrap.repeat_first_start(&discover()?, tls);
     }
     Ok((bootstrap, opened))
 }

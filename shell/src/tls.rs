@@ -23,11 +23,11 @@ use tokio_util::either::Either;
 
 pub(crate) use self::certificate::Names;
 use self::files::{Configs, Files};
-use crate::config::{Config, Endpoint, Side, Url};
+use crate::config::{Config, Endpoint, Side, TlsConfig, Url};
 use crate::logging::rate_limit::LogRateLimit;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
-const ERROR_BYTES_MAX: usize = 600;
+const ERROR_LETTERS_MAX: usize = 600;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Cloning copies a pointer.
@@ -58,6 +58,15 @@ impl Tls {
         if settings.cert_file.is_none() && settings.trusted_ca_file.is_none() {
             return Ok(None);
         }
+        Self::with_settings(config, side, settings).map(Some)
+    }
+
+    /// The same with other files than those of the flags of that side.
+    pub(crate) fn with_settings(
+        config: &Config,
+        side: Side,
+        settings: TlsConfig,
+    ) -> Result<Self, String> {
         let uses_names = match side {
             Side::Client => settings.client_cert_auth,
             Side::Peer => !settings.skip_client_san_verification,
@@ -65,13 +74,13 @@ impl Tls {
         let files = Files::load(side, settings, protocol::Protocol::new(&config.security)?)?;
         let handshakes =
             spawn_thread(side).map_err(|error| format!("cannot start a thread: {error}"))?;
-        Ok(Some(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(Shared {
             side,
             files: Mutex::new(files),
             handshakes,
             uses_names,
             log_limit: Mutex::default(),
-        }))))
+        })))
     }
 
     /// Shakes hands with a client. Returns the names of its verified certificate too, if they count. A failure is logged.
@@ -140,7 +149,7 @@ impl Tls {
     /// users can go by.
     pub(crate) fn log_rejection(&self, remote: Option<std::net::SocketAddr>, error: &str) {
         // It has names from the certificate, which anybody can choose.
-        let error = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
+        let error = &format!("{error:.ERROR_LETTERS_MAX$}");
         let mut limit = self
             .0
             .log_limit

@@ -20,6 +20,10 @@ use results::{Ended, Expectations};
 
 /// `cargo x clients`, with the name of one suite or without.
 pub(crate) fn clients(arguments: &[String]) -> Outcome {
+    // Its build takes minutes and needs no server, so `.ci/run` begins it early.
+    if arguments == ["kubernetes", "--build"] {
+        return go_suite::build_kubernetes(&Place::new("kubernetes", PathBuf::new())).map(drop);
+    }
     let chosen: Vec<&Suite> = match arguments {
         [] => SUITES.iter().collect(),
         [name] => SUITES.iter().filter(|suite| suite.name == name).collect(),
@@ -66,13 +70,19 @@ struct Place {
     built: PathBuf,
 }
 
+impl Place {
+    fn new(suite: &str, program: PathBuf) -> Self {
+        Self {
+            program,
+            kept: at_root(KEPT).join(suite),
+            built: at_root(BUILT).join(suite),
+        }
+    }
+}
+
 impl Suite {
     fn check(&self, program: PathBuf) -> Outcome {
-        let place = Place {
-            program,
-            kept: at_root(KEPT).join(self.name),
-            built: at_root(BUILT).join(self.name),
-        };
+        let place = Place::new(self.name, program);
         std::fs::create_dir_all(&place.built)
             .map_err(|error| Failure::new(format!("{}: {error}", place.built.display())))?;
         let list = place.kept.join("expected_failures.txt");

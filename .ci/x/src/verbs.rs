@@ -157,6 +157,41 @@ pub(crate) fn tools(arguments: &[String]) -> Outcome {
     Ok(())
 }
 
+/// The one on the PATH, or else that of conda-forge.
+pub(crate) fn prometheus(arguments: &[String]) -> Outcome {
+    none(arguments)?;
+    let script = r#"to=$PWD/target/prometheus
+        if [ -x "$to/bin/prometheus" ]; then :
+        elif found=$(command -v prometheus); then mkdir -p "$to/bin" && ln -sf "$found" "$to/bin/"
+        else micromamba create --quiet --yes --prefix "$to" --channel conda-forge prometheus=2.34
+        fi"#;
+    Child::new("sh", "-ec").argument(script).run()
+}
+
+pub(crate) fn package(arguments: &[String]) -> Outcome {
+    let (profile, folder, kinds) = match arguments {
+        [dev, kinds @ ..] if dev == "--dev" => ("dev", "debug", kinds),
+        kinds => ("release", "release", kinds),
+    };
+    if kinds
+        .iter()
+        .any(|it| !["archive", "deb", "image", "wheel"].contains(&it.as_str()))
+    {
+        return Err(misuse("the kinds are archive, deb, image and wheel"));
+    }
+    Child::cargo(
+        "rustc --locked --target-dir target --package metastore --bin metastore --profile",
+    )
+    .argument(profile)
+    .arguments(&words("-- -C target-feature=+crt-static -C strip=symbols"))
+    .run()?;
+    Child::new("python3", "contrib/package.py")
+        .argument(format!("target/{folder}/metastore"))
+        .argument("target/dist")
+        .arguments(kinds)
+        .run()
+}
+
 fn lint_workspace() -> Outcome {
     Child::cargo("clippy --workspace --all-targets -- -D warnings").run()
 }

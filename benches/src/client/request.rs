@@ -6,6 +6,7 @@ use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
     WatchRequest,
 };
+use metastore_proto::metastorepb::BatchPutRequest;
 use prost::Message;
 
 use crate::client::http2::hpack;
@@ -93,6 +94,32 @@ impl PreparedRequest {
                 ..TxnRequest::default()
             }
         })
+    }
+
+    /// The same as `Batch/BatchPut`.
+    pub(crate) fn batch_put(
+        authority: &str,
+        key_bytes: usize,
+        value: &[u8],
+        operations: u64,
+    ) -> Self {
+        let offsets: Vec<u64> = (0..operations).collect();
+        Self::with_keys(
+            authority,
+            "/metastorepb.Batch/BatchPut",
+            key_bytes,
+            &offsets,
+            |key| {
+                let put = PutRequest {
+                    key,
+                    value: value.to_vec(),
+                    ..PutRequest::default()
+                };
+                BatchPutRequest {
+                    puts: vec![put; offsets.len()],
+                }
+            },
+        )
     }
 
     /// `Lease/LeaseGrant` with an id that the server chooses.

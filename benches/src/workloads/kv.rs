@@ -23,6 +23,8 @@ pub(crate) enum RequestKind {
     Range { keys: u64, options: RangeOptions },
     /// Each request is a transaction that puts `operations` consecutive keys.
     TxnPut { operations: u64 },
+    /// The same as a batch.
+    BatchPut { operations: u64 },
     /// Puts and ranges of one key. `reads` is the share of ranges, 0 to 1.
     Mixed { reads: f64, options: RangeOptions },
 }
@@ -66,7 +68,7 @@ impl RequestKind {
         match self {
             Self::Put | Self::Mixed { .. } => 1,
             Self::Range { keys, .. } => keys,
-            Self::TxnPut { operations } => operations,
+            Self::TxnPut { operations } | Self::BatchPut { operations } => operations,
         }
     }
 }
@@ -100,6 +102,10 @@ impl Workload {
         let (first, second) = match kind {
             RequestKind::Put => (put(), None),
             RequestKind::Range { keys, options } => (range(keys, options), None),
+            RequestKind::BatchPut { operations } => (
+                PreparedRequest::batch_put(authority, space.key_bytes, &value, operations),
+                None,
+            ),
             RequestKind::TxnPut { operations } => (
                 PreparedRequest::txn_put(authority, space.key_bytes, &value, operations),
                 None,

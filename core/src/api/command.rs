@@ -15,6 +15,7 @@ use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_varint, encoded_len_varint};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::api::alarm::AlarmChange;
 use crate::api::auth::{AuthChange, AuthRequest, Caller, Credential, Login};
 use crate::api::lease::{LeaseExpiry, RemainingTimes};
 
@@ -56,6 +57,9 @@ pub enum Request {
     /// Announces a simple token.
     #[prost(message, tag = "11")]
     Login(Login),
+    /// Raises or disarms an alarm.
+    #[prost(message, tag = "12")]
+    Alarm(AlarmChange),
 }
 
 impl From<AuthChange> for Request {
@@ -81,6 +85,9 @@ pub struct MemberAttributes {
     /// Memory for the keys, their history and the leases, in bytes. 0 if the member has no limit.
     #[prost(uint64, tag = "4")]
     pub memory_quota_bytes: u64,
+    /// The highest cluster version that the member knows.
+    #[prost(uint32, tag = "5")]
+    pub version: u32,
 }
 
 /// The bytes are not a command of this version.
@@ -205,6 +212,7 @@ impl Command {
             9 => RemainingTimes::decode(rest).map(Request::LeaseRemaining),
             10 => AuthRequest::decode(rest).map(Request::Auth),
             11 => Login::decode(rest).map(Request::Login),
+            12 => AlarmChange::decode(rest).map(Request::Alarm),
             _ => return Err(CommandError::Unknown),
         };
         let request = request.map_err(CommandError::Malformed)?;
@@ -317,6 +325,7 @@ impl fmt::Display for Command {
             Request::LeaseRemaining(_) => "lease_remaining",
             Request::Auth(_) => "auth",
             Request::Login(_) => "login",
+            Request::Alarm(_) => "alarm",
         })
     }
 }

@@ -225,6 +225,8 @@ pub enum ApplyError {
     Membership(MembershipError),
     /// The caller may not do this, or a change of users and roles is invalid.
     Auth(AuthError),
+    /// A CORRUPT alarm is raised.
+    Corrupt,
 }
 
 impl From<AuthError> for ApplyError {
@@ -258,6 +260,7 @@ impl fmt::Display for ApplyError {
             Self::Lease(error) => error.fmt(f),
             Self::Membership(error) => error.fmt(f),
             Self::Auth(error) => error.fmt(f),
+            Self::Corrupt => RequestError::Corrupt.fmt(f),
         }
     }
 }
@@ -275,7 +278,7 @@ pub enum RequestError {
     Membership(MembershipError),
     /// The leader transfer failed.
     Transfer(TransferError),
-    /// This member is corrupt: its state differs from that of the others.
+    /// This member is corrupt: its state differs from that of the others. Or a CORRUPT alarm is raised.
     Corrupt,
     /// This member is not the leader. Nothing changed.
     NotLeader {
@@ -308,6 +311,7 @@ impl From<ApplyError> for RequestError {
             ApplyError::Lease(error) => Self::Lease(error),
             ApplyError::Membership(error) => Self::Membership(error),
             ApplyError::Auth(error) => Self::Auth(error),
+            ApplyError::Corrupt => Self::Corrupt,
         }
     }
 }

@@ -75,6 +75,11 @@ pub enum CommandResponse {
         /// The revision of the keys. Later ones are under the new rights.
         revision: i64,
     },
+    /// An alarm was raised or disarmed.
+    AlarmChanged {
+        /// Whether it was raised before.
+        was_active: bool,
+    },
     /// A login was applied.
     LoggedIn {
         /// The index of its entry, which is a part of the token.

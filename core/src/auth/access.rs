@@ -1,5 +1,8 @@
 //! What a request needs, and whether its caller has that. Errors and their order are those of etcd 3.7.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
@@ -55,7 +58,12 @@ impl AuthStore {
             Caller::Anonymous => None,
             Caller::User(name, credential) => Some(self.identify(name, *credential)?),
         };
-        Check { identity, leases }.access(access)
+        Check {
+            identity,
+            leases,
+            passed_leases: RefCell::default(),
+        }
+        .access(access)
     }
 
     fn identify<'a>(
@@ -99,6 +107,8 @@ struct Identity<'a> {
 struct Check<'a> {
     identity: Option<Identity<'a>>,
     leases: &'a Leases,
+    /// The leases of earlier puts of a transaction. A batch may name one thousands of times.
+    passed_leases: RefCell<BTreeSet<i64>>,
 }
 
 type Checked = Result<(), AuthError>;
@@ -127,7 +137,7 @@ impl<'a> Check<'a> {
 
     fn request(&self, request: &Request) -> Checked {
         match request {
-            Request::Put(put) => self.put(put),
+            Request::Put(put) => self.put(put, false),
             Request::DeleteRange(delete) => self.delete(delete),
             // Also if it is empty.
             Request::Txn(_) if self.identity.is_some_and(|it| it.is_old) => {
@@ -140,7 +150,7 @@ impl<'a> Check<'a> {
             Request::Txn(txn) => self.txn(txn),
             Request::LeaseGrant(_) => self.identity().map(drop),
             Request::LeaseRevoke(revoke) => self.write_lease(revoke.id),
-            Request::Compact(_) | Request::Auth(_) => self.root(),
+            Request::Compact(_) | Request::Auth(_) | Request::Alarm(_) => self.root(),
             // No client can send these: members make them.
             Request::Publish(_)
             | Request::LeaseExpire(_)
@@ -156,18 +166,19 @@ impl<'a> Check<'a> {
         let mut operations = txn.success.iter().chain(&txn.failure);
         operations.try_for_each(|operation| match &operation.request {
             Some(Op::RequestRange(range)) => self.read(KeyRange::new(&range.key, &range.range_end)),
-            Some(Op::RequestPut(put)) => self.put(put),
+            Some(Op::RequestPut(put)) => self.put(put, true),
             Some(Op::RequestDeleteRange(delete)) => self.delete(delete),
             Some(Op::RequestTxn(nested)) => self.txn(nested),
             None => Ok(()),
         })
     }
 
-    fn put(&self, put: &PutRequest) -> Checked {
+    fn put(&self, put: &PutRequest, in_txn: bool) -> Checked {
         self.write(KeyRange::One(&put.key), put.prev_kv)?;
         // Otherwise a key of this user would lock the owner out of the lease.
         match put.lease {
             0 => Ok(()),
+            id if in_txn && !self.passed_leases.borrow_mut().insert(id) => Ok(()),
             id => self.write_lease(id),
         }
     }

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use crate::api::key::{KeyRange, Keys};
 
-/// An immutable set of keys. A lookup is a binary search, mostly on numbers.
+/// An immutable set of keys. A lookup takes logarithmic time, and mostly compares numbers.
 #[derive(Default)]
 pub(super) struct IntervalSet {
     intervals: Vec<Interval>,
@@ -12,6 +12,8 @@ pub(super) struct IntervalSet {
     prefix: Box<[u8]>,
     /// The [`head`] of each start after that prefix.
     heads: Vec<u128>,
+    /// The same of each end. The largest number stands for an end after all keys with the prefix.
+    end_heads: Vec<u128>,
 }
 
 struct Interval {
@@ -51,8 +53,14 @@ impl IntervalSet {
             .zip(&last.start)
             .take_while(|(a, b)| a == b)
             .count();
+        let prefix = &first.start[..common];
+        let end_head = |it: &Interval| Some(head(it.end.as_deref()?.strip_prefix(prefix)?));
         Self {
-            prefix: first.start[..common].into(),
+            prefix: prefix.into(),
+            end_heads: intervals
+                .iter()
+                .map(|it| end_head(it).unwrap_or(u128::MAX))
+                .collect(),
             heads: intervals
                 .iter()
                 .map(|it| head(&it.start[common..]))
@@ -89,37 +97,50 @@ impl IntervalSet {
     }
 
     fn find(&self, key: &[u8]) -> Option<&Interval> {
-        let interval = &self.intervals[self.starts_up_to(key).checked_sub(1)?];
-        interval
-            .end
-            .as_deref()
-            .is_none_or(|end| key < end)
-            .then_some(interval)
-    }
-
-    /// The number of intervals that start at or before a key.
-    fn starts_up_to(&self, key: &[u8]) -> usize {
-        let Some(rest) = key.strip_prefix(&*self.prefix) else {
-            return if key < &*self.prefix {
-                0
-            } else {
-                self.intervals.len()
-            };
-        };
-        let own = head(rest);
-        let up_to = self.heads.partition_point(|it| *it <= own);
-        if up_to == 0 || self.heads[up_to - 1] < own || &*self.intervals[up_to - 1].start <= key {
-            return up_to;
+        let mut candidates = &self.intervals[..];
+        if let Some(own) = key.strip_prefix(&*self.prefix).map(head) {
+            let last = count_up_to(&self.heads, own).checked_sub(1)?;
+            // Mostly the numbers decide, and the interval itself is not read.
+            if self.heads[last] < own && own < self.end_heads[last] {
+                return Some(&candidates[last]);
+            }
+            let below = self.heads.partition_point(|it| *it < own);
+            candidates = &candidates[below.saturating_sub(1)..=last];
         }
-        let below = self.heads[..up_to].partition_point(|it| *it < own);
-        below + self.intervals[below..up_to].partition_point(|it| &*it.start <= key)
+        let started = &candidates[..candidates.partition_point(|it| &*it.start <= key)];
+        started
+            .last()
+            .filter(|it| it.end.as_deref().is_none_or(|end| key < end))
     }
+}
+
+/// How many of the sorted numbers are at most `own`. Each step reads three of them, which the processor does at once.
+fn count_up_to(sorted: &[u128], own: u128) -> usize {
+    let (mut first, mut length) = (0, sorted.len());
+    while length >= 4 {
+        let quarter = length / 4;
+        first += quarter
+            * (1..4)
+                .filter(|it| sorted[first + it * quarter] <= own)
+                .count();
+        length -= 3 * quarter;
+    }
+    first
+        + sorted[first..first + length]
+            .iter()
+            .filter(|it| **it <= own)
+            .count()
 }
 
 /// The first bytes as a number, filled up with zeros. Keys with different heads are ordered as their heads are.
 fn head(key: &[u8]) -> u128 {
-    match key.first_chunk() {
-        Some(bytes) => u128::from_be_bytes(*bytes),
-        None => u128::from_be_bytes(std::array::from_fn(|at| key.get(at).copied().unwrap_or(0))),
+    let key = &key[..key.len().min(16)];
+    let word = |bytes: &[u8; 8]| u128::from(u64::from_be_bytes(*bytes));
+    match (key.first_chunk(), key.last_chunk()) {
+        // Where the two overlap they are equal.
+        (Some(first), Some(last)) => word(first) << 64 | word(last) << (8 * (16 - key.len())),
+        _ => key
+            .iter()
+            .rfold(0, |head, byte| head >> 8 | u128::from(*byte) << 120),
     }
 }

@@ -246,7 +246,7 @@ fn tokens_are_read_strictly() {
 /// Few keys, so that ranges meet; some are equal in more bytes than the search compares as a number.
 fn any_key() -> impl Strategy<Value = Vec<u8>> {
     let parts = vec(
-        prop::sample::select(vec!["\0", "a", "b", "aaaaaaaaaaaaaaaaa"]),
+        prop::sample::select(vec!["\0", "a", "b", "aaaaaaa", "aaaaaaaaaaaaaaaaa"]),
         1..4,
     );
     parts.prop_map(|it| it.concat().into_bytes())

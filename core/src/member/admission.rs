@@ -28,6 +28,8 @@ pub enum Operation<'a> {
     },
     /// Runs a command. A transaction that cannot write is a read.
     Command(&'a Command),
+    /// The same for the transaction of a batch, which may have any number of operations.
+    Batch(&'a Command),
 }
 
 impl Operation<'_> {
@@ -43,7 +45,7 @@ impl Operation<'_> {
                     Access::Read(KeyRange::new(&request.key, &request.range_end)),
                 ),
             Self::Read { .. } => Ok(()),
-            Self::Command(command) => {
+            Self::Command(command) | Self::Batch(command) => {
                 published.authorize(command.caller(), Access::Execute(command.request()))
             }
         }
@@ -68,6 +70,8 @@ pub enum AdmissionError {
     Invalid(KvError),
     /// The request exceeds [`AdmissionLimits::request_bytes_max`].
     TooLarge,
+    /// Some members are too old for it.
+    NotCapable,
     /// The store has no room for it.
     NoSpace(QuotaError),
     /// The caller lacks the right in this view. If the view may be behind, ask again after a read index.
@@ -105,10 +109,13 @@ pub fn admit(
     let serializable = match operation {
         Operation::Range(request, _) | Operation::RangeStream(request, _) => request.serializable,
         Operation::Read { serializable } => serializable,
-        Operation::Command(command) => match command.request() {
+        Operation::Command(command) | Operation::Batch(command) => match command.request() {
             Request::Txn(request) if txn::is_read_only(request) => txn::is_serializable(request),
             _ if command.encoded_len() as u64 > limits.request_bytes_max => {
                 return Err(AdmissionError::TooLarge);
+            }
+            request if !published.cluster.supports(request) => {
+                return Err(AdmissionError::NotCapable);
             }
             request => {
                 quota::check(published, request, limits.quota_bytes, pending_bytes)
@@ -129,6 +136,12 @@ fn validate(operation: Operation<'_>, limits: &TxnLimits) -> Result<(), KvError>
         Operation::Range(request, _) => validate::range(request, limits),
         Operation::RangeStream(request, _) => validate::range_stream(request, limits),
         Operation::Read { .. } => Ok(()),
+        Operation::Batch(command) => validate(
+            Operation::Command(command),
+            &TxnLimits {
+                txn_operations_max: usize::MAX,
+            },
+        ),
         Operation::Command(command) => match command.request() {
             Request::Put(request) => validate::put(request, limits),
             Request::DeleteRange(request) => validate::delete_range(request, limits),

@@ -87,6 +87,7 @@ impl Member {
                 false => Leases::default(),
             },
             auth: view.auth,
+            cluster: view.cluster,
             bytes_in_use,
             memory_bytes: kv.memory_bytes(),
             memory_quota: least_memory(raft.membership.membership(), &view.members),

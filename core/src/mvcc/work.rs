@@ -36,7 +36,7 @@ impl Work {
     /// Cost of sorting or filtering one key.
     pub(crate) const SORT: u64 = 16;
     /// Cost of putting or deleting one key, without its bytes.
-    pub(crate) const WRITE: u64 = 32;
+    pub const WRITE: u64 = 32;
 
     /// A count with the limit for log entries.
     pub(crate) fn for_entry() -> Self {

@@ -92,6 +92,7 @@ impl StateMachineData {
         let metadata = StateMetadata {
             members: description.members,
             leases: &description.leases,
+            cluster: description.cluster,
             auth: AuthStore::decode(description.auth)
                 .map_err(|reason| BadMetadata(reason.into()))?,
             removed: description.removed,
@@ -219,6 +220,7 @@ pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) 
         members: view.members.values().cloned().collect(),
         leases: view.leases,
         auth: view.auth,
+        cluster: view.cluster.into(),
         removed: view.removed.iter().copied().collect(),
         digest: view.digest,
     };

@@ -6,7 +6,8 @@ use super::network::Request;
 use crate::api::lease::LeaseResponse;
 use crate::storage::codec::{self, DecodeError};
 
-/// The version of the encoding. Members with different versions cannot communicate.
+/// The version of the encoding. Members with different versions cannot communicate, so from release 0.1 on it
+/// stays: new messages wait for a new cluster version, see [`crate::state::cluster`].
 pub const PEER_PROTOCOL: u32 = 3;
 
 /// The approximate size of a message without the content from clients.

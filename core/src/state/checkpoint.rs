@@ -11,6 +11,7 @@ use crate::auth::{AuthStore, EncodedAuth};
 use crate::mvcc::View;
 use crate::mvcc::leases::Leases;
 use crate::state::Digest;
+use crate::state::cluster::ClusterState;
 
 /// A state to write to disk. A restart needs only this and the log after it.
 #[derive(Clone)]
@@ -33,6 +34,7 @@ pub struct SnapshotMetadata {
     pub(crate) members: Vec<MemberAttributes>,
     pub(crate) leases: Leases,
     pub(crate) auth: Arc<AuthStore>,
+    pub(crate) cluster: Box<ClusterState>,
     pub(crate) removed: Vec<u64>,
     pub(crate) digest: Digest,
 }
@@ -47,6 +49,7 @@ impl SnapshotMetadata {
             removed: self.removed.clone(),
             digest: self.digest.value(),
             auth: self.auth.encode(),
+            cluster: ClusterState::clone(&self.cluster),
         };
         written.encode_to_vec()
     }
@@ -68,6 +71,8 @@ pub(crate) struct EncodedMetadata {
     pub(crate) digest: u32,
     #[prost(message, optional, tag = "6")]
     pub(crate) auth: Option<EncodedAuth>,
+    #[prost(message, required, tag = "7")]
+    pub(crate) cluster: ClusterState,
 }
 
 /// The metadata of a checkpoint is invalid.

@@ -36,8 +36,8 @@ impl State {
             }
             _ => None,
         };
-        // Without the right, the entry is applied like any other, and fails there.
-        let delete = delete.filter(|_| self.authorize(command).is_ok());
+        // If it is not allowed, the entry is applied like any other, and fails there.
+        let delete = delete.filter(|_| self.check_allowed(command).is_ok());
         delete.map(|delete| LargeDelete {
             delete,
             digest: self.digest,

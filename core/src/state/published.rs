@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use crate::api::alarm::Alarm;
 use crate::api::auth::Caller;
 use crate::api::error::{AuthError, RequestError};
+use crate::api::key::KeyRange;
 use crate::api::response::MemberInfo;
 use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
 use crate::mvcc::{Compaction, View};
+use crate::state::cluster::ClusterState;
 use crate::state::quota::MemoryQuota;
 
 /// The state that readers see: the keys at one index and the status of the member. Published as one value.
@@ -17,6 +20,8 @@ pub struct Published {
     pub view: View,
     /// The users and roles.
     pub auth: Arc<AuthStore>,
+    /// The cluster version and the alarms.
+    pub cluster: ClusterState,
     /// The leases with their keys, for checks of rights. Empty while auth is disabled: a change of a shared map has to
     /// copy a part of it.
     pub leases: Leases,
@@ -60,11 +65,33 @@ impl Published {
         self.auth.authorize(caller, access, &self.leases)
     }
 
+    /// The alarms that count: without those that have ended and are about to be disarmed.
+    pub fn alarms(&self) -> impl Iterator<Item = &Alarm> {
+        self.cluster.alarms.iter().filter(|it| {
+            it.until_bytes
+                .is_none_or(|bytes| self.bytes_in_use >= bytes)
+        })
+    }
+
+    /// A hash of keys, history, users and roles, which is equal on all members at one index. It reads the whole store.
+    pub fn hash(&self) -> u32 {
+        let auth = prost::Message::encode_to_vec(&self.auth.encode().unwrap_or_default());
+        crc32c::crc32c_append(self.view.state_hash(), &auth)
+    }
+
+    /// The number of keys that exist now.
+    pub fn key_count(&self) -> usize {
+        self.view
+            .keyspace
+            .count(KeyRange::ALL, self.view.revision())
+    }
+
     /// The state before raft has started: these keys, and no status yet.
     pub fn at_start(view: View, bytes_in_use: u64) -> Self {
         Self {
             view,
             auth: Arc::default(),
+            cluster: ClusterState::default(),
             leases: Leases::default(),
             bytes_in_use,
             memory_bytes: bytes_in_use,

@@ -4,10 +4,14 @@
 //! everything that the state needs in memory. Each member publishes its own memory quota when it starts, and the
 //! smallest one applies to all. A member that cannot hold the state could not even restart.
 
+use std::collections::BTreeMap;
+
 use metastore_proto::etcdserverpb::request_op::Request as Op;
-use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use metastore_proto::etcdserverpb::{AlarmType, PutRequest, RequestOp, TxnRequest};
 
 use crate::api::command::Request;
+use crate::api::key::KeyRange;
+use crate::mvcc::{Record, View};
 use crate::state::published::Published;
 
 /// The memory that a member has for the state.
@@ -26,6 +30,8 @@ pub enum QuotaError {
     Quota,
     /// The state would not fit into the memory of this member.
     Memory(MemoryQuota),
+    /// An operator has raised a NOSPACE alarm.
+    Alarm,
 }
 
 /// Charged for a put in addition to its key and value, in bytes.
@@ -42,6 +48,11 @@ const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 /// can double the size of a full store until it is compacted.
 const QUOTAS_FOR_COMPACTION: u64 = 2;
 
+/// Small overwrites may exceed a quota by this part of it, so that leaders of clients can still renew their keys.
+const RESERVE_DIVISOR: u64 = 20;
+/// The largest charge of such a request, in bytes.
+const SMALL_BYTES_MAX: u64 = 2048;
+
 /// The bytes that a request may add to the store. 0 if it adds nothing; such requests are never rejected.
 pub fn charge(request: &Request) -> u64 {
     match request {
@@ -53,6 +64,7 @@ pub fn charge(request: &Request) -> u64 {
         | Request::Publish(_)
         | Request::Auth(_)
         | Request::Login(_)
+        | Request::Alarm(_)
         | Request::LeaseRevoke(_)
         | Request::LeaseExpire(_)
         | Request::LeaseRemaining(_) => 0,
@@ -76,9 +88,20 @@ pub fn check(
     if charge == 0 {
         return Ok(());
     }
+    let mut alarms = published
+        .alarms()
+        .filter(|it| it.kind() == AlarmType::Nospace)
+        .peekable();
+    let is_alarmed = alarms.peek().is_some();
+    if alarms.any(|it| it.until_bytes.is_none()) {
+        return Err(QuotaError::Alarm);
+    }
     let fits = |bytes: u64, quota: u64| {
         let after = bytes.saturating_add(charge);
-        after < quota
+        after < quota && !(is_alarmed && is_near(bytes, quota))
+            || after < quota.saturating_add(quota / RESERVE_DIVISOR)
+                && charge <= SMALL_BYTES_MAX
+                && only_overwrites(&published.view, request)
             || after < quota.saturating_mul(QUOTAS_FOR_COMPACTION) && announces_compaction(request)
     };
     if quota_bytes.is_some_and(|quota| !fits(published.bytes_in_use, quota)) {
@@ -93,12 +116,54 @@ pub fn check(
 
 /// The first limit that is at least 90% used.
 pub fn nearly_full(published: &Published, quota_bytes: Option<u64>) -> Option<QuotaError> {
-    let reached = |bytes: u64, quota: u64| bytes >= quota - quota / 10;
-    if quota_bytes.is_some_and(|quota| reached(published.bytes_in_use, quota)) {
+    if quota_bytes.is_some_and(|quota| is_near(published.bytes_in_use, quota)) {
         return Some(QuotaError::Quota);
     }
     let least = published.memory_quota?;
-    reached(published.memory_bytes, least.bytes).then_some(QuotaError::Memory(least))
+    is_near(published.memory_bytes, least.bytes).then_some(QuotaError::Memory(least))
+}
+
+fn is_near(bytes: u64, quota: u64) -> bool {
+    bytes >= quota - quota / 10
+}
+
+/// The prefixes with the most bytes, history included, largest first. A prefix ends at the second slash after the first
+/// byte, like `/registry/pods/`. It reads the whole store.
+pub fn largest_prefixes(view: &View, count: usize) -> Vec<(u64, &[u8])> {
+    let mut sizes = BTreeMap::<&[u8], u64>::new();
+    for history in view.keyspace.histories(KeyRange::ALL) {
+        let key = history.key();
+        let end = (1..key.len()).filter(|at| key[*at] == b'/').take(2).last();
+        *sizes.entry(&key[..end.map_or(0, |at| at + 1)]).or_default() +=
+            history.iter().map(Record::size).sum::<u64>();
+    }
+    let mut sizes: Vec<_> = sizes
+        .into_iter()
+        .map(|(prefix, bytes)| (bytes, prefix))
+        .collect();
+    sizes.sort_unstable();
+    sizes.into_iter().rev().take(count).collect()
+}
+
+/// Whether all keys that a request may put exist.
+fn only_overwrites(view: &View, request: &Request) -> bool {
+    let exists = |put: &PutRequest| {
+        view.keyspace
+            .get(&put.key)
+            .is_some_and(|it| !it.newest().is_tombstone())
+    };
+    match request {
+        Request::Put(put) => exists(put),
+        Request::Txn(txn) => txn
+            .success
+            .iter()
+            .chain(&txn.failure)
+            .all(|op| match &op.request {
+                Some(Op::RequestPut(put)) => exists(put),
+                other => !matches!(other, Some(Op::RequestTxn(_))),
+            }),
+        _ => false,
+    }
 }
 
 /// The value of `bytes_in_use` at which the memory is full, if new data is like the existing data.

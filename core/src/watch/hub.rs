@@ -99,6 +99,18 @@ impl Hub {
         self.watchers.len()
     }
 
+    /// For each unsynced watcher, the number of revisions that it has yet to read.
+    pub fn lags(&self) -> impl Iterator<Item = i64> {
+        let keys = self
+            .streams
+            .iter()
+            .flat_map(|(_, it)| it.unsynced_watchers());
+        let watchers = keys.filter_map(|key| self.watchers.get(key as usize));
+        watchers
+            .filter(|it| it.unsynced)
+            .map(|it| self.tail + 1 - it.next)
+    }
+
     /// Size of the queued responses of a stream, in bytes. Shared events count in full.
     pub fn waiting_bytes(&self, stream: StreamKey) -> usize {
         self.streams[stream.0].waiting_bytes()

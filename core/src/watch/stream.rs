@@ -126,6 +126,11 @@ impl Stream {
         self.history.push_back((watcher, serial, self.taken));
     }
 
+    /// The unsynced watchers, and perhaps removed ones.
+    pub(super) fn unsynced_watchers(&self) -> impl Iterator<Item = u32> {
+        self.history.iter().map(|(watcher, ..)| *watcher)
+    }
+
     /// Whether a watch id is in use.
     pub(super) fn uses(&self, watch_id: i64) -> bool {
         self.watchers.contains_key(&watch_id) || self.compacted_ids.contains(&watch_id)

@@ -105,6 +105,11 @@ impl<S: ViewSource> WatchStreams<S> {
         &self.source
     }
 
+    /// The hub, while there are streams.
+    pub fn active_hub(&self) -> Option<&Hub> {
+        self.hub.as_ref()
+    }
+
     /// Opens a stream of this caller. It must be closed later.
     pub fn open(&mut self, caller: Caller) -> StreamKey {
         let key = self.hub().open();

@@ -1,9 +1,11 @@
 //! Hashes and verifies passwords.
 //!
-//! Users take turns, so guesses at one user's password delay another user by one hash. The last right password of a
-//! user is remembered as a keyed digest of password and hash: a client that reconnects costs no bcrypt, and a new
-//! password matches nothing that is remembered. A wrong password makes the member forget it. Otherwise a guesser could
-//! tell right from wrong by whether the response comes at once, without ever waiting for bcrypt.
+//! Users take turns, so guesses at one user's password delay another user by one hash. The last right and the last wrong
+//! password of a user are remembered, as keyed digests of password and hash. So a client that reconnects costs no bcrypt,
+//! also with an outdated password, and after a change nothing that is remembered matches.
+//!
+//! Any other password takes both away until it is hashed. Otherwise a guesser could tell right from wrong by whether the
+//! response comes at once, without ever waiting for bcrypt.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,11 +32,11 @@ pub(crate) struct Passwords {
     /// Known to this process only.
     key: hmac::Key,
     waiting: Semaphore,
-    users: Mutex<BTreeMap<String, Arc<LastPassword>>>,
+    users: Mutex<BTreeMap<String, Arc<LastPasswords>>>,
 }
 
-/// Its lock is the queue of one user's logins.
-type LastPassword = tokio::sync::Mutex<Option<hmac::Tag>>;
+/// The wrong and the right one. The lock is the queue of one user's logins.
+type LastPasswords = tokio::sync::Mutex<[Option<hmac::Tag>; 2]>;
 
 impl Passwords {
     /// `cost` is 4 to 31.
@@ -81,25 +83,27 @@ impl Passwords {
             .map_err(|_| Overloaded)?;
         let password: Vec<u8> = password.bytes().take(PASSWORD_BYTES_MAX).collect();
         let both = [&hash.len().to_le_bytes(), hash, &password].concat();
-        if last.is_some_and(|tag| hmac::verify(&self.key, &both, tag.as_ref()).is_ok()) {
-            return Ok(true);
+        let [is_wrong, is_right] = last
+            .map(|tag| tag.is_some_and(|it| hmac::verify(&self.key, &both, it.as_ref()).is_ok()));
+        if is_wrong || is_right {
+            return Ok(is_right);
         }
-        *last = None;
-        let (tag, hash) = (
-            hmac::sign(&self.key, &both),
-            String::from_utf8_lossy(hash).into_owned(),
-        );
+        let (mut known, tag) = (std::mem::take(&mut *last), hmac::sign(&self.key, &both));
+        let (user, hash) = (user.to_owned(), String::from_utf8_lossy(hash).into_owned());
         // The job remembers the result, so a client that gave up meanwhile succeeds the next time.
         let verify = move || {
-            *last = bcrypt::verify(password, &hash)
-                .unwrap_or(false)
-                .then_some(tag);
-            last.is_some()
+            let is_right = bcrypt::verify(password, &hash).unwrap_or(false);
+            if !is_right {
+                tracing::warn!(user, "invalid authentication was requested");
+            }
+            known[usize::from(is_right)] = Some(tag);
+            *last = known;
+            is_right
         };
         self.worker.run(deadline, verify).await
     }
 
-    fn queue_of(&self, user: &str) -> Result<Arc<LastPassword>, Overloaded> {
+    fn queue_of(&self, user: &str) -> Result<Arc<LastPasswords>, Overloaded> {
         let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
         if users.len() >= USERS_MAX {
             users.retain(|_, queue| Arc::strong_count(queue) > 1);
@@ -134,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_right_password_is_remembered_until_a_wrong_one_or_another_hash() {
+    async fn passwords_are_remembered_and_guesses_gain_nothing_by_it() {
         let passwords = Passwords::new(4);
         let hash = passwords.hash("right".into(), later()).await.unwrap();
         let changed = passwords.hash("new".into(), later()).await.unwrap();
@@ -153,6 +157,11 @@ mod tests {
             );
             drop(busy);
             assert!(!verify(password, other_hash).await.unwrap());
+            let _busy = occupy(&passwords).await;
+            assert!(matches!(
+                verify(password, other_hash).now_or_never(),
+                Some(Ok(false))
+            ));
         }
         assert!(
             !verify("", &[]).await.unwrap(),

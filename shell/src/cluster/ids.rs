@@ -30,7 +30,7 @@ pub(crate) fn initial_ids(members: &BTreeMap<String, Vec<Url>>, token: &str) -> 
     }
 }
 
-fn member_id(urls: &[Url], token: &str) -> u64 {
+pub(super) fn member_id(urls: &[Url], token: &str) -> u64 {
     let mut urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
     urls.sort_unstable();
     sha1_head(format!("{}{token}", urls.concat()).as_bytes())

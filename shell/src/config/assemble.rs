@@ -9,7 +9,7 @@ use super::value::{FlagValues, Value};
 use super::{
     AuthConfig, AuthToken, AutoCompaction, ClusterState, CompactionConfig, Config, KeepaliveConfig,
     LogConfig, LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side,
-    SocketOptions, TlsConfig, TlsVersion, Url, duration, security, support,
+    SocketOptions, TlsConfig, TlsVersion, Url, discovery, duration, security, support,
 };
 
 /// The configuration, or its first error.
@@ -19,7 +19,7 @@ pub(super) fn assemble(
     warnings: &mut Vec<String>,
 ) -> Result<Config, ConfigError> {
     check_bootstraps(settings)?;
-    let inert = support::check(settings)?;
+    warnings.extend(support::check(settings)?);
     if settings.is_given("listen-client-urls") && !settings.is_given("advertise-client-urls") {
         return Err(ConfigError::AdvertiseRequired);
     }
@@ -41,6 +41,7 @@ pub(super) fn assemble(
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
         },
+        discovery: discovery::read(settings)?,
         initial_cluster_token: settings.text("initial-cluster-token"),
         strict_reconfig_check: settings.bool("strict-reconfig-check"),
         force_new_cluster: settings.bool("force-new-cluster"),
@@ -73,15 +74,19 @@ pub(super) fn assemble(
         watch_progress_notify_interval: progress_interval(settings, warnings),
         corrupt_check_time: unless_off(settings.duration("corrupt-check-time")),
         enable_grpc_gateway: settings.bool("enable-grpc-gateway"),
-        feature_gates: match settings.value("feature-gates") {
-            Value::FeatureGates(gates) => gates,
-            other => panic!("--feature-gates is a list of gates, not {other:?}"),
-        },
+        feature_gates: feature_gates(settings),
         config_file,
     };
     check_listeners(&config, warnings)?;
-    warn(&config, &inert, warnings);
+    warn(&config, warnings);
     Ok(config)
+}
+
+fn feature_gates(settings: &FlagValues) -> super::FeatureGates {
+    match settings.value("feature-gates") {
+        Value::FeatureGates(gates) => gates,
+        other => panic!("--feature-gates is a list of gates, not {other:?}"),
+    }
 }
 
 fn data_dir(settings: &FlagValues, name: &str) -> PathBuf {
@@ -110,17 +115,7 @@ fn check_listeners(config: &Config, warnings: &mut Vec<String>) -> Result<(), Co
     }
 }
 
-fn warn(config: &Config, inert: &[&str], warnings: &mut Vec<String>) {
-    if !inert.is_empty() {
-        let flags = inert
-            .iter()
-            .map(|name| format!("--{name}"))
-            .collect::<Vec<_>>()
-            .join(", ");
-        warnings.push(format!(
-            "accepted, but without effect in this version: {flags}"
-        ));
-    }
+fn warn(config: &Config, warnings: &mut Vec<String>) {
     if config.unsafe_no_fsync {
         warnings.push("--unsafe-no-fsync is set: a crash can lose acknowledged writes".to_owned());
     }

@@ -10,7 +10,7 @@ use super::value::FlagValues;
 #[derive(Debug)]
 pub(super) enum CommandLine {
     /// `-h` or `--help`, without an error before it.
-    Help,
+    Help(Option<String>),
     /// These flags. `--version` is one of them.
     Flags(FlagValues),
 }
@@ -43,7 +43,7 @@ pub(super) fn read(args: impl Iterator<Item = OsString>) -> Result<CommandLine, 
         };
         let Some(flag) = flag_table::find(name) else {
             if name == "help" || name == "h" {
-                return Ok(CommandLine::Help);
+                return Ok(CommandLine::Help(value));
             }
             return Err(ConfigError::UnknownFlag {
                 name: name.to_owned(),

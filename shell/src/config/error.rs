@@ -72,14 +72,6 @@ pub enum ConfigError {
     /// The advertised client URLs would be those of localhost.
     #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
     AdvertiseRequired,
-    /// A flag whose feature is not implemented, and which would be dangerous to ignore.
-    #[error("{setting} is not supported yet: {why}")]
-    Unsupported {
-        /// The flag.
-        setting: Setting,
-        /// Why, and what to do instead.
-        why: String,
-    },
     /// A setting that cannot work without another one.
     #[error("{setting} needs {needed}")]
     Needs {

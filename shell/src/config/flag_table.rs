@@ -1,6 +1,4 @@
 //! Every flag of the server as data: its name, kind, default, support level and help.
-//!
-//! When a feature is implemented, its row changes from `Refused` or `Inert` to `Supported`.
 
 use super::feature_gates;
 
@@ -57,11 +55,8 @@ pub enum Kind {
 pub enum Support {
     /// Supported.
     Supported,
-    /// Accepted without effect. A value other than the default causes a warning.
-    Inert,
-    /// A value other than the default would be dangerous to ignore, so it is an error. The text says why and what to
-    /// do.
-    Refused(&'static str),
+    /// Accepted without effect, for this reason. A value other than the default causes a warning.
+    Inert(&'static str),
 }
 
 impl Flag {
@@ -121,18 +116,22 @@ use Kind::{
     AdvertiseUrls, AuthToken, Bool, Choice, Cluster, Duration, FeatureGates, Ignored, Integer,
     List, ListenUrls, LogOutputs, Retention, Text,
 };
-use Support::{Inert, Refused, Supported};
+use Support::{Inert, Supported};
 
 const COUNT: Kind = Integer(0, i64::MAX);
 const COUNT_32: Kind = Integer(0, u32::MAX as i64);
 
 const TLS_VERSION: Kind = Choice(&["TLS1.2", "TLS1.3"]);
 
-const DISCOVERY: Support =
-    Refused("discovery of other members is not built; list them in --initial-cluster");
-const WEB_ACCESS: Support = Refused(
-    "limiting access by browsers is not built; leave it at \"*\" and limit access in front of the server",
-);
+const BBOLT: Support = Inert("the store is in memory, and there is no bbolt file");
+const OWN_FILES: Support = Inert("files are removed as soon as a checkpoint covers them");
+const PEER_TIMEOUTS: Support = Inert("the timeouts between members follow from --election-timeout");
+const NO_IDLE: Support = Inert("each request of the discovery has its own connection");
+const NO_ROTATION: Support = Inert("use logrotate with copytruncate, or log to stderr");
+const NO_TRACES: Support = Inert("no traces are exported");
+const ALWAYS_CHECKED: Support = Inert("members always compare their hashes, once a minute");
+const PACED: Support = Inert("a compaction runs in short steps between other work");
+const FORMER: Support = Inert("etcd ignores it too");
 
 /// The sections of the flag list with their flags.
 #[rustfmt::skip]
@@ -144,19 +143,19 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("listen-peer-urls", ListenUrls, "http://localhost:2380", Supported, "URLs to listen on for other members."),
         flag("listen-client-urls", ListenUrls, "http://localhost:2379", Supported, "URLs to listen on for clients, gRPC and HTTP."),
         flag("listen-client-http-urls", ListenUrls, "", Supported, "URLs only for HTTP clients; takes HTTP off --listen-client-urls."),
-        flag("listen-metrics-urls", ListenUrls, "", Supported, "Further URLs that serve only health (metrics are not there yet)."),
-        flag("max-snapshots", COUNT, "5", Inert, "Snapshot files to keep; etcd 3.8 has no such flag."),
-        flag("max-wals", COUNT, "5", Inert, "Log files to keep; 0 keeps all."),
+        flag("listen-metrics-urls", ListenUrls, "", Supported, "Further URLs that serve only metrics and probes."),
+        flag("max-snapshots", COUNT, "5", OWN_FILES, "Snapshot files to keep; etcd 3.8 has no such flag."),
+        flag("max-wals", COUNT, "5", OWN_FILES, "Log files to keep; 0 keeps all."),
         flag("snapshot-count", COUNT, "10000", Supported, "Applied entries between two snapshots; 0 is the default."),
         flag("snapshot-catchup-entries", COUNT, "5000", Supported, "Log entries kept for slow followers after a snapshot."),
         flag("heartbeat-interval", COUNT, "100", Supported, "Leader's heartbeat in milliseconds."),
         flag("election-timeout", COUNT, "1000", Supported, "Election timeout in milliseconds; at least 5 heartbeats."),
-        flag("initial-election-tick-advance", Bool, "true", Inert, "Shorten the wait for the first election."),
+        flag("initial-election-tick-advance", Bool, "true", Inert("the first election is not timed by ticks"), "Shorten the wait for the first election."),
         flag("pre-vote", Bool, "true", Supported, "Ask whether an election can be won before calling it."),
         flag("quota-backend-bytes", Integer(i64::MIN, i64::MAX), "0", Supported, "Space quota in bytes; 0 is 2 GiB, negative is none."),
-        flag("backend-bbolt-freelist-type", Choice(&["array", "map"]), "map", Inert, "Free list of etcd's storage."),
-        flag("backend-batch-interval", Duration, "0s", Inert, "Longest time before etcd's storage commits a batch."),
-        flag("backend-batch-limit", COUNT, "0", Inert, "Most operations before etcd's storage commits a batch."),
+        flag("backend-bbolt-freelist-type", Choice(&["array", "map"]), "map", BBOLT, "Free list of etcd's storage."),
+        flag("backend-batch-interval", Duration, "0s", BBOLT, "Longest time before etcd's storage commits a batch."),
+        flag("backend-batch-limit", COUNT, "0", BBOLT, "Most operations before etcd's storage commits a batch."),
         flag("max-txn-ops", COUNT_32, "128", Supported, "Most operations in one transaction."),
         flag("max-request-bytes", COUNT_32, "1572864", Supported, "Largest request in bytes."),
         flag("max-concurrent-streams", COUNT_32, "10000", Supported, "Most streams of one client connection; 0 is no limit."),
@@ -164,14 +163,14 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("max-open-streams", COUNT_32, "0", Supported, "Most streams and lock waits of all clients; 0 is 32768, or less by memory. Not in etcd."),
         flag("max-inflight-request-bytes", COUNT, "0", Supported, "Memory for requests in progress; 0 is 256 MiB, or less by memory. Not in etcd."),
         flag("max-inflight-response-bytes", COUNT, "0", Supported, "Memory for unsent responses; 0 is 256 MiB, or less by memory. Not in etcd."),
-        flag("grpc-keepalive-min-time", Duration, "5s", Inert, "Shortest interval between a client's pings."),
+        flag("grpc-keepalive-min-time", Duration, "5s", Inert("only more than 2,000 pings a second close a connection"), "Shortest interval between a client's pings."),
         flag("grpc-keepalive-interval", Duration, "2h", Supported, "Ping idle clients this often; 0 is never."),
         flag("grpc-keepalive-timeout", Duration, "20s", Supported, "Close a connection this long after an unanswered ping; 0 is never."),
-        flag("socket-reuse-port", Bool, "false", Inert, "Listen with SO_REUSEPORT."),
-        flag("socket-reuse-address", Bool, "false", Inert, "Listen with SO_REUSEADDR."),
-        flag("raft-read-timeout", Duration, "5s", Inert, "Read timeout of connections between members."),
-        flag("raft-write-timeout", Duration, "5s", Inert, "Write timeout of connections between members."),
-        flag("memory-mlock", Bool, "false", Inert, "Lock the server's memory."),
+        flag("socket-reuse-port", Bool, "false", Inert("two members must never share a port"), "Listen with SO_REUSEPORT."),
+        flag("socket-reuse-address", Bool, "false", Inert("SO_REUSEADDR is always set"), "Listen with SO_REUSEADDR."),
+        flag("raft-read-timeout", Duration, "5s", PEER_TIMEOUTS, "Read timeout of connections between members."),
+        flag("raft-write-timeout", Duration, "5s", PEER_TIMEOUTS, "Write timeout of connections between members."),
+        flag("memory-mlock", Bool, "false", Inert("memory is not locked; set MemorySwapMax=0 or run without swap"), "Lock the server's memory."),
         flag("max-learners", COUNT_32, "1", Supported, "Most learners in the cluster."),
         flag("auto-promote-learners", Bool, "false", Supported, "Make voters of learners that have caught up; etcd has no such flag."),
     ]),
@@ -182,23 +181,23 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("initial-cluster-token", Text, "etcd-cluster", Supported, "Tells clusters with equal members apart."),
         flag("advertise-client-urls", AdvertiseUrls, "http://localhost:2379", Supported, "This member's URLs as clients are told."),
         flag("strict-reconfig-check", Bool, "true", Supported, "Refuse membership changes that would lose the quorum."),
-        flag("discovery-srv", Text, "", DISCOVERY, "Domain whose SRV records name the first members."),
-        flag("discovery-srv-name", Text, "", DISCOVERY, "Suffix of the SRV service name."),
-        flag("discovery-token", Text, "", DISCOVERY, "Token of the new cluster at the discovery service."),
-        flag("discovery-endpoints", List, "", DISCOVERY, "Endpoints of the discovery service."),
-        flag("discovery-dial-timeout", Duration, "2s", DISCOVERY, "Dial timeout of the discovery client."),
-        flag("discovery-request-timeout", Duration, "5s", DISCOVERY, "Request timeout of the discovery client."),
-        flag("discovery-keepalive-time", Duration, "2s", DISCOVERY, "Ping interval of the discovery client."),
-        flag("discovery-keepalive-timeout", Duration, "6s", DISCOVERY, "Ping timeout of the discovery client."),
-        flag("discovery-insecure-transport", Bool, "true", DISCOVERY, "Speak plain text to the discovery service."),
-        flag("discovery-insecure-skip-tls-verify", Bool, "false", DISCOVERY, "Do not verify the discovery service's certificate."),
-        flag("discovery-cert", Text, "", DISCOVERY, "Certificate of the discovery client."),
-        flag("discovery-key", Text, "", DISCOVERY, "Key of the discovery client."),
-        flag("discovery-cacert", Text, "", DISCOVERY, "CA of the discovery service."),
-        flag("discovery-user", Text, "", DISCOVERY, "User at the discovery service."),
-        flag("discovery-password", Text, "", DISCOVERY, "Password at the discovery service."),
+        flag("discovery-srv", Text, "", Supported, "Domain whose SRV records name the first members."),
+        flag("discovery-srv-name", Text, "", Supported, "Suffix of the SRV service name."),
+        flag("discovery-token", Text, "", Supported, "Token of the new cluster at the discovery service."),
+        flag("discovery-endpoints", List, "", Supported, "Endpoints of the discovery service."),
+        flag("discovery-dial-timeout", Duration, "2s", Supported, "Dial timeout of the discovery client."),
+        flag("discovery-request-timeout", Duration, "5s", Supported, "Request timeout of the discovery client."),
+        flag("discovery-keepalive-time", Duration, "2s", NO_IDLE, "Ping interval of the discovery client."),
+        flag("discovery-keepalive-timeout", Duration, "6s", NO_IDLE, "Ping timeout of the discovery client."),
+        flag("discovery-insecure-transport", Bool, "true", Supported, "Speak plain text to the discovery service."),
+        flag("discovery-insecure-skip-tls-verify", Bool, "false", Supported, "Do not verify the discovery service's certificate."),
+        flag("discovery-cert", Text, "", Supported, "Certificate of the discovery client."),
+        flag("discovery-key", Text, "", Supported, "Key of the discovery client."),
+        flag("discovery-cacert", Text, "", Supported, "CA of the discovery service."),
+        flag("discovery-user", Text, "", Supported, "User at the discovery service."),
+        flag("discovery-password", Text, "", Supported, "Password at the discovery service."),
         flag("discovery-fallback", Choice(&["exit"]), "exit", Supported, "What to do when discovery fails; only exit."),
-        flag("v2-deprecation", Choice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "write-only", Inert, "What etcd does with data of its second API; etcd 3.8 has no such flag."),
+        flag("v2-deprecation", Choice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "write-only", Inert("there is no v2 store"), "What etcd does with data of its second API; etcd 3.8 has no such flag."),
         flag("force-new-cluster", Bool, "false", Supported, "Keep the data and make this its only member."),
     ]),
     ("Security", &[
@@ -227,60 +226,62 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("cipher-suites", List, "", Supported, "TLS cipher suites; chosen by the server if not set."),
         flag("tls-min-version", TLS_VERSION, "TLS1.2", Supported, "Lowest TLS version."),
         flag("tls-max-version", TLS_VERSION, "", Supported, "Highest TLS version; chosen by the server if not set."),
-        flag("cors", List, "*", WEB_ACCESS, "Origins allowed to call from a browser."),
-        flag("host-whitelist", List, "*", WEB_ACCESS, "Host names accepted in plain-text HTTP requests."),
+        flag("cors", List, "*", Supported, "Origins allowed to call from a browser."),
+        flag("host-whitelist", List, "*", Supported, "Host names accepted in plain-text HTTP requests."),
     ]),
     ("Auth", &[
         flag("auth-token", AuthToken, "simple", Supported, "Kind of tokens: simple, or jwt,sign-method=RS256,priv-key=FILE[,pub-key=FILE][,ttl=5m]."),
         flag("bcrypt-cost", Integer(4, 31), "10", Supported, "Cost of hashing a password."),
         flag("auth-token-ttl", Integer(1, u32::MAX as i64), "300", Supported, "Life of an unused simple token in seconds."),
     ]),
-    ("Logging, metrics, profiling, tracing", &[
+    ("Monitoring", &[
         flag("logger", Choice(&["zap"]), "zap", Supported, "Shape of the log; only zap."),
         flag("log-outputs", LogOutputs, "default", Supported, "default or stderr, stdout, or file paths, as a list."),
         flag("log-level", Choice(&["debug", "info", "warn", "warning", "error", "dpanic", "panic", "fatal"]), "info", Supported, "Lowest level that is logged: debug, info, warn, error, panic or fatal."),
         flag("log-format", Choice(&["json", "console"]), "json", Supported, "json or console."),
-        flag("enable-log-rotation", Bool, "false", Inert, "Rotate the log file."),
-        flag("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Inert, "How to rotate the log file."),
-        flag("metrics", Choice(&["basic", "extensive"]), "basic", Inert, "extensive adds latency histograms of each call."),
-        flag("enable-pprof", Bool, "false", Inert, "Serve runtime profiles."),
-        flag("warning-apply-duration", Duration, "100ms", Inert, "Warn when applying an entry takes longer."),
-        flag("warning-unary-request-duration", Duration, "300ms", Inert, "Warn when a request takes longer."),
-        flag("enable-distributed-tracing", Bool, "false", Inert, "Export OpenTelemetry traces."),
-        flag("distributed-tracing-address", Text, "localhost:4317", Inert, "Where traces go."),
-        flag("distributed-tracing-service-name", Text, "etcd", Inert, "Service name in traces."),
-        flag("distributed-tracing-instance-id", Text, "", Inert, "Instance id in traces."),
-        flag("distributed-tracing-sampling-rate", Integer(0, 1_000_000), "0", Inert, "Traces kept of each million."),
+        flag("enable-log-rotation", Bool, "false", NO_ROTATION, "Rotate the log file."),
+        flag("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", NO_ROTATION, "How to rotate the log file."),
+        flag("metrics", Choice(&["basic", "extensive"]), "basic", Supported, "extensive adds latency histograms of each call."),
+        flag("enable-pprof", Bool, "false", Inert("these are profiles of Go; use perf"), "Serve runtime profiles."),
+        flag("warning-apply-duration", Duration, "100ms", Inert("see the metric etcd_disk_backend_commit_duration_seconds"), "Warn when applying an entry takes longer."),
+        flag("warning-unary-request-duration", Duration, "300ms", Supported, "A longer wait counts in metastore_slow_requests_total."),
+        flag("enable-distributed-tracing", Bool, "false", NO_TRACES, "Export OpenTelemetry traces."),
+        flag("distributed-tracing-address", Text, "localhost:4317", NO_TRACES, "Where traces go."),
+        flag("distributed-tracing-service-name", Text, "etcd", NO_TRACES, "Service name in traces."),
+        flag("distributed-tracing-instance-id", Text, "", NO_TRACES, "Instance id in traces."),
+        flag("distributed-tracing-sampling-rate", Integer(0, 1_000_000), "0", NO_TRACES, "Traces kept of each million."),
     ]),
     ("Behaviour", &[
         flag("auto-compaction-mode", Choice(&["periodic", "revision"]), "periodic", Supported, "Compact by time or by number of revisions."),
         flag("auto-compaction-retention", Retention, "0", Supported, "What compaction keeps: a duration (a bare number is hours) or a number of revisions; 0 is off."),
-        flag("enable-grpc-gateway", Bool, "true", Inert, "Serve the JSON gateway under /v3/."),
-        flag("corrupt-check-time", Duration, "0s", Inert, "Compare members' hashes this often; 0 is never."),
-        flag("compact-hash-check-time", Duration, "1m", Inert, "Compare members' compaction hashes this often."),
-        flag("compaction-batch-limit", COUNT_32, "0", Inert, "Records compacted in one step; 0 is 1000."),
-        flag("compaction-sleep-interval", Duration, "0s", Inert, "Pause between two steps of compaction; 0 is 10ms."),
+        flag("enable-grpc-gateway", Bool, "true", Supported, "Serve the JSON gateway under /v3/."),
+        flag("corrupt-check-time", Duration, "0s", ALWAYS_CHECKED, "Compare members' hashes this often; 0 is never."),
+        flag("compact-hash-check-time", Duration, "1m", ALWAYS_CHECKED, "Compare members' compaction hashes this often."),
+        flag("compaction-batch-limit", COUNT_32, "0", PACED, "Records compacted in one step; 0 is 1000."),
+        flag("compaction-sleep-interval", Duration, "0s", PACED, "Pause between two steps of compaction; 0 is 10ms."),
         flag("watch-progress-notify-interval", Duration, "0s", Supported, "Interval of watch progress notifications; 0 is 10m."),
-        flag("downgrade-check-time", Duration, "5s", Inert, "Interval of the downgrade check."),
-        flag("bootstrap-defrag-threshold-megabytes", COUNT, "0", Inert, "Defragment at start if that frees as much; 0 is off."),
+        flag("downgrade-check-time", Duration, "5s", Inert("there is no downgrade"), "Interval of the downgrade check."),
+        flag("bootstrap-defrag-threshold-megabytes", COUNT, "0", BBOLT, "Defragment at start if that frees as much; 0 is off."),
         flag("unsafe-no-fsync", Bool, "false", Supported, "Unsafe: do not wait for the disk; a crash loses acknowledged writes."),
-        flag("feature-gates", FeatureGates, "", Inert, "Features to switch on or off: Name=true,Other=false."),
+        flag("feature-gates", FeatureGates, "", Inert("hashes are always compared and leases always checkpointed; the other gates tune etcd's own code"), "Features to switch on or off: Name=true,Other=false."),
         flag("config-file", Text, "", Supported, "YAML file with the whole configuration; all other flags and variables are then ignored."),
+        flag("check-config", Bool, "false", Supported, "Check the configuration and its certificates, and exit. Not in etcd."),
+        flag("generate", Choice(&["man", "bash", "zsh", "fish"]), "", Supported, "Print the man page, or the completions for bash, zsh or fish. Not in etcd."),
         flag("version", Bool, "false", Supported, "Print the version and exit."),
     ]),
     ("Ignored", &[
-        flag("cluster-active-size", Ignored, "", Inert, "Has no meaning."),
-        flag("cluster-remove-delay", Ignored, "", Inert, "Has no meaning."),
-        flag("cluster-sync-interval", Ignored, "", Inert, "Has no meaning."),
-        flag("config", Ignored, "", Inert, "Has no meaning."),
-        flag("force", Ignored, "", Inert, "Has no meaning."),
-        flag("max-result-buffer", Ignored, "", Inert, "Has no meaning."),
-        flag("max-retry-attempts", Ignored, "", Inert, "Has no meaning."),
-        flag("peer-heartbeat-interval", Ignored, "", Inert, "Has no meaning."),
-        flag("peer-election-timeout", Ignored, "", Inert, "Has no meaning."),
-        flag("retry-interval", Ignored, "", Inert, "Has no meaning."),
-        flag("snapshot", Ignored, "", Inert, "Has no meaning."),
-        flag("v", Ignored, "", Inert, "Has no meaning."),
-        flag("vv", Ignored, "", Inert, "Has no meaning."),
+        flag("cluster-active-size", Ignored, "", FORMER, "Has no meaning."),
+        flag("cluster-remove-delay", Ignored, "", FORMER, "Has no meaning."),
+        flag("cluster-sync-interval", Ignored, "", FORMER, "Has no meaning."),
+        flag("config", Ignored, "", FORMER, "Has no meaning."),
+        flag("force", Ignored, "", FORMER, "Has no meaning."),
+        flag("max-result-buffer", Ignored, "", FORMER, "Has no meaning."),
+        flag("max-retry-attempts", Ignored, "", FORMER, "Has no meaning."),
+        flag("peer-heartbeat-interval", Ignored, "", FORMER, "Has no meaning."),
+        flag("peer-election-timeout", Ignored, "", FORMER, "Has no meaning."),
+        flag("retry-interval", Ignored, "", FORMER, "Has no meaning."),
+        flag("snapshot", Ignored, "", FORMER, "Has no meaning."),
+        flag("v", Ignored, "", FORMER, "Has no meaning."),
+        flag("vv", Ignored, "", FORMER, "Has no meaning."),
     ]),
 ];

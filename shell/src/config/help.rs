@@ -1,34 +1,55 @@
 //! The texts of `--help` and `--version`.
 
-use std::fmt::Write;
+use super::flag_table::{self, Flag, SECTIONS, Support};
 
-use super::flag_table::{SECTIONS, Support};
+/// The flags on the first screen.
+const COMMON: [&str; 9] = [
+    "name",
+    "data-dir",
+    "listen-client-urls",
+    "advertise-client-urls",
+    "listen-peer-urls",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "cert-file",
+    "key-file",
+];
 
-/// The flag list.
-pub fn usage() -> String {
-    let mut text = String::from(INTRODUCTION);
-    for (section, flags) in SECTIONS {
-        write!(text, "\n{section}:\n").expect("a String takes every write");
-        for flag in *flags {
-            let default = if flag.default.is_empty() {
-                String::new()
-            } else {
-                format!(" '{}'", flag.default)
-            };
-            let note = match flag.support {
-                Support::Supported => "",
-                Support::Inert => " (accepted without effect)",
-                Support::Refused(_) => " (not supported yet: refused unless left at its default)",
-            };
-            write!(
-                text,
-                "  --{}{default}\n        {}{note}\n",
-                flag.name, flag.help
-            )
-            .expect("a String takes every write");
-        }
+/// The flags of one group or of `all`. For anything else, one screen with the common ones.
+pub fn usage(group: Option<&str>) -> String {
+    let is_wanted =
+        |name: &str| group.is_some_and(|it| it == "all" || it.eq_ignore_ascii_case(name));
+    let mut text = String::new();
+    for (section, flags) in SECTIONS.iter().filter(|(name, _)| is_wanted(name)) {
+        text += &format!("{section}:\n");
+        text.extend(
+            flags
+                .iter()
+                .map(|it| format!("  --{}\n    {}\n", it.name, description(it))),
+        );
     }
-    text
+    if !text.is_empty() {
+        return text;
+    }
+    let common: String = COMMON
+        .into_iter()
+        .filter_map(flag_table::find)
+        .map(|it| format!("  --{:<28} {}\n", it.name, it.help))
+        .collect();
+    let groups: String = SECTIONS
+        .iter()
+        .map(|(name, _)| name.to_lowercase() + ", ")
+        .collect();
+    format!("{USAGE}\n{common}\n{SOURCES}\nGroups: {groups}all.\n")
+}
+
+/// What a flag does, with its default.
+pub(super) fn description(flag: &Flag) -> String {
+    match (flag.support, flag.default) {
+        (Support::Inert(why), _) => format!("No effect: {why}."),
+        (Support::Supported, "") => flag.help.to_owned(),
+        (Support::Supported, default) => format!("{} Default: {default}", flag.help),
+    }
 }
 
 /// The four lines that etcd prints, with the version of the API that is served: scripts find them by their position and
@@ -57,12 +78,18 @@ fn architecture(name: &str) -> &str {
 /// The etcd version whose API this server has. Clients and tools decide by it which requests they send.
 pub const ETCD_VERSION: &str = "3.7.0";
 
-const INTRODUCTION: &str = "\
-Usage:
-  metastore [flags]            start a member
-  metastore --version          print the version
-  metastore -h | --help        print this list
+/// The same without its last number.
+pub const ETCD_CLUSTER_VERSION: &str = "3.7";
 
+const USAGE: &str = "\
+Usage:
+  metastore [flags]                  start a member; the flags are etcd's
+  metastore [flags] --check-config   check them, and start nothing
+  metastore --help=GROUP             list the flags of a group
+  metastore --version
+";
+
+pub(super) const SOURCES: &str = "\
 Each flag can be set by an environment variable instead: METASTORE_DATA_DIR or ETCD_DATA_DIR for --data-dir.
 METASTORE_ wins over ETCD_; a variable for a flag that is also on the command line is an error.
 With --config-file the YAML file holds alone.

@@ -1,24 +1,17 @@
-//! Checks the flags whose features are not implemented. A flag that would be dangerous to ignore is an error.
+//! Finds the flags that have no effect, and the URLs that nothing can listen on.
 
 use super::error::ConfigError;
 use super::flag_table::{Flag, Kind, Support};
 use super::url::Url;
 use super::value::{self, FlagValues, Value};
 
-/// Returns the flags that have no effect, or an error for the first one that would be dangerous to ignore.
-pub(super) fn check(settings: &FlagValues) -> Result<Vec<&'static str>, ConfigError> {
+/// Returns a warning for each flag that has no effect.
+pub(super) fn check(settings: &FlagValues) -> Result<Vec<String>, ConfigError> {
     let mut inert = Vec::new();
     for (flag, value, _) in settings.given() {
         let is_default = flag.kind != Kind::Ignored && *value == value::default_value(flag);
-        match flag.support {
-            Support::Refused(why) if !is_default => {
-                return Err(ConfigError::Unsupported {
-                    setting: settings.setting(flag.name),
-                    why: why.to_owned(),
-                });
-            }
-            Support::Inert if !is_default => inert.push(flag.name),
-            _ => {}
+        if let (Support::Inert(why), false) = (flag.support, is_default) {
+            inert.push(format!("--{} has no effect: {why}", flag.name));
         }
         check_value(settings, flag, value)?;
     }

@@ -260,14 +260,9 @@ pub(super) fn parse_log_outputs<'a>(
     let mut outputs = Vec::new();
     for name in names {
         let output = match name {
-            "default" | "stderr" => LogOutput::Stderr,
+            // systemd puts stderr into the journal.
+            "default" | "stderr" | "systemd/journal" => LogOutput::Stderr,
             "stdout" => LogOutput::Stdout,
-            "systemd/journal" => {
-                return Err(
-                    "the journal is not supported yet; use stderr, which systemd collects"
-                        .to_owned(),
-                );
-            }
             path => LogOutput::File(PathBuf::from(path)),
         };
         if !outputs.contains(&output) {

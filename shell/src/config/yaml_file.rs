@@ -61,10 +61,10 @@ impl Reading<'_> {
             "client-transport-security" => self.section(key, CLIENT_SECURITY, node),
             "peer-transport-security" => self.section(key, PEER_SECURITY, node),
             "socket-options" => self.section(key, SOCKET_OPTIONS, node),
-            "discovery-config" => self.discovery(key, node),
+            "discovery-config" => self.section(key, DISCOVERY, node),
             // etcd reads these from the command line only. Its own sample file has a value of the last one that is
             // invalid there.
-            "config-file" | "version" | "discovery-fallback" => {
+            "config-file" | "version" | "check-config" | "generate" | "discovery-fallback" => {
                 self.ignored(key);
                 Ok(())
             }
@@ -135,23 +135,12 @@ impl Reading<'_> {
                     let flag = flag_table::find(name).expect("sections name flags of the table");
                     self.set(flag, &path, node)?;
                 }
+                None if keys == DISCOVERY && ["client", "secure", "auth"].contains(&&*key) => {
+                    self.section(&path, keys, node)?
+                }
                 None => self.unknown(&key, &path, keys.iter().map(|(known, _)| *known))?,
             }
         }
-        Ok(())
-    }
-
-    /// Any of these settings asks for discovery, which is not implemented, so their values do not matter.
-    fn discovery(&mut self, key: &str, node: &Yaml) -> Result<(), ConfigError> {
-        if is_blank(node) {
-            return Ok(());
-        }
-        let flag = flag_table::find("discovery-endpoints").expect("discovery is in the table");
-        self.settings.keep(
-            flag,
-            Value::List(vec![key.to_owned()]),
-            SettingOrigin::File(key.to_owned()),
-        );
         Ok(())
     }
 
@@ -166,6 +155,7 @@ impl Reading<'_> {
                 Err("expected whole nanoseconds, such as 5000000000 for 5s".to_owned())
             }
             (Kind::Bool, Yaml::String(word)) => parse_old_bool(word).map(Value::Bool),
+            (Kind::List, Yaml::Array(items)) if items.is_empty() => return Ok(()),
             (Kind::List, Yaml::Array(items)) => texts(items).map(Value::List),
             (Kind::LogOutputs, Yaml::Array(items)) => texts(items)
                 .and_then(|names| value::parse_log_outputs(names.iter().map(String::as_str)))
@@ -221,16 +211,6 @@ fn scalar(node: &Yaml) -> Option<String> {
     }
 }
 
-fn is_blank(node: &Yaml) -> bool {
-    match node {
-        Yaml::Null => true,
-        Yaml::String(text) => text.is_empty(),
-        Yaml::Array(items) => items.iter().all(is_blank),
-        Yaml::Hash(entries) => entries.values().all(is_blank),
-        _ => false,
-    }
-}
-
 fn key_name(key: &Yaml) -> String {
     let key = scalar(key).unwrap_or_else(|| "(not a plain key)".to_owned());
     key.to_ascii_lowercase()
@@ -277,6 +257,25 @@ const CLIENT_SECURITY: &[(&str, &str)] = &[
     ("auto-tls", "auto-tls"),
     ("allowed-cn", "client-cert-allowed-cn"),
     ("allowed-hostname", "client-cert-allowed-hostname"),
+];
+
+const DISCOVERY: &[(&str, &str)] = &[
+    ("token", "discovery-token"),
+    ("endpoints", "discovery-endpoints"),
+    ("dial-timeout", "discovery-dial-timeout"),
+    ("request-timeout", "discovery-request-timeout"),
+    ("keepalive-time", "discovery-keepalive-time"),
+    ("keepalive-timeout", "discovery-keepalive-timeout"),
+    ("insecure-transport", "discovery-insecure-transport"),
+    (
+        "insecure-skip-tls-verify",
+        "discovery-insecure-skip-tls-verify",
+    ),
+    ("cert", "discovery-cert"),
+    ("key", "discovery-key"),
+    ("cacert", "discovery-cacert"),
+    ("password", "discovery-password"),
+    ("username", "discovery-user"),
 ];
 
 const PEER_SECURITY: &[(&str, &str)] = &[

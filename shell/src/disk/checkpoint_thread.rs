@@ -9,7 +9,7 @@ use metastore_core::storage::snapshot::Encoder;
 
 use super::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints, Pace};
 use super::files::RealFiles;
-use crate::background;
+use crate::{background, metrics};
 
 /// Starts the thread; it ends when its sender is gone. `on_done` gets the index of each checkpoint, and the bytes of
 /// its file or an error.
@@ -20,6 +20,7 @@ pub(crate) fn spawn(
 ) -> io::Result<JoinHandle<()>> {
     background::spawn("checkpoint", move || {
         for checkpoint in checkpoints {
+            let _timer = metrics::CHECKPOINT_SECONDS.start_timer();
             let index = checkpoint.index;
             let result = match write(&files, checkpoint) {
                 Ok(file) => {

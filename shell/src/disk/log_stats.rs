@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::metrics;
+
 /// Counters that the log thread writes, and other threads read.
 #[derive(Debug, Default)]
 pub struct LogStats {
@@ -43,6 +45,8 @@ impl LogStats {
     }
 
     pub(super) fn batch_written(&self, records: u32, bytes: usize) {
+        metrics::BATCH_RECORDS.observe(records.into());
+        metrics::LOG_BYTES.add(bytes as i64);
         self.batches.fetch_add(1, Ordering::Relaxed);
         self.records
             .fetch_add(u64::from(records), Ordering::Relaxed);
@@ -50,6 +54,7 @@ impl LogStats {
     }
 
     pub(super) fn synced(&self, took: Duration) {
+        metrics::SYNC_SECONDS.observe(took.as_secs_f64());
         self.sync.observe(took);
     }
 }

@@ -3,6 +3,7 @@
 use http::HeaderMap;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::member::admission::{Admission, AdmissionError, Operation};
+use metastore_core::state::quota::QuotaError;
 use metastore_proto::etcdserverpb::TxnRequest;
 use tonic::Status;
 
@@ -71,7 +72,12 @@ impl Context {
     ) -> Result<(Admission, QuotaReservation<'_>), Status> {
         let limits = &self.limits.admission;
         let mut admitted = self.quota.admit(operation, &self.published(), limits);
-        if let Err(AdmissionError::Denied(_)) = admitted {
+        if let Err(
+            AdmissionError::Denied(_)
+            | AdmissionError::NotCapable
+            | AdmissionError::NoSpace(QuotaError::Alarm),
+        ) = admitted
+        {
             self.catch_up().await?;
             admitted = self.quota.admit(operation, &self.published(), limits);
         }
@@ -79,7 +85,8 @@ impl Context {
             AdmissionError::Invalid(error) => status::from_kv(&error),
             AdmissionError::Denied(error) => status::from_auth(error),
             AdmissionError::TooLarge => status::request_too_large(),
-            AdmissionError::NoSpace(_) => status::space_exceeded(),
+            AdmissionError::NoSpace(_) => self.no_space(),
+            AdmissionError::NotCapable => Status::failed_precondition("etcdserver: not capable"),
         })
     }
 

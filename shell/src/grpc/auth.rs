@@ -85,7 +85,6 @@ impl AuthService {
                 .await
                 .map_err(|Overloaded| too_many_logins())?
             {
-                tracing::warn!(user, "invalid authentication was requested");
                 return Err(status::from_auth(AuthError::AuthFailed));
             }
             // That may have taken a while.

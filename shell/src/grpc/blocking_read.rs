@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{Context, deadline, status};
+use crate::metrics::Wait;
 use crate::overload::{Call, READ_CLASSES, parallel_reads};
 
 /// The work that a connection thread does itself, in a fraction of a millisecond.
@@ -47,6 +48,7 @@ pub(super) async fn run_from<T: Send + 'static>(
     read: impl Fn(&Published, &mut Work) -> Result<T, ApplyError> + Send + Sync + 'static,
 ) -> Result<T, Status> {
     let (call, read) = (Call::current(), Arc::new(read));
+    let _wait = Wait::begin("long_read");
     let cancelled = SetOnDrop::default();
     let tries = async {
         for class in first_class..=LAST_CLASS {

@@ -8,8 +8,7 @@ use metastore_core::api::command::Command;
 use metastore_core::api::response::{CommandResponse, MemberInfo};
 use metastore_core::member::admission::{AdmissionLimits, Operation};
 use metastore_core::state::published::Published;
-use metastore_core::state::quota::QuotaError;
-use metastore_proto::etcdserverpb::{AlarmMember, AlarmType, ResponseHeader};
+use metastore_proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 
 use super::key_cleanup::KeyCleanup;
@@ -124,23 +123,8 @@ impl Context {
         proposed.map_err(|error| status::from_write_error(&error))
     }
 
-    /// The NOSPACE alarm, while the store is full. It names the member that ran out of space.
-    pub(crate) fn alarm(&self) -> Option<AlarmMember> {
-        let full = self
-            .quota
-            .exceeded(&self.published(), self.limits.admission.quota_bytes)?;
-        let member_id = match full {
-            QuotaError::Quota => self.ids.member_id,
-            QuotaError::Memory(least) => least.member,
-        };
-        Some(AlarmMember {
-            member_id,
-            alarm: AlarmType::Nospace.into(),
-        })
-    }
-
     /// Whether this member has applied the entry with its own name, and so everything before its first start.
-    pub(super) fn has_joined(&self) -> bool {
+    pub(crate) fn has_joined(&self) -> bool {
         let is_named = |it: &MemberInfo| it.id == self.ids.member_id && !it.name.is_empty();
         self.published().committed_members.iter().any(is_named)
     }

@@ -26,7 +26,7 @@ pub(super) fn requested_timeout(path: &str, headers: &HeaderMap) -> Option<Durat
 }
 
 /// The `grpc-timeout` of any call.
-pub(super) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
+pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     parse(text)
 }
@@ -50,7 +50,7 @@ fn parse(text: &str) -> Option<Duration> {
 }
 
 /// Runs a call until its timeout.
-pub(super) async fn with_timeout<T>(
+pub(crate) async fn with_timeout<T>(
     timeout: Option<Duration>,
     call: impl Future<Output = T>,
 ) -> Result<T, Status> {

@@ -206,7 +206,7 @@ impl Kv for KvService {
 }
 
 /// The memory of a decoded transaction beyond its bytes. An operation of a few bytes takes more than a hundred.
-fn decoded_bytes(request: &TxnRequest) -> usize {
+pub(super) fn decoded_bytes(request: &TxnRequest) -> usize {
     let operations = request.success.iter().chain(&request.failure);
     let operations = operations.map(|operation| match &operation.request {
         Some(request_op::Request::RequestTxn(nested)) => {

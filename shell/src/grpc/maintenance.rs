@@ -1,12 +1,14 @@
-//! The Maintenance service: status, alarms, hashes and leader transfers. The rest is not implemented yet.
+//! The Maintenance service: status, alarms, hashes and leader transfers. Snapshots are not implemented yet.
 
 use std::pin::Pin;
 
 use futures_util::Stream;
+use metastore_core::api::alarm::Alarm;
 use metastore_core::auth::Access;
 use metastore_core::state::published::Published;
 use metastore_core::state::quota;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
+use metastore_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use metastore_proto::etcdserverpb::maintenance_server::Maintenance;
 use metastore_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
@@ -31,7 +33,7 @@ impl MaintenanceService {
 }
 
 /// The bytes in use, in whole pages. There is one at least, because clients divide by the result.
-fn allocated(bytes_in_use: u64) -> i64 {
+pub(crate) fn allocated(bytes_in_use: u64) -> i64 {
     let pages = bytes_in_use.div_ceil(PAGE_BYTES).max(1);
     i64::try_from(pages.saturating_mul(PAGE_BYTES)).unwrap_or(i64::MAX)
 }
@@ -47,10 +49,19 @@ fn alarm_text(alarm: &AlarmMember) -> String {
     format!("memberID:{} alarm:{kind}", alarm.member_id)
 }
 
-fn not_implemented<T>(what: &str) -> Result<Response<T>, Status> {
-    Err(Status::unimplemented(format!(
-        "{what} is not implemented yet"
-    )))
+impl Context {
+    /// The size at which the store is full, in bytes.
+    pub(crate) fn quota_in_force(&self) -> i64 {
+        self.limits.admission.quota_bytes.map_or(NO_QUOTA, |quota| {
+            i64::try_from(quota.min(quota::size_max(&self.published()))).unwrap_or(i64::MAX)
+        })
+    }
+}
+
+/// Whether a text is `X.Y` or `X.Y.Z`.
+fn is_version(text: &str) -> bool {
+    let numbers: Result<Vec<u64>, _> = text.split('.').map(str::parse).collect();
+    numbers.is_ok_and(|it| matches!(it.len(), 2 | 3))
 }
 
 #[tonic::async_trait]
@@ -59,7 +70,7 @@ impl Maintenance for MaintenanceService {
         let published = self.context.published();
         let leaderless = published.leader.is_none();
         let errors = leaderless.then(|| "etcdserver: no leader".to_owned());
-        let alarm = self.context.alarm().map(|it| alarm_text(&it));
+        let alarm = self.context.alarms().into_iter().map(|it| alarm_text(&it));
         let in_use = i64::try_from(published.bytes_in_use).unwrap_or(i64::MAX);
         Ok(Response::new(StatusResponse {
             header: Some(self.context.header(published.view.revision())),
@@ -73,15 +84,7 @@ impl Maintenance for MaintenanceService {
             db_size_in_use: in_use,
             is_learner: self.context.is_learner(),
             storage_version: config::ETCD_VERSION.to_owned(),
-            db_size_quota: self
-                .context
-                .limits
-                .admission
-                .quota_bytes
-                .map_or(NO_QUOTA, |quota| {
-                    let quota = quota.min(quota::size_max(&published));
-                    i64::try_from(quota).unwrap_or(i64::MAX)
-                }),
+            db_size_quota: self.context.quota_in_force(),
             downgrade_info: Some(DowngradeInfo::default()),
         }))
     }
@@ -96,22 +99,40 @@ impl Maintenance for MaintenanceService {
             _ => Access::Root,
         };
         self.context.authorize(&caller(), access).await?;
-        let concerns = |alarm: &AlarmMember| {
-            let same_kind = request.alarm == alarm.alarm;
-            match AlarmAction::try_from(request.action) {
-                Ok(AlarmAction::Deactivate) => same_kind && request.member_id == alarm.member_id,
-                _ => same_kind || request.alarm == AlarmType::None as i32,
-            }
+        let named = AlarmMember {
+            member_id: request.member_id,
+            alarm: request.alarm,
         };
-        if request.action == AlarmAction::Activate as i32 {
-            return not_implemented("raising alarms");
-        }
-        // An alarm ends when there is room again, and not before. A request to deactivate it returns it.
-
-        let alarms = self.context.alarm().into_iter().filter(concerns);
+        let alarm = Alarm {
+            member_id: named.member_id,
+            kind: named.alarm,
+            until_bytes: None,
+        };
+        let alarms = match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) => {
+                self.context.catch_up().await?;
+                let all = self.context.alarms().into_iter();
+                all.filter(|it| [it.alarm, AlarmType::None.into()].contains(&named.alarm))
+                    .collect()
+            }
+            Ok(AlarmAction::Activate) if alarm.kind() != AlarmType::None => {
+                self.context.set_alarm(alarm, true, caller()).await?;
+                vec![named]
+            }
+            Ok(AlarmAction::Deactivate) => {
+                let was_shown = self.context.alarms().contains(&named);
+                let was_active = self.context.set_alarm(alarm, false, caller()).await?;
+                self.context.quota.forget_rejections();
+                (was_shown || was_active)
+                    .then_some(named)
+                    .into_iter()
+                    .collect()
+            }
+            _ => Vec::new(),
+        };
         Ok(Response::new(AlarmResponse {
             header: Some(self.context.current_header()),
-            alarms: alarms.collect(),
+            alarms,
         }))
     }
 
@@ -119,11 +140,21 @@ impl Maintenance for MaintenanceService {
         &self,
         _: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        not_implemented("defragment")
+        tracing::info!(
+            "nothing to defragment: a compaction frees its memory and its disk by itself"
+        );
+        Ok(Response::new(DefragmentResponse { header: None }))
     }
 
     async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        not_implemented("hash")
+        let hash =
+            |published: &Published, _: &mut _| Ok((published.hash(), published.view.revision()));
+        let (hash, revision) =
+            blocking_read::run_from(&self.context, blocking_read::LAST_CLASS, hash).await?;
+        Ok(Response::new(HashResponse {
+            header: Some(self.context.header(revision)),
+            hash,
+        }))
     }
 
     async fn hash_kv(
@@ -155,7 +186,7 @@ impl Maintenance for MaintenanceService {
         &self,
         _: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        not_implemented("snapshot")
+        Err(Status::unimplemented("snapshot is not implemented yet"))
     }
 
     async fn move_leader(
@@ -171,9 +202,23 @@ impl Maintenance for MaintenanceService {
 
     async fn downgrade(
         &self,
-        _: Request<DowngradeRequest>,
+        request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        not_implemented("downgrade")
+        let request = request.into_inner();
+        match DowngradeAction::try_from(request.action) {
+            Ok(DowngradeAction::Cancel) => Ok(Response::new(DowngradeResponse {
+                header: Some(self.context.current_header()),
+                version: config::ETCD_CLUSTER_VERSION.to_owned(),
+            })),
+            // etcd accepts 3.6. Here that would promise that etcd 3.6 can open the data directory.
+            Ok(_) if is_version(&request.version) => Err(Status::invalid_argument(
+                "etcdserver: invalid downgrade target version",
+            )),
+            Ok(_) => Err(Status::invalid_argument(
+                "etcdserver: wrong downgrade target version format",
+            )),
+            Err(_) => Err(Status::unknown("etcdserver: unknown method")),
+        }
     }
 }
 

@@ -1,5 +1,10 @@
 //! Every gRPC method, and the right that it needs while auth is enabled. A method that is not here is not served.
 
+use std::sync::LazyLock;
+
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+
+use crate::metrics::RpcMetrics;
 use crate::overload::CallKind::{self, KeepAlive, LongLived, Unary, Watch};
 use Right::{AnyUser, Handler, NoBadToken, Nothing, Root};
 
@@ -8,6 +13,8 @@ use Right::{AnyUser, Handler, NoBadToken, Nothing, Root};
 pub struct Method {
     /// `/package.Service/Method`.
     pub path: &'static str,
+    /// Its path in the JSON gateway, after `/v3/`. Empty if it has none.
+    pub json_path: &'static str,
     /// What its caller needs.
     pub right: Right,
     pub(crate) kind: CallKind,
@@ -28,69 +35,121 @@ pub enum Right {
     Handler(&'static str),
 }
 
-const fn method(path: &'static str, kind: CallKind, right: Right) -> Method {
-    Method { path, right, kind }
+const fn method(
+    path: &'static str,
+    json_path: &'static str,
+    kind: CallKind,
+    right: Right,
+) -> Method {
+    Method {
+        path,
+        json_path,
+        right,
+        kind,
+    }
 }
 
 /// All methods, the most frequent ones first.
 #[rustfmt::skip]
-pub const METHODS: &[Method] = &[
-    method("/etcdserverpb.KV/Range", Unary, Handler("READ on the range")),
-    method("/etcdserverpb.KV/Put", Unary, Handler("WRITE on the key and on all keys of its lease; READ with prev_kv")),
-    method("/etcdserverpb.KV/Txn", Unary, Handler("READ for compares, and what each operation of both branches needs")),
-    method("/etcdserverpb.KV/DeleteRange", Unary, Handler("WRITE on the range; READ with prev_kv")),
-    method("/etcdserverpb.KV/RangeStream", LongLived, Handler("READ on the range")),
-    method("/etcdserverpb.KV/Compact", Unary, Root),
-    method("/etcdserverpb.Watch/Watch", Watch, Handler("READ on the range of each watcher, for as long as it runs")),
-    method("/etcdserverpb.Lease/LeaseGrant", Unary, AnyUser),
-    method("/etcdserverpb.Lease/LeaseRevoke", Unary, Handler("WRITE on all keys of the lease")),
-    method("/etcdserverpb.Lease/LeaseKeepAlive", KeepAlive, Handler("WRITE on all keys of each lease")),
-    method("/etcdserverpb.Lease/LeaseTimeToLive", Unary, Handler("any user; READ on all keys of the lease if they are asked for")),
-    method("/etcdserverpb.Lease/LeaseLeases", Unary, Handler("READ on all keys of all leases")),
-    method("/etcdserverpb.Cluster/MemberList", Unary, AnyUser),
-    method("/etcdserverpb.Cluster/MemberAdd", Unary, Root),
-    method("/etcdserverpb.Cluster/MemberRemove", Unary, Root),
-    method("/etcdserverpb.Cluster/MemberUpdate", Unary, Root),
-    method("/etcdserverpb.Cluster/MemberPromote", Unary, Root),
-    method("/etcdserverpb.Maintenance/Status", Unary, AnyUser),
-    method("/etcdserverpb.Maintenance/Alarm", Unary, Handler("any user to list; root to raise or disarm")),
-    method("/etcdserverpb.Maintenance/Defragment", Unary, Root),
-    method("/etcdserverpb.Maintenance/Hash", Unary, Root),
-    method("/etcdserverpb.Maintenance/HashKV", Unary, Root),
-    method("/etcdserverpb.Maintenance/MoveLeader", Unary, Root),
-    method("/etcdserverpb.Maintenance/Downgrade", Unary, Root),
-    method("/etcdserverpb.Maintenance/Snapshot", LongLived, Root),
-    method("/etcdserverpb.Auth/Authenticate", Unary, Nothing),
-    method("/etcdserverpb.Auth/AuthStatus", Unary, NoBadToken),
-    method("/etcdserverpb.Auth/UserGet", Unary, Handler("root, or that user")),
-    method("/etcdserverpb.Auth/RoleGet", Unary, Handler("root, or a user with that role")),
-    method("/etcdserverpb.Auth/AuthEnable", Unary, Root),
-    method("/etcdserverpb.Auth/AuthDisable", Unary, Root),
-    method("/etcdserverpb.Auth/UserAdd", Unary, Root),
-    method("/etcdserverpb.Auth/UserList", Unary, Root),
-    method("/etcdserverpb.Auth/UserDelete", Unary, Root),
-    method("/etcdserverpb.Auth/UserChangePassword", Unary, Root),
-    method("/etcdserverpb.Auth/UserGrantRole", Unary, Root),
-    method("/etcdserverpb.Auth/UserRevokeRole", Unary, Root),
-    method("/etcdserverpb.Auth/RoleAdd", Unary, Root),
-    method("/etcdserverpb.Auth/RoleList", Unary, Root),
-    method("/etcdserverpb.Auth/RoleDelete", Unary, Root),
-    method("/etcdserverpb.Auth/RoleGrantPermission", Unary, Root),
-    method("/etcdserverpb.Auth/RoleRevokePermission", Unary, Root),
-    method("/v3lockpb.Lock/Lock", LongLived, Handler("READ below the name; WRITE on the key and on all keys of the lease")),
-    method("/v3lockpb.Lock/Unlock", Unary, Handler("WRITE on the key")),
-    method("/v3electionpb.Election/Campaign", LongLived, Handler("the same as Lock")),
-    method("/v3electionpb.Election/Proclaim", Unary, Handler("READ and WRITE on the key; WRITE on all keys of the lease")),
-    method("/v3electionpb.Election/Resign", Unary, Handler("READ and WRITE on the key")),
-    method("/v3electionpb.Election/Leader", Unary, Handler("READ below the name")),
-    method("/v3electionpb.Election/Observe", LongLived, Handler("READ below the name")),
-    method("/grpc.health.v1.Health/Check", Unary, Nothing),
-    method("/grpc.health.v1.Health/Watch", LongLived, Nothing),
-    method("/grpc.health.v1.Health/List", Unary, Nothing),
+pub static METHODS: &[Method] = &[
+    method("/etcdserverpb.KV/Range", "kv/range", Unary, Handler("READ on the range")),
+    method("/etcdserverpb.KV/Put", "kv/put", Unary, Handler("WRITE on the key and on all keys of its lease; READ with prev_kv")),
+    method("/etcdserverpb.KV/Txn", "kv/txn", Unary, Handler("READ for compares, and what each operation of both branches needs")),
+    method("/etcdserverpb.KV/DeleteRange", "kv/deleterange", Unary, Handler("WRITE on the range; READ with prev_kv")),
+    method("/etcdserverpb.KV/RangeStream", "", LongLived, Handler("READ on the range")),
+    method("/etcdserverpb.KV/Compact", "kv/compaction", Unary, Root),
+    method("/etcdserverpb.Watch/Watch", "watch", Watch, Handler("READ on the range of each watcher, for as long as it runs")),
+    method("/etcdserverpb.Lease/LeaseGrant", "lease/grant", Unary, AnyUser),
+    method("/etcdserverpb.Lease/LeaseRevoke", "lease/revoke", Unary, Handler("WRITE on all keys of the lease")),
+    method("/etcdserverpb.Lease/LeaseKeepAlive", "lease/keepalive", KeepAlive, Handler("WRITE on all keys of each lease")),
+    method("/etcdserverpb.Lease/LeaseTimeToLive", "lease/timetolive", Unary, Handler("any user; READ on all keys of the lease if they are asked for")),
+    method("/etcdserverpb.Lease/LeaseLeases", "lease/leases", Unary, Handler("READ on all keys of all leases")),
+    method("/etcdserverpb.Cluster/MemberList", "cluster/member/list", Unary, AnyUser),
+    method("/etcdserverpb.Cluster/MemberAdd", "cluster/member/add", Unary, Root),
+    method("/etcdserverpb.Cluster/MemberRemove", "cluster/member/remove", Unary, Root),
+    method("/etcdserverpb.Cluster/MemberUpdate", "cluster/member/update", Unary, Root),
+    method("/etcdserverpb.Cluster/MemberPromote", "cluster/member/promote", Unary, Root),
+    method("/etcdserverpb.Maintenance/Status", "maintenance/status", Unary, AnyUser),
+    method("/etcdserverpb.Maintenance/Alarm", "maintenance/alarm", Unary, Handler("any user to list; root to raise or disarm")),
+    method("/etcdserverpb.Maintenance/Defragment", "maintenance/defragment", Unary, Root),
+    method("/etcdserverpb.Maintenance/Hash", "maintenance/hash", Unary, Root),
+    method("/etcdserverpb.Maintenance/HashKV", "maintenance/hashkv", Unary, Root),
+    method("/etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer-leadership", Unary, Root),
+    method("/etcdserverpb.Maintenance/Downgrade", "maintenance/downgrade", Unary, Root),
+    method("/etcdserverpb.Maintenance/Snapshot", "maintenance/snapshot", LongLived, Root),
+    method("/etcdserverpb.Auth/Authenticate", "auth/authenticate", Unary, Nothing),
+    method("/etcdserverpb.Auth/AuthStatus", "auth/status", Unary, NoBadToken),
+    method("/etcdserverpb.Auth/UserGet", "auth/user/get", Unary, Handler("root, or that user")),
+    method("/etcdserverpb.Auth/RoleGet", "auth/role/get", Unary, Handler("root, or a user with that role")),
+    method("/etcdserverpb.Auth/AuthEnable", "auth/enable", Unary, Root),
+    method("/etcdserverpb.Auth/AuthDisable", "auth/disable", Unary, Root),
+    method("/etcdserverpb.Auth/UserAdd", "auth/user/add", Unary, Root),
+    method("/etcdserverpb.Auth/UserList", "auth/user/list", Unary, Root),
+    method("/etcdserverpb.Auth/UserDelete", "auth/user/delete", Unary, Root),
+    method("/etcdserverpb.Auth/UserChangePassword", "auth/user/changepw", Unary, Root),
+    method("/etcdserverpb.Auth/UserGrantRole", "auth/user/grant", Unary, Root),
+    method("/etcdserverpb.Auth/UserRevokeRole", "auth/user/revoke", Unary, Root),
+    method("/etcdserverpb.Auth/RoleAdd", "auth/role/add", Unary, Root),
+    method("/etcdserverpb.Auth/RoleList", "auth/role/list", Unary, Root),
+    method("/etcdserverpb.Auth/RoleDelete", "auth/role/delete", Unary, Root),
+    method("/etcdserverpb.Auth/RoleGrantPermission", "auth/role/grant", Unary, Root),
+    method("/etcdserverpb.Auth/RoleRevokePermission", "auth/role/revoke", Unary, Root),
+    method("/v3lockpb.Lock/Lock", "lock/lock", LongLived, Handler("READ below the name; WRITE on the key and on all keys of the lease")),
+    method("/v3lockpb.Lock/Unlock", "lock/unlock", Unary, Handler("WRITE on the key")),
+    method("/v3electionpb.Election/Campaign", "election/campaign", LongLived, Handler("the same as Lock")),
+    method("/v3electionpb.Election/Proclaim", "election/proclaim", Unary, Handler("READ and WRITE on the key; WRITE on all keys of the lease")),
+    method("/v3electionpb.Election/Resign", "election/resign", Unary, Handler("READ and WRITE on the key")),
+    method("/v3electionpb.Election/Leader", "election/leader", Unary, Handler("READ below the name")),
+    method("/v3electionpb.Election/Observe", "election/observe", LongLived, Handler("READ below the name")),
+    method("/metastorepb.Batch/BatchPut", "batch/put", Unary, Handler("what each put needs")),
+    method("/metastorepb.Batch/BatchDelete", "batch/delete", Unary, Handler("what each delete needs")),
+    method("/grpc.health.v1.Health/Check", "", Unary, Nothing),
+    method("/grpc.health.v1.Health/Watch", "", LongLived, Nothing),
+    method("/grpc.health.v1.Health/List", "", Unary, Nothing),
 ];
 
 pub(crate) fn find(path: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.path == path)
+}
+
+/// The method of a path of the JSON gateway, after `/v3/`.
+pub(crate) fn find_json(path: &str) -> Option<&'static Method> {
+    let path = match path {
+        "" => return None,
+        "kv/lease/revoke" | "kv/lease/timetolive" | "kv/lease/leases" => &path["kv/".len()..],
+        _ => path,
+    };
+    METHODS.iter().find(|method| method.json_path == path)
+}
+
+/// What is derived from a method once.
+pub(crate) struct Details {
+    pub(crate) descriptor: MethodDescriptor,
+    pub(crate) metrics: RpcMetrics,
+}
+
+impl Method {
+    pub(crate) fn details(&'static self) -> &'static Details {
+        static ALL: LazyLock<Vec<Details>> = LazyLock::new(|| {
+            let pool = DescriptorPool::decode(metastore_proto::FILE_DESCRIPTOR_SET)
+                .expect("the build has made them");
+            let details = METHODS.iter().map(|method| {
+                let (service, name) = split(method.path);
+                let found = pool
+                    .get_service_by_name(service)
+                    .and_then(|it| it.methods().find(|it| it.name() == name));
+                let descriptor = found.expect("the table has only methods of the API");
+                Details {
+                    metrics: RpcMetrics::new(&descriptor),
+                    descriptor,
+                }
+            });
+            details.collect()
+        });
+        &ALL[METHODS
+            .element_offset(self)
+            .expect("all methods are in the table")]
+    }
 }
 
 /// The error for a path that is no method, in the words of grpc-go.

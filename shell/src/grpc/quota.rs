@@ -3,11 +3,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use arc_swap::ArcSwapOption;
 use metastore_core::member::admission::{
     Admission, AdmissionError, AdmissionLimits, Operation, admit,
 };
 use metastore_core::state::published::Published;
 use metastore_core::state::quota::{self, QuotaError};
+use metastore_proto::etcdserverpb::AlarmType;
 use tokio::time::Instant;
 
 use crate::logging::rate_limit::LogRateLimit;
@@ -20,6 +22,8 @@ pub(crate) struct QuotaUsage {
     /// Whether a request was rejected, and there was no room since then.
     rejected: AtomicBool,
     log_limit: Mutex<LogRateLimit>,
+    /// What filled the store, while it is full.
+    pub(super) report: ArcSwapOption<String>,
 }
 
 /// The room of one request, until it ends.
@@ -37,7 +41,9 @@ impl QuotaUsage {
         limits: &AdmissionLimits,
     ) -> Result<(Admission, QuotaReservation<'_>), AdmissionError> {
         let bytes = match operation {
-            Operation::Command(command) => quota::charge(command.request()),
+            Operation::Command(command) | Operation::Batch(command) => {
+                quota::charge(command.request())
+            }
             _ => 0,
         };
         let reserved = match bytes {
@@ -48,7 +54,9 @@ impl QuotaUsage {
         let reservation = QuotaReservation { usage: self, bytes };
         let admitted = admit(operation, published, limits, reserved);
         if let Err(AdmissionError::NoSpace(full)) = admitted {
-            if !self.rejected.swap(true, Ordering::Relaxed) && self.may_log("full") {
+            // A rejection under an alarm must not raise the next one when that has ended.
+            let is_alarmed = published.alarms().any(|it| it.kind() == AlarmType::Nospace);
+            if !is_alarmed && !self.rejected.swap(true, Ordering::Relaxed) && self.may_log("full") {
                 log_full(full, published, limits.quota_bytes);
             }
         } else if bytes > 0 {
@@ -73,6 +81,11 @@ impl QuotaUsage {
         full
     }
 
+    /// A replicated alarm stands for them from now on, or an operator has disarmed it.
+    pub(super) fn forget_rejections(&self) {
+        self.rejected.store(false, Ordering::Relaxed);
+    }
+
     /// A request that never fits may be rejected again and again while others are accepted.
     fn may_log(&self, what: &str) -> bool {
         let mut limit = self
@@ -95,6 +108,7 @@ impl Drop for QuotaReservation<'_> {
 
 fn log_full(full: QuotaError, published: &Published, quota_bytes: Option<u64>) {
     match full {
+        QuotaError::Alarm => {}
         QuotaError::Quota => tracing::warn!(
             in_use = published.bytes_in_use,
             quota = quota_bytes,

@@ -5,6 +5,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
 use hyper::body::{Body, Bytes, Frame, Incoming};
 use tokio::time::{Sleep, sleep_until};
 use tonic::Status;
@@ -13,13 +15,31 @@ use super::status;
 use crate::overload::Call;
 
 /// A message begins with a flag for compression, and its length in four bytes.
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// Deflate expands by at most this factor. The size that gzip itself states cannot be trusted.
 const EXPANSION_MAX: usize = 1032;
 
+/// Where the bytes of gRPC messages come from.
+pub(crate) enum Messages {
+    Grpc(Incoming),
+    /// From the JSON gateway.
+    Transcoded(BoxStream<'static, Result<Bytes, Status>>),
+}
+
+impl Messages {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        match self {
+            Self::Grpc(body) => Pin::new(body)
+                .poll_frame(cx)
+                .map_err(|error| Status::from_error(error.into())),
+            Self::Transcoded(messages) => messages.poll_next_unpin(cx).map_ok(Frame::data),
+        }
+    }
+}
+
 pub(crate) struct RequestBody {
-    body: Incoming,
+    body: Messages,
     call: Arc<Call>,
     parser: MessageParser,
     /// The gRPC library rejects longer messages.
@@ -33,7 +53,7 @@ pub(crate) struct RequestBody {
 }
 
 impl RequestBody {
-    pub(super) fn new(body: Incoming, call: Arc<Call>, message_max: usize) -> Self {
+    pub(super) fn new(body: Messages, call: Arc<Call>, message_max: usize) -> Self {
         Self {
             body,
             call,
@@ -64,6 +84,9 @@ impl RequestBody {
                 .reserve_request(length.saturating_mul(factor).min(self.message_max))?;
             let Some(end) = end else { break };
             parsed += end;
+            if let Some(rpc) = self.call.rpc.get() {
+                rpc.received(length);
+            }
             if !self.call.kind.has_request_stream() {
                 data.truncate(parsed);
                 self.last_piece = Some(data);
@@ -75,12 +98,11 @@ impl RequestBody {
 
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         while !self.is_ended {
-            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
+            let Some(frame) = ready!(self.body.poll_frame(cx)) else {
                 self.is_ended = true;
                 break;
             };
-            let frame = frame.map_err(|error| Status::from_error(error.into()))?;
-            if let (Ok(data), None) = (frame.into_data(), &self.last_piece)
+            if let (Ok(data), None) = (frame?.into_data(), &self.last_piece)
                 && let Some(data) = self.count(data)?
             {
                 return Poll::Ready(Ok(Some(data)));

@@ -14,7 +14,9 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::PREFIX_BYTES;
 use super::status_encoding::encode_status;
+use crate::metrics::Rpc;
 use crate::overload::{Call, CallKind, Unsent};
 
 /// A stream whose connection has used up its share looks again after a pause, which doubles up to the second value.
@@ -26,12 +28,13 @@ const DROPPED_HERE_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct ResponseBody {
     body: Body,
-    /// `None` for a rejected call. Its response has no data.
+    /// `None` for a rejected call.
     call: Option<Arc<Call>>,
     /// Replaces the one message of the body.
     lazy: Option<LazyMessage>,
     /// Whether the body produces messages that nothing is reserved for.
     is_stream: bool,
+    is_grpc: bool,
     has_waited: bool,
     pause: Option<(Duration, Pin<Box<Sleep>>)>,
 }
@@ -39,7 +42,7 @@ pub(crate) struct ResponseBody {
 /// Bytes of a response. The HTTP layer reads them when flow control and the socket let it write them.
 pub(crate) struct Chunk {
     content: Content,
-    unsent: Unsent,
+    unsent: Option<Unsent>,
 }
 
 enum Content {
@@ -48,19 +51,33 @@ enum Content {
 }
 
 impl ResponseBody {
-    pub(crate) fn wrap(mut response: Response<Body>, call: Option<Arc<Call>>) -> Response<Self> {
+    pub(crate) fn wrap(
+        mut response: Response<Body>,
+        call: Option<Arc<Call>>,
+        is_grpc: bool,
+    ) -> Response<Self> {
         encode_status(response.headers_mut());
         let lazy = response.extensions_mut().remove();
         let is_stream =
             lazy.is_none() && call.as_ref().is_some_and(|it| it.kind != CallKind::Unary);
-        response.map(|body| Self {
+        let response = response.map(|body| Self {
+            is_grpc,
             body,
             call,
             lazy,
             is_stream,
             has_waited: false,
             pause: None,
-        })
+        });
+        if let Some(rpc) = response.body().rpc() {
+            rpc.finish_by(response.headers());
+        }
+        response
+    }
+
+    /// The gateway counts its own responses.
+    fn rpc(&self) -> Option<&Rpc> {
+        self.call.as_ref().filter(|_| self.is_grpc)?.rpc.get()
     }
 
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
@@ -92,14 +109,28 @@ impl ResponseBody {
     }
 
     fn chunk(&mut self, data: Bytes) -> Chunk {
-        let call = self.call.clone().expect("only admitted calls get data");
         let (bytes, content) = match self.lazy.take() {
             Some(message) => (message.memory_bytes(), Content::Lazy(Box::new(message))),
             None => (data.len(), Content::Encoded(data)),
         };
-        let unsent = Unsent::new(call, bytes);
+        match (self.rpc(), &content) {
+            (Some(rpc), Content::Lazy(message)) => rpc.sent(message.remaining() - PREFIX_BYTES),
+            (Some(rpc), Content::Encoded(data)) => {
+                messages(data).for_each(|it| rpc.sent(it.len() - PREFIX_BYTES))
+            }
+            (None, _) => {}
+        }
+        let unsent = self.call.clone().map(|call| Unsent::new(call, bytes));
         Chunk { content, unsent }
     }
+}
+
+/// The messages in a chunk of the gRPC library, which has whole ones only. Each begins with its prefix.
+pub(crate) fn messages(mut data: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let [_, length @ ..] = *data.first_chunk::<PREFIX_BYTES>()?;
+        data.split_off(..PREFIX_BYTES + u32::from_be_bytes(length) as usize)
+    })
 }
 
 impl HttpBody for ResponseBody {
@@ -114,6 +145,9 @@ impl HttpBody for ResponseBody {
         this.poll_body(cx).map_ok(|mut frame| {
             if let Some(trailers) = frame.trailers_mut() {
                 encode_status(trailers);
+                if let Some(rpc) = this.rpc() {
+                    rpc.finish_by(trailers);
+                }
             }
             frame.map_data(|data| this.chunk(data))
         })
@@ -144,7 +178,7 @@ impl Buf for Chunk {
     }
 
     fn advance(&mut self, count: usize) {
-        self.unsent.advanced();
+        self.unsent.iter_mut().for_each(Unsent::advanced);
         match &mut self.content {
             Content::Encoded(bytes) => bytes.advance(count),
             Content::Lazy(message) => message.advance(count),

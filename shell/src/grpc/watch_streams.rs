@@ -20,6 +20,7 @@ use tokio::sync::watch;
 
 use crate::member::handle::MemberHandle;
 use crate::member::view_feed::ViewFeed;
+use crate::metrics;
 
 thread_local! {
     static WATCHES: RefCell<Option<ThreadWatches>> = const { RefCell::new(None) };
@@ -77,6 +78,34 @@ pub(crate) async fn run(feed: ViewFeed) {
             None => feed.woken().await,
         }
         with_watches(ThreadWatches::poll);
+    }
+}
+
+/// Adds the streams and watchers of this thread to the metrics, once a second.
+pub(crate) async fn report(thread: usize) {
+    let gauges = [
+        &metrics::WATCH_STREAMS,
+        &metrics::WATCHERS,
+        &metrics::SLOW_WATCHERS,
+    ];
+    let mut reported = [0; 3];
+    loop {
+        let found = with_watches(|watches| {
+            let hub = watches.streams.active_hub()?;
+            Some((
+                [hub.streams(), hub.watchers(), hub.lags().count()],
+                hub.lags().max(),
+            ))
+        });
+        let (counts, lag) = found.unwrap_or_default();
+        for ((gauge, count), before) in gauges.iter().zip(counts).zip(reported) {
+            gauge.add(count as i64 - before as i64);
+        }
+        reported = counts;
+        metrics::WATCHER_LAG
+            .with_label_values(&[thread.to_string()])
+            .set(lag.unwrap_or(0));
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 

@@ -50,7 +50,7 @@ fn lines(level: LogLevel, format: LogFormat, log: impl FnOnce()) -> Vec<String> 
         Sink::Writer(Mutex::new(Box::new(Closed))),
         Sink::Writer(Mutex::new(Box::new(captured.clone()))),
     ];
-    tracing::subscriber::with_default(subscriber(&config(level, format), sinks), log);
+    tracing::subscriber::with_default(subscriber(&config(level, format), sinks).0, log);
     let bytes = captured.0.lock().unwrap().clone();
     String::from_utf8(bytes)
         .unwrap()
@@ -215,7 +215,7 @@ fn files_are_appended_to_and_a_missing_folder_is_an_error() {
     let path = folder.path().join("member.log");
     for _ in 0..2 {
         let sink = Sink::open(&LogOutput::File(path.clone())).ok().unwrap();
-        let subscriber = subscriber(&config(LogLevel::Info, LogFormat::Json), vec![sink]);
+        let subscriber = subscriber(&config(LogLevel::Info, LogFormat::Json), vec![sink]).0;
         tracing::subscriber::with_default(subscriber, || tracing::info!("started"));
     }
     assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 2);

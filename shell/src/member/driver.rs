@@ -15,6 +15,7 @@ use metastore_core::member::{Input, Member, Output};
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::checkpoint::Checkpoint;
+use metastore_core::state::cluster::VERSION;
 use metastore_core::state::published::Published;
 
 use self::call_batch::CallBatch;
@@ -26,6 +27,7 @@ use super::queue::CallReceiver;
 use super::view_feed::ViewFeed;
 use crate::auth::Tokens;
 use crate::disk::log_thread::LogOp;
+use crate::metrics;
 
 /// The tokens of the driver's own requests; no connection thread has them.
 const PUBLISH_TOKEN: u64 = u64::MAX;
@@ -91,6 +93,8 @@ pub(crate) enum DriverExit {
     Stopped,
     /// The log cannot be written any more, so nothing more can be acknowledged.
     LogFailed(String),
+    /// The cluster has this version, which this release does not know.
+    TooOld(u32),
     /// The member was removed from the cluster.
     Removed,
     /// The member has applied this entry, and its leader has another one or none.
@@ -130,12 +134,18 @@ impl Driver {
             if batch.stop {
                 return DriverExit::Stopped;
             }
+            let (began, applied) = (Instant::now(), self.member.published().applied);
             for inputs in batch.inputs.into_inputs() {
                 for input in inputs {
                     self.member.handle(self.origin.elapsed(), input);
                     self.collect_outputs(&mut responses);
                 }
                 self.flush(&mut responses);
+            }
+            let seconds = began.elapsed().as_secs_f64();
+            metrics::MEMBER_BUSY.inc_by(seconds);
+            if self.member.published().applied > applied {
+                metrics::COMMIT_SECONDS.observe(seconds);
             }
         }
     }
@@ -206,6 +216,8 @@ impl Driver {
         };
         while let Some(output) = self.member.poll_output() {
             match output {
+                // What it made of entries of a newer version must reach neither a client nor a checkpoint.
+                _ if matches!(self.exit, Some(DriverExit::TooOld(_))) => {}
                 Output::Disk(op) => self.perform_disk(op),
                 Output::Publish(published) => self.publish_view(published),
                 Output::Response { token, result } => match token {
@@ -234,6 +246,10 @@ impl Driver {
 
     /// Makes a view the one that readers see.
     fn publish_view(&mut self, published: Arc<Published>) {
+        if published.cluster.version > VERSION {
+            self.exit = Some(DriverExit::TooOld(published.cluster.version));
+            return;
+        }
         self.log_leader_change(&published);
         self.compaction_hasher
             .record(&self.published.load(), &published);
@@ -274,6 +290,7 @@ impl Driver {
         if before.leader == published.leader {
             return;
         }
+        metrics::LEADER_CHANGES.inc_by(published.leader.is_some().into());
         let (id, term) = (self.member.id(), published.term);
         if published.leader == Some(id) {
             tracing::info!("{id:x} became leader at term {term}");

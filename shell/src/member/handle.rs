@@ -15,6 +15,7 @@ use metastore_core::state::published::Published;
 
 use super::pending_calls::{MemberResponse, PendingCall, Token};
 use super::queue::{CallQueue, QueueError};
+use crate::metrics::{self, PendingProposal, Wait};
 
 /// A call to the member thread.
 pub(crate) enum MemberCall {
@@ -87,7 +88,12 @@ impl MemberHandle {
     }
 
     async fn apply(&self, proposal: ClientRequest) -> Result<CommandResponse, RequestError> {
-        match self.call(proposal)?.await? {
+        use RequestError::{Auth, Corrupt, Kv, Lease};
+        let mut pending = PendingProposal::begin();
+        let result = self.call(proposal)?.await;
+        pending.is_applied = matches!(result, Ok(_) | Err(Kv(_) | Lease(_) | Auth(_) | Corrupt));
+        drop(pending);
+        match result? {
             ClientResponse::Applied(response) => Ok(response),
             other => unreachable!("not the response to a proposal: {other:?}"),
         }
@@ -95,7 +101,11 @@ impl MemberHandle {
 
     /// Returns when the published view holds every write that any member acknowledged before this call.
     pub(crate) async fn read_index(&self) -> Result<(), RequestError> {
-        self.call(ClientRequest::ReadIndex)?.await.map(drop)
+        let _wait = Wait::begin("read_index");
+        let result = self.call(ClientRequest::ReadIndex)?.await;
+        result
+            .map(drop)
+            .inspect_err(|_| metrics::READ_INDEXES_FAILED.inc())
     }
 
     /// Sends a request to the lessor.
@@ -103,6 +113,7 @@ impl MemberHandle {
         &self,
         request: LeaseRequestKind,
     ) -> Result<LeaseResponse, RequestError> {
+        let _wait = Wait::begin("lessor");
         match self.call(ClientRequest::Lease(request))?.await? {
             ClientResponse::Lease(response) => Ok(response),
             other => unreachable!("not the response to a lease request: {other:?}"),

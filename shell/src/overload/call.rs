@@ -2,7 +2,7 @@
 //! bytes of the response, and by a request that the member has not answered. So cancelling a call frees nothing early.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::budget::{Overloaded, Share};
 use super::connection::{ConnectionLoad, WRITE_WINDOW_BYTES};
+use crate::metrics::{Rpc, Wait};
 
 /// So many bytes of a request, and of a response, are part of the fixed cost of a call. The number of calls limits them.
 pub(crate) const FREE_BYTES: usize = 4 << 10;
@@ -54,6 +55,8 @@ impl CallKind {
 pub(crate) struct Call {
     pub(crate) kind: CallKind,
     pub(crate) connection: Arc<ConnectionLoad>,
+    /// Counts a call of a method, by gRPC or by the gateway.
+    pub(crate) rpc: OnceLock<Rpc>,
     arrived: Instant,
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
@@ -85,6 +88,7 @@ impl Call {
         let call = Self {
             kind,
             connection: Arc::clone(connection),
+            rpc: OnceLock::new(),
             arrived: Instant::now(),
             timeout,
             metadata_bytes,
@@ -211,6 +215,7 @@ impl Call {
 
     /// Waits for that room, after [`Call::try_write_turn`] has found none.
     pub(crate) async fn wait_for_write_turn(&self, cost: usize) {
+        let _wait = Wait::begin("write_turn");
         let window = Arc::clone(&self.connection.write_window);
         let turn = window.acquire_many_owned(window_part(cost)).await;
         self.held().write_turn = Some(turn.expect("it is never closed"));

@@ -33,6 +33,7 @@ use crate::config::Url;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::handle::MemberCall;
 use crate::member::queue::CallQueue;
+use crate::metrics;
 use crate::transport::socket::Stream;
 
 /// The connections to one member. Dropping it closes them.
@@ -164,17 +165,31 @@ impl PeerConnections {
             true => &self.bulk,
             false => &self.urgent,
         };
-        queue.borrow_mut().push(message)
+        queue
+            .borrow_mut()
+            .push(message)
+            .inspect(|_| self.shared.count_failures(1))
     }
 }
 
 impl Drop for PeerConnections {
     fn drop(&mut self) {
         self.shared.connectivity.disconnected(self.shared.id);
+        // An error means that there is no such series.
+        let id = metrics::id(self.shared.id);
+        let _ = metrics::PEER_SENT.remove_label_values(&id);
+        let _ = metrics::PEER_FAILURES.remove_label_values(&id);
+        let _ = metrics::PEER_ROUND_TRIP.remove_label_values(&id);
     }
 }
 
 impl SharedPeer {
+    fn count_failures(&self, messages: usize) {
+        metrics::PEER_FAILURES
+            .with_label_values(&metrics::id(self.id))
+            .inc_by(messages as u64);
+    }
+
     fn count_loss(&self) {
         self.losses.set(self.losses.get() + 1);
     }
@@ -256,6 +271,7 @@ impl PeerConnection {
             let expired = Instant::now() - message_timeout;
             let expired = self.queue.borrow_mut().take_expired(expired);
             if !expired.is_empty() {
+                self.peer.count_failures(expired.len());
                 let expired = expired
                     .into_iter()
                     .map(|it| (it, "there is no connection".to_owned()));
@@ -372,8 +388,8 @@ impl PeerConnection {
         loop {
             tokio::select! {
                 ack = next_ack(&mut stream.acks, &mut frames) => match ack {
-                    Ok(count) => {
-                        self.queue.borrow_mut().acknowledge(count);
+                    Ok(receipt) => {
+                        self.acknowledge(receipt);
                         losses = self.peer.losses.get();
                     }
                     Err(reason) => return ConnectionEnd::Lost(reason),
@@ -391,6 +407,26 @@ impl PeerConnection {
                     return ConnectionEnd::Replaced(accepted);
                 }
             }
+        }
+    }
+
+    fn acknowledge(&self, receipt: Receipt) {
+        let (mut queue, id) = (self.queue.borrow_mut(), metrics::id(self.peer.id));
+        let (sent_at, before) = queue.in_flight();
+        queue.acknowledge(receipt.messages);
+        metrics::PEER_SENT
+            .with_label_values(&id)
+            .inc_by((before - queue.in_flight().1) as u64);
+        // Entries take time of their own on the wire.
+        if let Some(sent_at) = sent_at
+            && !self.bulk
+        {
+            let round_trip = sent_at
+                .elapsed()
+                .saturating_sub(Duration::from_micros(receipt.delay_micros));
+            metrics::PEER_ROUND_TRIP
+                .with_label_values(&id)
+                .observe(round_trip.as_secs_f64());
         }
     }
 
@@ -427,15 +463,14 @@ enum Health {
     Dead,
 }
 
-/// The number of frames that the receiver has, from its next acknowledgement.
-async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> Result<u64, String> {
+/// The next acknowledgement of the receiver.
+async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> Result<Receipt, String> {
     loop {
         if let Some(ack) = frames
             .next()
             .map_err(|status| status.message().to_owned())?
         {
-            let ack = Receipt::decode(ack).map_err(|error| error.to_string())?;
-            return Ok(ack.messages);
+            return Receipt::decode(ack).map_err(|error| error.to_string());
         }
         let frame = poll_fn(|cx| Pin::new(&mut *acks).poll_frame(cx)).await;
         let frame = match frame {

@@ -1,31 +1,17 @@
 //! Cluster discovery: asks the processes at given peer URLs who the members are. A process does so before it joins a
 //! cluster, or founds one.
 
-use std::convert::Infallible;
-use std::fmt::Display;
-use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::header::{CONTENT_TYPE, TE};
-use http::{HeaderValue, Request};
-use hyper::body::{Body, Frame, Incoming};
-use hyper::client::conn::http2::Builder;
-use hyper_util::rt::TokioIo;
 use metastore_core::api::response::MemberInfo;
 use metastore_proto::peer::{ListMembersRequest, ListMembersResponse};
-use prost::Message;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::{Code, Status};
 
-use super::dial::{connect, request_uri, secure};
-use super::frame::{self, FrameDecoder};
-use super::local_task::{LocalExecutor, LocalTask};
+use super::local_task::LocalTask;
+use super::unary;
 use crate::config::Url;
 use crate::tls::Tls;
 
@@ -142,38 +128,12 @@ async fn ask_repeatedly(
 }
 
 async fn list_members(url: &Url, tls: Option<&Tls>) -> Result<DiscoveredCluster, DiscoveryError> {
-    let stream = connect(url).await.map_err(failed)?;
-    let stream = secure(stream, url, tls).await.map_err(failed)?;
-    let (mut sender, connection) = Builder::new(LocalExecutor)
-        .handshake::<_, SingleFrame>(TokioIo::new(stream))
-        .await
-        .map_err(failed)?;
-    let _connection = LocalTask::spawn(async move {
-        // An error also ends the response, whose reader reports it.
-        let _ = connection.await;
-    });
-    let body = SingleFrame(Some(frame::encode(&ListMembersRequest {})));
-    let mut request = Request::post(request_uri(url, LIST_MEMBERS))
-        .body(body)
-        .map_err(failed)?;
-    let headers = request.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.insert(TE, HeaderValue::from_static("trailers"));
-    let response = sender.send_request(request).await;
-    let response = response.map_err(failed)?;
-    if let Some(status) = Status::from_header_map(response.headers())
-        && status.code() != Code::Ok
-    {
-        let reason = status.message().to_owned();
-        // A proxy in front of a dead member has the same code, but not this text.
-        return Err(match reason == MEMBERS_UNKNOWN {
-            true => DiscoveryError::Starting(reason),
-            false => DiscoveryError::Failed(reason),
-        });
-    }
-    let contents = single_frame(response.into_body()).await;
-    let contents = contents.map_err(DiscoveryError::Failed)?;
-    let response = ListMembersResponse::decode(contents).map_err(failed)?;
+    let response = unary::call(url, tls, None, LIST_MEMBERS, &ListMembersRequest {}).await;
+    // A proxy in front of a dead member has the same code, but not this text.
+    let response: ListMembersResponse = response.map_err(|status| match status.message() {
+        MEMBERS_UNKNOWN => DiscoveryError::Starting(MEMBERS_UNKNOWN.into()),
+        reason => DiscoveryError::Failed(reason.into()),
+    })?;
     let members = response.members.into_iter().map(|member| MemberInfo {
         id: member.id,
         name: member.name,
@@ -185,44 +145,4 @@ async fn list_members(url: &Url, tls: Option<&Tls>) -> Result<DiscoveredCluster,
         cluster_id: response.cluster_id,
         members: members.collect(),
     })
-}
-
-fn failed(error: impl Display) -> DiscoveryError {
-    DiscoveryError::Failed(error.to_string())
-}
-
-/// The contents of the only frame of a response.
-async fn single_frame(mut body: Incoming) -> Result<Bytes, String> {
-    let mut frames = FrameDecoder::default();
-    loop {
-        if let Some(contents) = frames
-            .next()
-            .map_err(|status| status.message().to_owned())?
-        {
-            return Ok(contents);
-        }
-        match poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-            Some(Ok(piece)) => match piece.into_data() {
-                Ok(data) => frames.push(&data),
-                Err(_) => return Err("no answer".into()),
-            },
-            Some(Err(error)) => return Err(error.to_string()),
-            None => return Err("no answer".into()),
-        }
-    }
-}
-
-/// A request body of one frame.
-struct SingleFrame(Option<Bytes>);
-
-impl Body for SingleFrame {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        Poll::Ready(self.0.take().map(|bytes| Ok(Frame::data(bytes))))
-    }
 }

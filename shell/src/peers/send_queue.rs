@@ -134,6 +134,11 @@ impl SendQueue {
         self.wake();
     }
 
+    /// When the oldest unacknowledged frame was sent, and the bytes of all.
+    pub(super) fn in_flight(&self) -> (Option<Instant>, usize) {
+        (self.in_flight.front().map(|it| it.at), self.in_flight_bytes)
+    }
+
     /// Since when the receiver has owed an acknowledgement without sending any.
     pub(super) fn unacknowledged_since(&self) -> Option<Instant> {
         let first = self.in_flight.front()?;

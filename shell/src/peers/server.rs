@@ -1,7 +1,7 @@
 //! The server for other processes: it receives messages of members, and lists the members for a process that is to
 //! join.
 
-use std::cell::RefCell;
+use std::cell::{LazyCell, RefCell};
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -31,6 +31,7 @@ use super::inbound_limit::{InboundConnections, InboundPermit};
 use super::local_task::{LocalExecutor, LocalTask};
 use super::{LocalMember, PeerTransport};
 use crate::logging::rate_limit::LogRateLimit;
+use crate::metrics;
 use crate::transport::listeners::{Encryption, Listener};
 use crate::transport::socket::{self, Stream};
 
@@ -254,6 +255,8 @@ async fn receive_messages(
     received: &SharedProgress,
 ) -> Result<(), Status> {
     let calls = transport.borrow().calls.clone();
+    let received_bytes =
+        LazyCell::new(|| metrics::PEER_RECEIVED.with_label_values(&metrics::id(from)));
     let mut decoder = FrameDecoder::default();
     // `serve` logs an error of the connection.
     while let Some(Ok(piece)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
@@ -284,6 +287,10 @@ async fn receive_messages(
         }
         while calls.has_too_many_messages() {
             sleep(FULL_QUEUE_PAUSE).await;
+        }
+        // Anybody can make up ids, and each would be a new series.
+        if bytes > 0 && transport.borrow().is_member(from) {
+            received_bytes.inc_by(bytes as u64);
         }
         if frames > 0 {
             let mut progress = received.borrow_mut();
@@ -347,13 +354,18 @@ impl AckStream {
             return Poll::Pending;
         }
         let delay = self.delay.get_or_insert_with(|| Box::pin(sleep(ACK_DELAY)));
+        let waited = (delay.deadline() - ACK_DELAY).elapsed();
         if pin!(delay).poll(cx).is_pending() {
             return Poll::Pending;
         }
         self.delay = None;
         self.acknowledged = progress.frames;
         let messages = progress.frames;
-        Poll::Ready(Some(Frame::data(frame::encode(&Receipt { messages }))))
+        let delay_micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
+        Poll::Ready(Some(Frame::data(frame::encode(&Receipt {
+            messages,
+            delay_micros,
+        }))))
     }
 }
 

@@ -15,6 +15,7 @@ use crate::config::{AutoCompaction, Config, Url};
 use crate::disk::data_dir::MemberIdentity;
 use crate::disk::wal_file::WalOptions;
 use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits};
+use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
 use crate::overload::{Budgets, LoadLimits};
 use crate::peers::LocalMember;
@@ -82,6 +83,7 @@ pub(super) fn member_attributes(
     let client_urls = config.advertise_client_urls.iter();
     Request::Publish(MemberAttributes {
         member_id: identity.member_id,
+        version: metastore_core::state::cluster::VERSION,
         name: config.name.clone(),
         client_urls: client_urls.map(Url::to_string).collect(),
         memory_quota_bytes: memory_bytes.unwrap_or_default(),
@@ -144,6 +146,9 @@ pub(super) fn connection_options(
     ConnectionOptions {
         tls,
         budgets: Budgets::new(limits),
+        access: HttpAccess::new(config).into(),
+        probe_budgets: Budgets::new(limits),
+        watch: watch_settings(config),
         health_budgets: Budgets::new(limits),
         streams_max: config.overload.connection_streams,
         keepalive_interval: config.grpc_keepalive.interval,
@@ -170,7 +175,7 @@ fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
     }
 }
 
-pub(super) fn watch_settings(config: &Config) -> metastore_core::watch::HubConfig {
+fn watch_settings(config: &Config) -> metastore_core::watch::HubConfig {
     let message_max = u64::from(config.max_request_bytes).saturating_add(MESSAGE_OVERHEAD_BYTES);
     let events_max = message_max - WATCH_ENVELOPE_BYTES_MAX;
     metastore_core::watch::HubConfig::new(

@@ -5,6 +5,7 @@
 //! and a watch with an old JWT.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use metastore_test_support::certificates::Authority;
 use metastore_test_support::etcd_programs::etcd;
@@ -13,7 +14,7 @@ use metastore_test_support::random::{Random, seed_of_this_run};
 use metastore_test_support::server_process::ServerProcess;
 use serde_json::{Value, json};
 
-const OPERATIONS: u64 = 4000;
+const OPERATIONS: u64 = 2500;
 const USERS: [&str; 6] = ["alice", "bob", "alice", "bob", "root", ""];
 const ROLES: [&str; 8] = ["one", "two", "one", "two", "one", "two", "root", ""];
 const KEYS: [&str; 5] = ["a", "b", "b\0", "c", "d"];
@@ -21,22 +22,30 @@ const KEYS: [&str; 5] = ["a", "b", "b\0", "c", "d"];
 struct Comparison {
     seed: u64,
     is_jwt: bool,
+    /// With these, calls go through the JSON gateways.
+    gateways: Option<[SocketAddr; 2]>,
     clients: [JsonClient; 2],
     tokens: BTreeMap<String, [String; 2]>,
     errors: BTreeSet<String>,
 }
 
 impl Comparison {
-    async fn call(&mut self, caller: &str, method: &str, request: Value) -> Reply {
-        let client = |side: usize| {
-            self.clients[side].with_token(self.tokens.get(caller).map(|it| it[side].as_str()))
-        };
-        let clients = [client(0), client(1)];
-        let mut replies: [Reply; 2] = tokio::join!(
-            clients[0].call(method, request.clone()),
-            clients[1].call(method, request.clone())
+    async fn send(&self, caller: &str, method: &str, request: &Value) -> [Reply; 2] {
+        let tokens = [0, 1].map(|side| self.tokens.get(caller).map(|it| it[side].as_str()));
+        if let Some(addresses) = self.gateways {
+            return crate::gateway::call_both(addresses, tokens, method, &request.to_string())
+                .await;
+        }
+        let [ours, theirs] = [0, 1].map(|side| self.clients[side].with_token(tokens[side]));
+        tokio::join!(
+            ours.call(method, request.clone()),
+            theirs.call(method, request.clone())
         )
-        .into();
+        .into()
+    }
+
+    async fn call(&mut self, caller: &str, method: &str, request: Value) -> Reply {
+        let mut replies = self.send(caller, method, &request).await;
         let name = request["name"].as_str().unwrap_or_default();
         match (method, &mut replies) {
             ("Authenticate", [Ok(ours), Ok(theirs)]) => {
@@ -239,18 +248,17 @@ fn txn(random: &mut Random) -> Value {
 async fn with_auth_every_response_and_error_equals_etcds() {
     let (seed, keys) = (seed_of_this_run(), Authority::new("keys"));
     let (mut random, mut errors) = (Random::seeded(seed), BTreeSet::new());
-    for tokens in [
-        "simple".to_owned(),
-        format!(
-            "jwt,sign-method=HS256,ttl=1h,priv-key={}",
-            keys.path("server.key")
-        ),
-    ] {
+    println!("METASTORE_TEST_SEED={seed}");
+    let jwt = format!(
+        "jwt,sign-method=HS256,ttl=1h,priv-key={}",
+        keys.path("server.key")
+    );
+    for (tokens, by_gateway) in [("simple", true), ("simple", false), (&jwt, false)] {
         let flags = [
             "--bcrypt-cost=4",
             "--unsafe-no-fsync",
             "--auth-token",
-            &tokens,
+            tokens,
         ];
         let mut servers = [
             ServerProcess::metastore(&flags),
@@ -260,6 +268,7 @@ async fn with_auth_every_response_and_error_equals_etcds() {
         let mut both = Comparison {
             seed,
             is_jwt: tokens != "simple",
+            gateways: by_gateway.then(|| servers.each_ref().map(ServerProcess::client_address)),
             clients: servers
                 .each_ref()
                 .map(|it| JsonClient::new(&it.client_url())),
@@ -293,7 +302,7 @@ async fn with_auth_every_response_and_error_equals_etcds() {
     }
     println!(
         "{} requests with auth compared, {} different errors",
-        2 * OPERATIONS,
+        3 * OPERATIONS,
         errors.len()
     );
     // The 18 of auth, that of bcrypt, and those of keys, leases and members.

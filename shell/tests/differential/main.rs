@@ -6,6 +6,7 @@
 mod auth;
 mod comparison;
 mod comparison_tests;
+mod gateway;
 mod generator;
 mod lease_expiry;
 mod lease_generator;

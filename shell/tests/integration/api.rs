@@ -1,8 +1,10 @@
 //! The API of one server.
 
 mod auth;
+mod batch;
 mod compression;
 mod errors;
+mod gateway;
 mod grpc_wire;
 mod http;
 mod lease;

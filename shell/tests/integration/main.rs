@@ -6,5 +6,6 @@
 mod api;
 mod cluster;
 mod etcdctl;
+mod operations;
 mod process;
 mod security;

@@ -185,7 +185,7 @@ impl Options {
 }
 
 impl World {
-    /// The world of this seed.
+    /// The world of this seed. Parts with random streams of their own leave the rest of it as it is.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
         let mut rng = Rng::new(seed, "world");
         let drawn = [1, 3, 3, 5][rng.index(4)];
@@ -193,7 +193,6 @@ impl World {
             .members
             .unwrap_or(first_members(seed, drawn, options.plain));
         let fault_phase = Duration::from_secs(rng.between(15, 40));
-        // Random streams of their own leave the rest of the world as it is.
         let membership_clients = membership_clients(seed, options.fixed);
         let (start_crash_permille, stall_permille) = start_crashes_and_stalls(seed);
         let seats = match membership_clients {

@@ -1,7 +1,7 @@
 //! Scenarios of our own in Go: through etcd's client, and through an API server of Kubernetes.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::Place;
 use super::auth::with_each_token;
@@ -22,7 +22,8 @@ pub(super) fn clientv3(place: &Place) -> Result<Vec<Ended>, Failure> {
     })
 }
 
-pub(super) fn kubernetes(place: &Place) -> Result<Vec<Ended>, Failure> {
+/// Builds the API server and the tests. Returns the path of the first.
+pub(super) fn build_kubernetes(place: &Place) -> Result<PathBuf, Failure> {
     let program = place.built.join("apiserver");
     for (verb, output, package) in [
         (
@@ -42,6 +43,11 @@ pub(super) fn kubernetes(place: &Place) -> Result<Vec<Ended>, Failure> {
             .inside(place.kept.clone())
             .run()?;
     }
+    Ok(program)
+}
+
+pub(super) fn kubernetes(place: &Place) -> Result<Vec<Ended>, Failure> {
+    let program = build_kubernetes(place)?;
     // With its cache the API server answers lists and watches itself; without, each one reaches the members.
     let mut ended = Vec::new();
     for (kind, cache) in [("cached", true), ("uncached", false)] {

@@ -15,7 +15,7 @@ fn a_file_sets_what_flags_set() {
     let (config, warnings) = read(SAMPLE);
     assert_eq!(
         warnings,
-        ["accepted, but without effect in this version: --socket-reuse-port"]
+        ["--socket-reuse-port has no effect: two members must never share a port"]
     );
     assert_eq!(config.name, "m1");
     assert_eq!(config.data_dir, PathBuf::from("/var/lib/m1"));
@@ -104,10 +104,9 @@ fn a_file_with_every_key_of_etcds_sample_starts() {
     .map(removed)
     .to_vec();
     expected.push(ignored("discovery-fallback"));
-    expected.push(
-        "accepted, but without effect in this version: --enable-pprof, --max-snapshots, --max-wals"
-            .to_owned(),
-    );
+    expected.extend(super::warnings(
+        "--enable-pprof --max-snapshots=1 --max-wals=1",
+    ));
     let sorted = |mut lines: Vec<String>| {
         lines.sort();
         lines
@@ -375,7 +374,11 @@ fn dangerous_settings_of_a_file_are_refused_too() {
             "--peer-cert-allowed-hostname needs",
         ),
         ("cert-file: c", "--cert-file needs"),
-        ("discovery-config: {token: t}", "--discovery-"),
+        ("discovery-config: {token: t}", "--discovery-token needs"),
+        (
+            "discovery-config: {client: {auth: {username: u}}}",
+            "--discovery-user needs",
+        ),
     ] {
         let (text, code) = file_fault(file);
         assert!(text.starts_with(start), "{file}: {text}");

@@ -3,57 +3,7 @@
 use super::*;
 
 #[test]
-fn settings_that_would_be_dangerous_to_ignore_are_refused_by_name() {
-    let cases = [
-        ("--cors http://a", "--cors", "browsers"),
-        (
-            "--host-whitelist example.com",
-            "--host-whitelist",
-            "browsers",
-        ),
-        (
-            "--discovery-srv example.com",
-            "--discovery-srv",
-            "list them in --initial-cluster",
-        ),
-        (
-            "--discovery-token t",
-            "--discovery-token",
-            "list them in --initial-cluster",
-        ),
-        (
-            "--discovery-endpoints http://a:1",
-            "--discovery-endpoints",
-            "list them in --initial-cluster",
-        ),
-        (
-            "--discovery-dial-timeout 9s",
-            "--discovery-dial-timeout",
-            "list them in --initial-cluster",
-        ),
-    ];
-    for (args, flag, remedy) in cases {
-        let (text, code) = fault(run(args, &[]));
-        assert!(
-            text.starts_with(&format!("{flag} is not supported yet: ")),
-            "{args}: {text}"
-        );
-        assert!(text.contains(remedy), "{args}: {text}");
-        assert_eq!(code, 1, "{args}");
-    }
-    let refused =
-        flag_table::flags().filter(|flag| matches!(flag.support, flag_table::Support::Refused(_)));
-    for flag in refused.filter(|flag| !flag.name.starts_with("discovery-")) {
-        assert!(
-            cases.iter().any(|(_, name, _)| name[2..] == *flag.name),
-            "--{} has no case here",
-            flag.name
-        );
-    }
-}
-
-#[test]
-fn refused_flags_may_spell_out_their_defaults() {
+fn flags_may_spell_out_their_defaults() {
     let args = "--client-cert-auth=false --auto-tls=false --auth-token simple --initial-cluster-state new --cors * \
                 --host-whitelist=* --force-new-cluster=false --tls-min-version TLS1.2 --cert-file= \
                 --discovery-dial-timeout 2000ms --discovery-fallback exit";
@@ -61,15 +11,6 @@ fn refused_flags_may_spell_out_their_defaults() {
     assert_eq!(warnings, Vec::<String>::new());
     assert_eq!(config.security.client_tls, TlsConfig::default());
     assert_eq!(config.auth.token, AuthToken::Simple);
-}
-
-#[test]
-fn refused_variables_are_named_beside_their_flag() {
-    assert_eq!(
-        fault(run("", &["ETCD_DISCOVERY_TOKEN=t"])).0,
-        "--discovery-token (set by ETCD_DISCOVERY_TOKEN) is not supported yet: discovery of other members is not built; \
-         list them in --initial-cluster"
-    );
 }
 
 #[test]

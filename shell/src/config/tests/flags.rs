@@ -31,7 +31,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate
         auto-compaction-mode auto-compaction-retention enable-grpc-gateway corrupt-check-time compact-hash-check-time
         compaction-batch-limit compaction-sleep-interval watch-progress-notify-interval downgrade-check-time
-        bootstrap-defrag-threshold-megabytes unsafe-no-fsync feature-gates config-file version";
+        bootstrap-defrag-threshold-megabytes unsafe-no-fsync feature-gates config-file check-config generate version";
     let mut known: Vec<&str> = known.split_whitespace().collect();
     let mut table: Vec<&str> = flag_table::flags().map(|flag| flag.name).collect();
     known.sort_unstable();
@@ -215,7 +215,8 @@ fn arguments_have_to_be_utf8() {
 
 #[test]
 fn help_lists_every_flag_unless_an_error_comes_before_it() {
-    for args in ["-h", "--help", "-help", "--name m1 --help x"] {
+    assert!(usage(None).lines().count() <= 24);
+    for args in ["-h=all", "--help=all", "--name m1 -help=all x"] {
         match run(args, &["ETCD_NAME=m2"]).map(|startup| startup.action) {
             Ok(Action::Help(text)) => {
                 for flag in flag_table::flags() {
@@ -379,15 +380,6 @@ fn every_flag_can_be_set_by_its_variable() {
                     !warnings.iter().any(|warning| warning.contains(&variable)),
                     "{variable}: {warnings:?}"
                 ),
-                Err(ConfigError::Unsupported { setting, .. }) => {
-                    assert_eq!(
-                        setting,
-                        Setting {
-                            flag: flag.name,
-                            origin: SettingOrigin::Variable(variable)
-                        }
-                    );
-                }
                 Err(ConfigError::Needs { setting, .. }) => assert_eq!(setting[2..], *flag.name),
                 Err(other) => panic!("{variable}: {other}"),
             }
@@ -396,14 +388,12 @@ fn every_flag_can_be_set_by_its_variable() {
 }
 
 #[test]
-fn harmless_flags_are_listed_in_one_warning_line() {
-    let args = "--max-wals 7 --backend-batch-limit=3 --metrics extensive --enable-pprof --v --snapshot=9 \
-                --feature-gates PriorityRequest=true --max-learners 2 --raft-read-timeout 5s";
+fn each_flag_without_effect_says_why_in_one_line() {
     assert_eq!(
-        warnings(args),
+        warnings("--max-wals 7 --metrics extensive --v --raft-read-timeout 5s"),
         [
-            "accepted, but without effect in this version: --backend-batch-limit, --enable-pprof, --feature-gates, \
-          --max-wals, --metrics, --snapshot, --v"
+            "--max-wals has no effect: files are removed as soon as a checkpoint covers them",
+            "--v has no effect: etcd ignores it too"
         ]
     );
     assert_eq!(

@@ -157,7 +157,7 @@ fn doubtful_values_are_accepted_with_a_warning() {
     for (args, warning) in cases {
         let mut found = warnings(args);
         // The warning about flags without effect has a test of its own.
-        found.retain(|line| !line.starts_with("accepted, but without effect"));
+        found.retain(|line| !line.contains(" has no effect: "));
         assert_eq!(found, [warning], "{args}");
     }
     assert_eq!(
@@ -207,7 +207,6 @@ fn log_outputs_are_names_or_files() {
         reason("default,stdout")
             .ends_with("default cannot be combined with other outputs; write stderr instead")
     );
-    assert!(reason("systemd/journal").contains("the journal is not supported yet"));
     assert!(reason(",").ends_with("expected default, stderr, stdout or a file path"));
 }
 

@@ -227,12 +227,13 @@ async fn fill(requests: impl Iterator<Item = Operation>, connection: &mut Connec
 fn a_full_store_rejects_writes_that_add_and_accepts_those_that_free() {
     let flag = format!("--quota-backend-bytes={QUOTA_BYTES}");
     with_a_server(&[&flag], async |mut connection| {
+        let grant = |id| Operation::Grant(LeaseGrantRequest { id, ttl: 600 });
+        assert_eq!(grant(1).send(&mut connection).await.outcome(), "ok");
         for length in [10_000, 1_000, 100, 0] {
             let request = put(b"a", &vec![b'v'; length]);
             fill(std::iter::repeat(request), &mut connection).await;
         }
-        let grants = (1..).map(|id| Operation::Grant(LeaseGrantRequest { id, ttl: 600 }));
-        fill(grants, &mut connection).await;
+        fill((2..).map(grant), &mut connection).await;
 
         let read = range(b"a", 0).send(&mut connection).await;
         let newest = read.revision().expect("reads are served");

@@ -130,6 +130,12 @@ fn compaction_record(revision: i64) -> TxnRequest {
     }
 }
 
+/// As in etcd, NOSPACE outlasts a restart, so the member is not healthy.
+fn start_full(server: &mut ServerProcess) {
+    server.spawn();
+    server.wait_for_health("/health?exclude=NOSPACE");
+}
+
 #[test]
 fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
     let mut server = ServerProcess::metastore(&["--quota-backend-bytes=-1"]);
@@ -147,7 +153,7 @@ fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
         for _ in 0..2 {
             assert_eq!(read_all(&mut connection).await, stored);
             server.kill();
-            server.start();
+            start_full(&mut server);
             connection = server.connect().await;
             let rejected = connection.kv.put(put(0)).await.map_err(status_text);
             assert_eq!(rejected.map(|_| ()), Err(FULL.to_owned()));
@@ -223,7 +229,7 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
         assert_eq!(error.as_deref(), Some(FULL));
         let revision = delete_all(&mut connection).await;
         server.kill();
-        server.start();
+        start_full(&mut server);
         connection = server.connect().await;
         let recorded = connection.kv.txn(compaction_record(revision)).await;
         recorded.expect("room is kept, also beside what deletions leave");
@@ -262,7 +268,7 @@ fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
         compact(&mut connection, revision).await;
         wait_until_compacted(&cluster.members[0]).await;
         let stored = fill(&mut connection).await;
-        cluster.members[1].start();
+        start_full(&mut cluster.members[1]);
         let mut back = cluster.members[1].connect().await;
         assert_eq!(read_all(&mut back).await, stored);
         assert!(cluster.members[1].is_running());

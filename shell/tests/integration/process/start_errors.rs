@@ -139,7 +139,7 @@ fn an_unknown_flag_is_reported_with_the_closest_known_one() {
 
 /// The names of the flags in the output of `--help`.
 fn listed_flags(program: &Path) -> BTreeSet<String> {
-    let output = run_to_exit(clean_command(program).arg("--help"));
+    let output = run_to_exit(clean_command(program).arg("--help=all"));
     let lines = output.stdout.lines();
     let names = lines.filter_map(|line| line.trim_start().strip_prefix("--")?.split(' ').next());
     names.map(str::to_owned).collect()
@@ -164,7 +164,9 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
         differing.collect::<Vec<_>>(),
         [
             "auto-promote-learners",
+            "check-config",
             "client-cert-allowed-cn",
+            "generate",
             "max-inflight-calls",
             "max-inflight-request-bytes",
             "max-inflight-response-bytes",

@@ -1,9 +1,11 @@
 //! Every method of the server's table, called by every kind of caller.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use metastore::methods::{METHODS, Method, Right};
+use metastore_test_support::http_client::{post, reply};
 use metastore_test_support::json_client::{JsonClient, all_methods, bytes, credentials, key};
 use serde_json::{Value, json};
 
@@ -42,6 +44,11 @@ fn case(method: &Method) -> (Value, Vec<Grant>) {
                 vec![READ, WRITE, WRITE_LEASED, READ_NAME],
             )
         }
+        (_, "BatchPut") => (json!({"puts": [put]}), vec![READ, WRITE, WRITE_LEASED]),
+        (_, "BatchDelete") => (
+            json!({"keys": [bytes("k")], "prev_kv": true}),
+            vec![READ, WRITE],
+        ),
         (_, "Watch") => (watch("k"), vec![READ]),
         (_, "LeaseRevoke" | "LeaseKeepAlive") => (json!({"ID": 1}), vec![WRITE_LEASED]),
         (_, "LeaseTimeToLive") => (json!({"ID": 1, "keys": true}), vec![READ_LEASED]),
@@ -62,8 +69,26 @@ fn case(method: &Method) -> (Value, Vec<Grant>) {
 }
 
 /// The error of auth that a call gets, if any.
-async fn denial(client: &JsonClient, method: &Method, request: &Value) -> Option<&'static str> {
-    let text = match client.call(method.path, request.clone()).await {
+async fn denial(
+    gateway: Option<SocketAddr>,
+    client: &JsonClient,
+    method: &Method,
+    request: &Value,
+) -> Option<&'static str> {
+    let response = match gateway {
+        Some(address) => reply(
+            &post(
+                address,
+                method.json_path,
+                client.token.as_deref(),
+                &request.to_string(),
+            )
+            .await
+            .1,
+        ),
+        None => client.call(method.path, request.clone()).await,
+    };
+    let text = match response {
         Ok(response) if method.path.ends_with("KeepAlive") && response["TTL"].is_null() => {
             DENIED.into()
         }
@@ -112,7 +137,12 @@ async fn user_with(anonymous: &JsonClient, grants: &[Grant]) -> JsonClient {
     anonymous.log_in("alice").await
 }
 
-async fn check_all<'a>(anonymous: &JsonClient, methods: impl Iterator<Item = &'a Method>) {
+async fn check_all(by_gateway: bool) {
+    let (server, anonymous) = &start(&["--auth-token-ttl=3", "--unsafe-no-fsync"]);
+    let gateway = by_gateway.then(|| server.client_address());
+    let methods = METHODS
+        .iter()
+        .filter(|it| !by_gateway || !it.json_path.is_empty());
     anonymous.add_user("alice").await;
     anonymous.add_user("other").await;
     anonymous.ok("Put", key("elected/1")).await;
@@ -128,13 +158,17 @@ async fn check_all<'a>(anonymous: &JsonClient, methods: impl Iterator<Item = &'a
         }
         let needs_user = !matches!(method.right, Right::Nothing | Right::NoBadToken);
         assert_eq!(
-            denial(anonymous, method, &request).await,
+            denial(gateway, anonymous, method, &request).await,
             needs_user.then_some(NO_USER),
             "{method:?}"
         );
         for bad in [&anonymous.with_token(Some("bad")), &expired] {
             let expected = (method.right != Right::Nothing).then_some(BAD_TOKEN);
-            assert_eq!(denial(bad, method, &request).await, expected, "{method:?}");
+            assert_eq!(
+                denial(gateway, bad, method, &request).await,
+                expected,
+                "{method:?}"
+            );
         }
         for missing in 0..grants.len() {
             let user = user_with(
@@ -143,7 +177,7 @@ async fn check_all<'a>(anonymous: &JsonClient, methods: impl Iterator<Item = &'a
             )
             .await;
             assert_eq!(
-                denial(&user, method, &request).await,
+                denial(gateway, &user, method, &request).await,
                 Some(DENIED),
                 "{method:?} without {:?}",
                 grants[missing]
@@ -152,7 +186,7 @@ async fn check_all<'a>(anonymous: &JsonClient, methods: impl Iterator<Item = &'a
         for grants in BTreeSet::from([grants, vec![ROOT]]) {
             let user = user_with(anonymous, &grants).await;
             assert_eq!(
-                denial(&user, method, &request).await,
+                denial(gateway, &user, method, &request).await,
                 None,
                 "{method:?} with {grants:?}"
             );
@@ -168,6 +202,10 @@ fn the_table_has_every_method_of_the_api() {
 
 #[tokio::test]
 async fn every_method_needs_exactly_its_right() {
-    let (_server, anonymous) = start(&["--auth-token-ttl=3", "--unsafe-no-fsync"]);
-    check_all(&anonymous, METHODS.iter()).await;
+    check_all(false).await;
+}
+
+#[tokio::test]
+async fn every_path_of_the_gateway_needs_the_same() {
+    check_all(true).await;
 }

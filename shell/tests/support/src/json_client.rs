@@ -16,6 +16,7 @@ use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status};
 
 use crate::cluster::status_text;
+use crate::server_process::ServerProcess;
 
 static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(metastore_proto::FILE_DESCRIPTOR_SET).expect("valid descriptors")
@@ -61,6 +62,19 @@ pub fn bytes(text: &str) -> Value {
 /// A request with only a key.
 pub fn key(key: &str) -> Value {
     json!({"key": bytes(key)})
+}
+
+/// A running server with cheap hashes, and an anonymous client.
+pub fn start(flags: &[&str]) -> (ServerProcess, JsonClient) {
+    let mut server = ServerProcess::metastore(&[&["--bcrypt-cost=4"], flags].concat());
+    server.start();
+    let client = JsonClient::new(&server.client_url());
+    (server, client)
+}
+
+/// A request for a watcher of one key.
+pub fn watch(name: &str) -> Value {
+    json!({"create_request": key(name)})
 }
 
 impl JsonClient {

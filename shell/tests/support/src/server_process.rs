@@ -161,8 +161,13 @@ impl ServerProcess {
         if self.scheme == "https" {
             return self.wait_until_ready();
         }
+        self.wait_for_health("/health");
+    }
+
+    /// The same for this path with its query.
+    pub fn wait_for_health(&mut self, path: &str) {
         let deadline = Instant::now() + START_LIMIT;
-        while !is_healthy(self.client_address()) {
+        while !is_healthy(self.client_address(), path) {
             let child = self.child.as_mut().expect("the server was started");
             if let Some(status) = child.try_wait().expect("the child can be asked") {
                 panic!(
@@ -446,11 +451,11 @@ pub fn free_ports() -> [u16; 2] {
 }
 
 /// Sends `GET /health` over a plain socket.
-fn is_healthy(address: SocketAddr) -> bool {
+fn is_healthy(address: SocketAddr, path: &str) -> bool {
     let Ok(mut stream) = TcpStream::connect_timeout(&address, Duration::from_secs(1)) else {
         return false;
     };
-    let request = format!("GET /health HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let mut response = Vec::new();
     let exchanged = stream
         .set_read_timeout(Some(Duration::from_secs(2)))

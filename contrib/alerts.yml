@@ -1,0 +1,59 @@
+# Alerting rules for Prometheus.
+groups:
+  - name: metastore
+    rules:
+      - alert: MetaStoreMemberDown
+        expr: up{job=~".*(metastore|etcd).*"} == 0
+        for: 3m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} does not answer. Start it, or replace it."}
+      - alert: MetaStoreNoLeader
+        expr: etcd_server_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has no leader. Bring back a majority of the members."}
+      - alert: MetaStorePeerUnreachable
+        expr: rate(etcd_network_peer_sent_failures_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} cannot reach member {{ $labels.To }}. Its log has the reason."}
+      - alert: MetaStoreAlarm
+        expr: etcd_debugging_server_alarms == 1
+        for: 0m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has the alarm {{ $labels.alarm_type }}, which stops writes. See the README."}
+      - alert: MetaStoreNearlyFull
+        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.85
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is nearly full. Delete keys and compact, or raise quota and memory."}
+      - alert: MetaStoreLeaderChanges
+        expr: increase(etcd_server_leader_changes_seen_total[15m]) > 3
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} sees many elections. Check disks and network, or raise --election-timeout."}
+      - alert: MetaStoreFailedProposals
+        expr: rate(etcd_server_proposals_failed_total[5m]) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has writes that time out or are rejected."}
+      - alert: MetaStoreFailedCalls
+        expr: sum by (instance) (rate(grpc_server_handled_total{grpc_service=~"etcdserverpb.*",grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} fails calls. Its log names the limit if it is overloaded."}
+      - alert: MetaStoreSlowDisk
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} syncs slowly. Give the log its own disk with --wal-dir."}
+      - alert: MetaStoreSlowNetwork
+        expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is far from member {{ $labels.To }}. Set --election-timeout to ten round trips."}
+      - alert: MetaStoreBusy
+        expr: rate(metastore_member_busy_seconds_total[5m]) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is near its limit of writes."}

@@ -1,0 +1,143 @@
+//! What holds for the whole cluster: its version and its alarms.
+//!
+//! The cluster version lets members of different releases work together. Each member publishes the highest version
+//! that it knows. The entry after which all know a higher one raises the cluster version, and nothing lowers it. So:
+//!
+//! - A new kind of entry, field or peer message needs a new [`VERSION`], and must not be sent below it.
+//! - A changed rule of apply needs one too, and must keep the old rule below it. Then an old log replays to the state
+//!   that it had.
+//! - A member that finds a cluster version above its own stops.
+
+use std::collections::BTreeMap;
+
+use metastore_proto::etcdserverpb::AlarmType;
+
+use crate::api::alarm::{Alarm, AlarmChange};
+use crate::api::command::{MemberAttributes, Request};
+
+/// The highest cluster version that this release knows.
+///
+/// | version | release | new in it |
+/// |---|---|---|
+/// | 0 | none | keys, leases, members |
+/// | 1 | 0.1 | auth, alarms |
+pub const VERSION: u32 = 1;
+
+/// The cluster version and the alarms.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ClusterState {
+    /// See [`VERSION`].
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    /// In the order in which they were raised.
+    #[prost(message, repeated, tag = "2")]
+    pub alarms: Vec<Alarm>,
+}
+
+impl ClusterState {
+    /// Whether all members can apply this request.
+    pub fn supports(&self, request: &Request) -> bool {
+        let needed = match request {
+            Request::Put(_)
+            | Request::DeleteRange(_)
+            | Request::Txn(_)
+            | Request::Compact(_)
+            | Request::Publish(_)
+            | Request::LeaseGrant(_)
+            | Request::LeaseRevoke(_)
+            | Request::LeaseExpire(_)
+            | Request::LeaseRemaining(_) => 0,
+            Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
+        };
+        self.version >= needed
+    }
+
+    /// Whether a CORRUPT alarm stops this request.
+    pub(super) fn stops(&self, request: &Request) -> bool {
+        use Request::{Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
+        self.alarms.iter().any(|it| it.kind() == AlarmType::Corrupt)
+            && matches!(
+                request,
+                Put(_) | DeleteRange(_) | Txn(_) | Compact(_) | LeaseGrant(_) | LeaseRevoke(_)
+            )
+    }
+
+    /// A member that has never started does not count.
+    pub(super) fn raise_version(&mut self, members: &BTreeMap<u64, MemberAttributes>) {
+        let common = members.values().map(|it| it.version).min();
+        self.version = self.version.max(common.unwrap_or(0));
+    }
+
+    /// Returns whether there was such an alarm before.
+    pub(super) fn change_alarm(&mut self, change: &AlarmChange) -> bool {
+        let is_same =
+            |it: &Alarm| (it.member_id, it.kind) == (change.alarm.member_id, change.alarm.kind);
+        let before = self.alarms.iter().copied().find(is_same);
+        // A member neither replaces nor ends the alarm of an operator.
+        if change.alarm.until_bytes.is_none() || before.is_none_or(|it| it.until_bytes.is_some()) {
+            self.alarms.retain(|it| !is_same(it));
+            self.alarms.extend(change.is_active.then_some(change.alarm));
+        }
+        before.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::State;
+
+    #[test]
+    fn the_version_rises_when_the_last_member_is_upgraded_or_removed_and_never_falls() {
+        let mut state = State::new();
+        let starts = [
+            (1, 0, 0),
+            (2, 0, 0),
+            (1, 1, 0),
+            (1, 0, 0),
+            (2, 1, 0),
+            (1, 1, 1),
+            (2, 0, 1),
+            (1, 2, 1),
+        ];
+        for ((member_id, version, expected), index) in starts.into_iter().zip(0..) {
+            let attributes = MemberAttributes {
+                member_id,
+                version,
+                ..MemberAttributes::default()
+            };
+            state
+                .apply(index, &Request::Publish(attributes).into())
+                .unwrap();
+            assert_eq!(state.cluster.version, expected, "entry {index}");
+            assert_eq!(
+                state
+                    .cluster
+                    .supports(&Request::Alarm(AlarmChange::default())),
+                expected >= 1
+            );
+        }
+        state.remove_members(8, &[2]);
+        assert_eq!(state.cluster.version, 2);
+    }
+
+    #[test]
+    fn only_an_operator_ends_the_alarm_of_an_operator() {
+        let mut cluster = ClusterState::default();
+        for (until_bytes, is_active, alarms) in [
+            (None, true, 1),
+            (Some(5), true, 1),
+            (Some(5), false, 1),
+            (None, false, 0),
+        ] {
+            cluster.change_alarm(&AlarmChange {
+                alarm: Alarm {
+                    until_bytes,
+                    ..Alarm::default()
+                },
+                is_active,
+            });
+            assert_eq!(cluster.alarms.len(), alarms);
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Which hosts and which pages of a browser may use plain HTTP: `--host-whitelist` and `--cors`.
+
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use tonic::body::Body;
+
+use super::text;
+use crate::config::Config;
+
+pub(crate) struct HttpAccess {
+    /// `None` allows all.
+    origins: Option<Vec<String>>,
+    hosts: Option<Vec<String>>,
+    pub(crate) has_gateway: bool,
+}
+
+impl HttpAccess {
+    pub(crate) fn new(config: &Config) -> Self {
+        let limited = |list: &Vec<String>| {
+            (!list.is_empty() && list.iter().all(|it| it != "*")).then(|| list.clone())
+        };
+        Self {
+            origins: limited(&config.security.cors),
+            hosts: limited(&config.security.host_whitelist),
+            has_gateway: config.enable_grpc_gateway,
+        }
+    }
+
+    /// The error for a host that is not listed. A page can point its own name at this machine.
+    pub(super) fn host_error<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
+        let allowed = self.hosts.as_ref()?;
+        let named = request
+            .headers()
+            .get(header::HOST)
+            .and_then(|it| Authority::try_from(it.as_bytes()).ok());
+        let host = request
+            .uri()
+            .authority()
+            .or(named.as_ref())
+            .map_or("", Authority::host)
+            .trim_matches(['[', ']']);
+        let error = || {
+            text(
+                StatusCode::MISDIRECTED_REQUEST,
+                format!(
+                    "the host {host:?} is unknown here; add it to --host-whitelist, or use TLS\n"
+                ),
+            )
+        };
+        allowed.iter().all(|it| it != host).then(error)
+    }
+
+    /// The value of `Access-Control-Allow-Origin` for a request.
+    pub(super) fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        let Some(allowed) = &self.origins else {
+            return Some(HeaderValue::from_static("*"));
+        };
+        let origin = headers.get(header::ORIGIN)?;
+        let wanted = without_default_port(origin.to_str().ok()?);
+        allowed
+            .iter()
+            .any(|it| without_default_port(it) == wanted)
+            .then(|| origin.clone())
+    }
+}
+
+/// etcd demands a port in `--cors`, and browsers leave out these two.
+fn without_default_port(origin: &str) -> &str {
+    let port = if origin.starts_with("https:") {
+        ":443"
+    } else {
+        ":80"
+    };
+    origin.strip_suffix(port).unwrap_or(origin)
+}
+
+pub(super) fn allow_origin(headers: &mut HeaderMap, origin: HeaderValue) {
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_METHODS,
+        const { HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE") },
+    );
+    headers.insert(
+        header::ACCESS_CONTROL_ALLOW_HEADERS,
+        const { HeaderValue::from_static("accept, content-type, authorization") },
+    );
+}

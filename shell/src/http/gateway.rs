@@ -1,0 +1,298 @@
+//! The JSON gateway under `/v3/`. It calls the gRPC services in this process, so rights, limits and metrics are theirs.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::{Frame, Incoming};
+use metastore_core::mvcc::LazyMessage;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::json_input::{ByteStream, JsonRequests};
+use super::json_output::JsonWriter;
+use super::{Client, respond, websocket};
+use crate::grpc::methods::{self, Method};
+use crate::grpc::{Messages, PREFIX_BYTES, deadline, messages, status};
+use crate::overload::Call;
+use crate::peers::unary::check_status;
+
+/// A longer unary response is sent in pieces of about this size, as the client reads them.
+const PIECE_BYTES: usize = 32 << 10;
+const JSON: &str = "application/json";
+const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+
+/// The rest of a path of the gateway.
+pub(crate) fn inner_path(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/")
+        .or_else(|| path.strip_prefix("/v3beta/"))
+}
+
+pub(crate) fn method_of<B>(request: &Request<B>) -> Option<&'static Method> {
+    inner_path(request.uri().path()).and_then(methods::find_json)
+}
+
+pub(super) async fn serve(
+    client: &Arc<Client>,
+    call: &Arc<Call>,
+    request: Request<Incoming>,
+) -> Response<Body> {
+    let Some(method) = method_of(&request) else {
+        return error_response(&Status::not_found("Not Found"), false);
+    };
+    if websocket::is_upgrade(&request) {
+        return websocket::accept(client, call, method, request);
+    }
+    if request.method() != http::Method::POST {
+        return error_response(&Status::unimplemented("Method Not Allowed"), false);
+    }
+    let (metadata, timeout) = (
+        metadata(request.headers()),
+        deadline::client_timeout(request.headers()),
+    );
+    if let (Some(text), None) = (metadata.get(TIMEOUT), timeout) {
+        return error_response(
+            &Status::invalid_argument(format!(
+                "invalid grpc-timeout: {}",
+                text.as_bytes().escape_ascii()
+            )),
+            false,
+        );
+    }
+    let body = request_body(call, request.into_body());
+    // As in etcd, the status line waits for the first message.
+    let begun = std::pin::pin!(async {
+        let mut responses = Responses::begin(client, call, method, metadata, body).await?;
+        let first = responses.next().await?;
+        Ok((first, responses))
+    });
+    let is_stream = method.details().descriptor.is_server_streaming();
+    let body = match deadline::with_timeout(timeout, begun).await.flatten() {
+        Ok((Some(first), responses)) if is_stream => chunked(
+            stream::iter([result_line(first)])
+                .chain(responses.lines())
+                .map(|it| it + "\n"),
+        ),
+        Ok((only, _)) => {
+            finish(call, Code::Ok);
+            only.map(unary_body).unwrap_or_default()
+        }
+        Err(status) => {
+            finish(call, status.code());
+            return error_response(&status, is_stream);
+        }
+    };
+    let mut response = Response::new(body);
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
+    headers.insert(
+        const { HeaderName::from_static("grpc-metadata-content-type") },
+        HeaderValue::from_static("application/grpc"),
+    );
+    response
+}
+
+fn request_body(call: &Arc<Call>, body: Incoming) -> ByteStream {
+    let call = Arc::clone(call);
+    let client_left = move |_| {
+        finish(&call, Code::Cancelled);
+        // tonic 0.14 takes Cancelled for the normal end of the requests, and a watch would go on forever.
+        Status::aborted("context canceled")
+    };
+    body.into_data_stream().map_err(client_left).boxed()
+}
+
+/// The gRPC metadata of a request.
+pub(super) fn metadata(headers: &HeaderMap) -> HeaderMap {
+    let passed = headers.iter().filter_map(|(name, value)| {
+        let name = match name.as_str().strip_prefix("grpc-metadata-") {
+            Some(inner) if !inner.starts_with("grpc-") => inner.parse().ok()?,
+            None if name == header::AUTHORIZATION || name == TIMEOUT => name.clone(),
+            _ => return None,
+        };
+        Some((name, value.clone()))
+    });
+    passed.collect()
+}
+
+/// The responses of one call.
+pub(super) struct Responses {
+    call: Arc<Call>,
+    method: &'static Method,
+    body: Body,
+    lazy: Option<LazyMessage>,
+    /// Whole messages that were taken from the body.
+    taken: Bytes,
+}
+
+impl Responses {
+    /// Calls a method with the JSON in `body`.
+    pub(super) async fn begin(
+        client: &Client,
+        call: &Arc<Call>,
+        method: &'static Method,
+        metadata: HeaderMap,
+        body: ByteStream,
+    ) -> Result<Self, Status> {
+        let mut requests = JsonRequests::new(
+            body,
+            method.details().descriptor.input(),
+            Arc::clone(call),
+            client.services.message_max(),
+        );
+        let requests = if call.kind.has_request_stream() {
+            stream::try_unfold(requests, async |mut it| {
+                Ok(it.next().await?.map(|next| (next, it)))
+            })
+            .boxed()
+        } else {
+            // Read first: HTTP/1 could not keep a connection with an unread body.
+            let only = tokio::time::timeout_at(call.deadline(), requests.next())
+                .await
+                .map_err(|_| status::deadline_exceeded())??;
+            drop(requests);
+            stream::iter([Ok(only.unwrap_or(Bytes::from_static(&[0; PREFIX_BYTES])))]).boxed()
+        };
+        let mut request = Request::new(Messages::Transcoded(requests));
+        (*request.uri_mut(), *request.headers_mut()) = (Uri::from_static(method.path), metadata);
+        let (mut head, body) = client
+            .services
+            .call(call, &client.gateway_auth, request)
+            .await
+            .into_parts();
+        check_status(&head.headers)?;
+        Ok(Self {
+            call: Arc::clone(call),
+            method,
+            body,
+            lazy: head.extensions.remove(),
+            taken: Bytes::new(),
+        })
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<JsonWriter>, Status> {
+        while self.taken.is_empty() {
+            match self.body.frame().await.transpose()?.map(Frame::into_data) {
+                Some(Ok(data)) => self.taken = data,
+                Some(Err(end)) => end.trailers_ref().map_or(Ok(()), check_status)?,
+                None => return Ok(None),
+            }
+        }
+        let length = messages(&self.taken).next().expect("whole messages").len();
+        let mut message: Box<dyn Buf + Send> = match (self.taken.split_to(length), self.lazy.take())
+        {
+            (_, Some(lazy)) => Box::new(lazy),
+            (encoded, None) => Box::new(encoded),
+        };
+        message.advance(PREFIX_BYTES);
+        if let Some(rpc) = self.call.rpc.get() {
+            rpc.sent(message.remaining());
+        }
+        Ok(Some(JsonWriter::new(
+            message,
+            self.method.details().descriptor.output(),
+        )))
+    }
+
+    /// One line for each response, and one for an error at the end.
+    pub(super) fn lines(self) -> impl Stream<Item = String> + Send {
+        stream::unfold(Some(self), async |responses| {
+            let mut responses = responses?;
+            let (deadline, next) = (responses.call.client_deadline(), responses.next());
+            match deadline::with_timeout(deadline.map(|at| at - tokio::time::Instant::now()), next)
+                .await
+                .flatten()
+            {
+                Ok(Some(message)) => Some((result_line(message), Some(responses))),
+                end => {
+                    let error = end.err();
+                    finish(
+                        &responses.call,
+                        error.as_ref().map_or(Code::Ok, Status::code),
+                    );
+                    Some((error_line(&error?), None))
+                }
+            }
+        })
+    }
+}
+
+pub(super) fn finish(call: &Call, code: Code) {
+    if let Some(rpc) = call.rpc.get() {
+        rpc.finish(code);
+    }
+}
+
+fn unary_body(mut message: JsonWriter) -> Body {
+    let first = message.piece(PIECE_BYTES);
+    if message.is_done() {
+        return Body::new(first);
+    }
+    let rest = std::iter::from_fn(move || (!message.is_done()).then(|| message.piece(PIECE_BYTES)));
+    chunked(stream::iter(std::iter::once(first).chain(rest)))
+}
+
+fn chunked(pieces: impl Stream<Item = String> + Send + 'static) -> Body {
+    Body::new(StreamBody::new(
+        pieces.map(|it| Ok::<_, Infallible>(Frame::data(Bytes::from(it)))),
+    ))
+}
+
+/// In one piece: some clients take each chunk of HTTP for one message.
+fn result_line(mut message: JsonWriter) -> String {
+    format!("{{\"result\":{}}}", message.piece(usize::MAX))
+}
+
+pub(super) fn error_line(status: &Status) -> String {
+    format!("{{\"error\":{}}}", error_json(status))
+}
+
+fn error_json(status: &Status) -> String {
+    format!(
+        "{{\"code\":{},\"message\":{}}}",
+        status.code() as i32,
+        serde_json::Value::from(status.message())
+    )
+}
+
+pub(crate) fn error_response(status: &Status, is_stream: bool) -> Response<Body> {
+    let code = match status.code() {
+        _ if status.message() == status::TOO_MANY_REQUESTS => 429,
+        Code::Ok => 200,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
+        Code::Unauthenticated => 401,
+        Code::PermissionDenied => 403,
+        Code::NotFound => 404,
+        Code::AlreadyExists | Code::Aborted => 409,
+        Code::ResourceExhausted => 429,
+        Code::Cancelled => 499,
+        Code::Unknown | Code::Internal | Code::DataLoss => 500,
+        Code::Unimplemented => 501,
+        Code::Unavailable => 503,
+        Code::DeadlineExceeded => 504,
+    };
+    let body = if is_stream {
+        error_line(status) + "\n"
+    } else {
+        error_json(status)
+    };
+    let mut response = respond(
+        StatusCode::from_u16(code).expect("three digits"),
+        JSON,
+        body,
+    );
+    if let (401, false, Ok(text)) = (code, is_stream, status.message().parse()) {
+        response
+            .headers_mut()
+            .insert(header::WWW_AUTHENTICATE, text);
+    }
+    if let Some(report) = status.metadata().as_ref().get("metastore-space") {
+        response
+            .headers_mut()
+            .insert("grpc-metadata-metastore-space", report.clone());
+    }
+    response
+}

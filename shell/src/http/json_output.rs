@@ -1,0 +1,168 @@
+//! Turns an encoded response into the JSON of etcd's gateway, a piece at a time. So a large range takes no more memory
+//! here than over gRPC.
+//!
+//! The responses are this server's own: fields come in the order of their numbers, and defaults are left out.
+
+use std::fmt::Write;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Buf;
+use prost::DecodeError;
+use prost::encoding::{decode_key, decode_varint};
+use prost_reflect::{Kind, MessageDescriptor};
+
+/// One response on its way out.
+pub(super) struct JsonWriter {
+    message: Box<dyn Buf + Send>,
+    /// The objects that are begun, the outermost first.
+    open: Vec<Object>,
+    text: String,
+}
+
+struct Object {
+    descriptor: MessageDescriptor,
+    /// How many bytes of the response come after it.
+    rest: usize,
+    /// The number of the last field, and whether it is a list.
+    last: Option<(u32, bool)>,
+}
+
+impl JsonWriter {
+    pub(super) fn new(message: Box<dyn Buf + Send>, descriptor: MessageDescriptor) -> Self {
+        let mut text = String::with_capacity(256);
+        text.push('{');
+        Self {
+            message,
+            open: vec![Object {
+                descriptor,
+                rest: 0,
+                last: None,
+            }],
+            text,
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// The next piece. It ends with the field that reaches this length.
+    pub(super) fn piece(&mut self, bytes: usize) -> String {
+        while self.text.len() < bytes && !self.is_done() {
+            self.step().expect("the server has encoded the response");
+        }
+        std::mem::take(&mut self.text)
+    }
+
+    /// Writes one field, or begins or ends one object.
+    fn step(&mut self) -> Result<(), DecodeError> {
+        let object = self.open.last_mut().expect("it is not done");
+        if self.message.remaining() == object.rest {
+            self.text += if matches!(object.last, Some((_, true))) {
+                "]}"
+            } else {
+                "}"
+            };
+            self.open.pop();
+            return Ok(());
+        }
+        let (number, _) = decode_key(&mut self.message)?;
+        let field = object
+            .descriptor
+            .get_field(number)
+            .expect("a field of this message");
+        match object.last.replace((number, field.is_list())) {
+            Some((last, true)) if last == number => self.text.push(','),
+            last => {
+                let before = last.map_or("\"", |(_, is_list)| if is_list { "],\"" } else { ",\"" });
+                self.text.extend([
+                    before,
+                    field.name(),
+                    if field.is_list() { "\":[" } else { "\":" },
+                ]);
+            }
+        }
+        let varint = decode_varint(&mut self.message)?;
+        self.value(field.kind(), varint)
+            .expect("a String takes every write");
+        Ok(())
+    }
+
+    /// `varint` is the value of a number, and the length of anything else.
+    fn value(&mut self, kind: Kind, varint: u64) -> std::fmt::Result {
+        let (text, signed, length) = (
+            &mut self.text,
+            varint.cast_signed(),
+            usize::try_from(varint).unwrap_or_default(),
+        );
+        match kind {
+            Kind::Message(descriptor) => {
+                self.open.push(Object {
+                    descriptor,
+                    rest: self.message.remaining() - length,
+                    last: None,
+                });
+                text.write_char('{')
+            }
+            Kind::Bytes => {
+                text.push('"');
+                BASE64.encode_string(self.message.copy_to_bytes(length), text);
+                text.write_char('"')
+            }
+            Kind::String => write!(
+                text,
+                "{}",
+                serde_json::Value::from(String::from_utf8_lossy(
+                    &self.message.copy_to_bytes(length)
+                ))
+            ),
+            Kind::Bool => write!(text, "{}", varint != 0),
+            Kind::Int64 => write!(text, "\"{signed}\""),
+            Kind::Uint64 => write!(text, "\"{varint}\""),
+            Kind::Enum(names) => match i32::try_from(signed)
+                .ok()
+                .and_then(|it| names.get_value(it))
+            {
+                Some(value) => write!(text, "\"{}\"", value.name()),
+                None => write!(text, "{signed}"),
+            },
+            _ => write!(text, "{signed}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::grpc::methods::METHODS;
+
+    #[test]
+    fn the_api_has_only_fields_that_the_gateway_can_write() {
+        let mut messages: Vec<_> = METHODS
+            .iter()
+            .filter(|it| !it.json_path.is_empty())
+            .map(|it| it.details().descriptor.output())
+            .collect();
+        let mut next = 0;
+        while let Some(message) = messages.get(next).cloned() {
+            next += 1;
+            for field in message.fields() {
+                assert!(
+                    !field.is_map() && !field.is_packed(),
+                    "{}",
+                    field.full_name()
+                );
+                match field.kind() {
+                    Kind::Message(nested) if !messages.contains(&nested) => messages.push(nested),
+                    Kind::Message(_) | Kind::Bytes | Kind::String | Kind::Bool | Kind::Enum(_) => {}
+                    kind => assert!(
+                        [Kind::Int64, Kind::Uint64, Kind::Uint32].contains(&kind),
+                        "{}",
+                        field.full_name()
+                    ),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! `/health`, `/livez` and `/readyz`. They need no token.
+
+use std::fmt::Write;
+
+use http::{Request, Response, StatusCode};
+use metastore_core::member::admission::Operation;
+use metastore_proto::etcdserverpb::{AlarmType, RangeRequest};
+use tonic::body::Body;
+
+use super::{method_error, no_sniff, not_found, text};
+use crate::grpc::{Context, status};
+use crate::metrics;
+
+const LIVE: &[&str] = &["serializable_read"];
+const READY: &[&str] = &[
+    "data_corruption",
+    "serializable_read",
+    "linearizable_read",
+    "non_learner",
+];
+
+pub(super) async fn serve(context: &Context, request: &Request<()>) -> Response<Body> {
+    let path = request.uri().path().strip_prefix('/').unwrap_or_default();
+    let query: Vec<&str> = request
+        .uri()
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .collect();
+    let (probe, only) = path
+        .split_once('/')
+        .map_or((path, None), |(probe, check)| (probe, Some(check)));
+    let all = match probe {
+        "health" => &[],
+        "livez" => LIVE,
+        "readyz" => READY,
+        _ => return not_found(),
+    };
+    let checks: Vec<&str> = match only {
+        Some(check) if !all.contains(&check) => return not_found(),
+        Some(check) => vec![check],
+        None => all
+            .iter()
+            .copied()
+            .filter(|it| !is_excluded(&query, it))
+            .collect(),
+    };
+    match method_error(request) {
+        Some(error) => error,
+        None if probe == "health" => health(context, &query).await,
+        None => run_checks(context, probe, &checks, &query).await,
+    }
+}
+
+fn is_excluded(query: &[&str], name: &str) -> bool {
+    query
+        .iter()
+        .any(|it| it.strip_prefix("exclude=") == Some(name))
+}
+
+/// A member is healthy if there is no alarm, there is a leader (unless `serializable=true`), and a key can be read.
+async fn health(context: &Context, query: &[&str]) -> Response<Body> {
+    let serializable = query.contains(&"serializable=true");
+    let mut alarms = context
+        .alarms()
+        .into_iter()
+        .map(|it| it.alarm().as_str_name());
+    let reason = if let Some(alarm) = alarms.find(|it| !is_excluded(query, it)) {
+        format!("ALARM {alarm}")
+    } else if !serializable && context.published().leader.is_none() {
+        "RAFT NO LEADER".to_owned()
+    } else if let Err(error) = read_a_key(context, serializable).await {
+        format!("RANGE ERROR:{error}")
+    } else {
+        metrics::HEALTH_SUCCESSES.inc();
+        return text(StatusCode::OK, r#"{"health":"true","reason":""}"#);
+    };
+    metrics::HEALTH_FAILURES.inc();
+    let body = format!(
+        "{{\"health\":\"false\",\"reason\":{}}}\n",
+        serde_json::Value::from(reason)
+    );
+    text(StatusCode::SERVICE_UNAVAILABLE, body)
+}
+
+async fn run_checks(
+    context: &Context,
+    probe: &str,
+    checks: &[&str],
+    query: &[&str],
+) -> Response<Body> {
+    let (mut lines, mut has_failed) = (String::new(), false);
+    for &name in checks {
+        let result = check(context, name).await;
+        has_failed |= result.is_err();
+        metrics::LAST_CHECK
+            .with_label_values(&[probe, name])
+            .set(result.is_ok().into());
+        metrics::CHECKS
+            .with_label_values(&[
+                probe,
+                name,
+                if result.is_ok() { "success" } else { "error" },
+            ])
+            .inc();
+        let _ = match result {
+            Ok(()) => writeln!(lines, "[+]{name} ok"),
+            Err(error) => writeln!(lines, "[-]{name} failed: {error}"),
+        };
+    }
+    let is_verbose = query
+        .iter()
+        .any(|it| it.split('=').next() == Some("verbose"));
+    no_sniff(match (has_failed, is_verbose) {
+        (true, _) => text(StatusCode::SERVICE_UNAVAILABLE, lines + "\n"),
+        (false, true) => text(StatusCode::OK, lines + "ok\n"),
+        (false, false) => text(StatusCode::OK, "ok\n"),
+    })
+}
+
+async fn check(context: &Context, name: &str) -> Result<(), String> {
+    match name {
+        // Also on a member that serves no data: a restart would not help it.
+        "serializable_read" => read_view(context),
+        "linearizable_read" => read_a_key(context, false).await,
+        "non_learner" if context.is_learner() => Err("not supported for learner".into()),
+        "data_corruption"
+            if context
+                .alarms()
+                .iter()
+                .any(|it| it.alarm() == AlarmType::Corrupt) =>
+        {
+            Err("alarm activated: CORRUPT".into())
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String> {
+    if let Some(error) = &context.published().rejection {
+        return Err(status::from_request_error(error).message().into());
+    }
+    context
+        .admit_read(Operation::Read { serializable })
+        .await
+        .map_err(|it| it.message().to_owned())?;
+    // Until then its clients get this error.
+    if !serializable && !context.has_joined() {
+        return Err(status::no_leader().message().into());
+    }
+    read_view(context)
+}
+
+fn read_view(context: &Context) -> Result<(), String> {
+    let request = RangeRequest {
+        key: b"health".to_vec(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    context
+        .published()
+        .view
+        .range(&request)
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{Future, poll_fn};
+    use std::pin::Pin;
+    use std::sync::Arc;
+    use std::task::{Poll, ready};
+
+    use arc_swap::ArcSwap;
+    use futures_util::FutureExt;
+    use hyper::body::Body as _;
+    use metastore_core::mvcc::Store;
+    use metastore_core::state::published::Published;
+    use metastore_core::state::quota::MemoryQuota;
+    use metastore_proto::etcdserverpb::PutRequest;
+
+    use http::{Method, header};
+    use metastore_core::api::response::MemberInfo;
+
+    use super::*;
+    use crate::member::queue::CallReceiver;
+
+    /// A member that has published this, and the receiver of its calls, which does not respond.
+    fn member_with(published: Published) -> (Context, CallReceiver) {
+        let own = MemberInfo {
+            id: 2,
+            name: "m".into(),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            is_learner: false,
+        };
+        let published = Published {
+            committed_members: [own].into(),
+            ..published
+        };
+        Context::with_published(&Arc::new(ArcSwap::from_pointee(published)))
+    }
+
+    /// A member without a leader.
+    fn leaderless_member() -> (Context, CallReceiver) {
+        member_with(Published::at_start(Store::new().view(), 0))
+    }
+
+    /// A member that has a leader.
+    fn member() -> (Context, CallReceiver) {
+        member_with(Published {
+            leader: Some(1),
+            ..Published::at_start(Store::new().view(), 0)
+        })
+    }
+
+    fn request(method: Method, uri: &str) -> Request<()> {
+        let builder = Request::builder().method(method).uri(uri);
+        builder.body(()).expect("a fair request")
+    }
+
+    /// Code, content type and body of a response that is there at once.
+    fn read(response: impl Future<Output = Response<Body>>) -> (u16, String, String) {
+        let (head, mut body) = response
+            .now_or_never()
+            .expect("a response at once")
+            .into_parts();
+        let mut text = Vec::new();
+        let frames = poll_fn(|cx| {
+            while let Some(frame) = ready!(Pin::new(&mut body).poll_frame(cx)) {
+                let data = frame.expect("a body from memory").into_data();
+                text.extend_from_slice(&data.expect("a body without trailers"));
+            }
+            Poll::Ready(())
+        });
+        frames.now_or_never().expect("all of it is there");
+        let kind = head.headers[header::CONTENT_TYPE].to_str().expect("text");
+        let text = String::from_utf8(text).expect("text");
+        (head.status.as_u16(), kind.to_owned(), text)
+    }
+
+    fn plain(code: u16, text: &str) -> (u16, String, String) {
+        (
+            code,
+            "text/plain; charset=utf-8".to_owned(),
+            text.to_owned(),
+        )
+    }
+
+    #[test]
+    fn another_method_than_get_is_an_error_whatever_the_health() {
+        let (context, _receiver) = member();
+        for method in [Method::POST, Method::HEAD] {
+            let request = request(method, "/health");
+            let response = serve(&context, &request).now_or_never();
+            let response = response.expect("a response at once");
+            assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED);
+            assert_eq!(response.headers()[header::ALLOW], "GET");
+        }
+        let request = request(Method::GET, "/health");
+        assert!(serve(&context, &request).now_or_never().is_none());
+    }
+
+    #[test]
+    fn a_full_store_is_unhealthy_unless_that_is_excluded() {
+        let (context, _receiver) = member_with(Published {
+            leader: Some(1),
+            memory_quota: Some(MemoryQuota {
+                member: 1,
+                bytes: 10,
+            }),
+            ..Published::at_start(Store::new().view(), 10)
+        });
+        let put = metastore_core::api::command::Request::Put(PutRequest {
+            key: b"k".to_vec(),
+            ..PutRequest::default()
+        });
+        let proposed = context.propose(put.into()).now_or_never();
+        assert!(matches!(proposed, Some(Err(_))), "there is no room");
+        let response = read(serve(&context, &request(Method::GET, "/health")));
+        let reason = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n";
+        assert_eq!(response, plain(503, reason));
+        let request = request(Method::GET, "/health?exclude=NOSPACE");
+        assert!(serve(&context, &request).now_or_never().is_none());
+    }
+
+    #[test]
+    fn the_reason_of_a_failed_read_is_the_error_that_clients_get() {
+        let (context, receiver) = member();
+        drop(receiver);
+        let result = read_a_key(&context, false).now_or_never();
+        let result = result.expect("a result at once");
+        assert_eq!(result, Err("etcdserver: server stopped".to_owned()));
+    }
+
+    #[test]
+    fn other_paths_are_not_found() {
+        let (context, _receiver) = member();
+        for path in ["/", "/healthy", "/health/", "/versions", "/v3/kv"] {
+            for method in [Method::GET, Method::POST] {
+                let request = request(method, path);
+                let not_found = plain(404, "404 page not found\n");
+                assert_eq!(read(serve(&context, &request)), not_found, "{path}");
+            }
+        }
+        let version = request(Method::GET, "/version");
+        let not_found = plain(404, "404 page not found\n");
+        assert_eq!(read(serve(&context, &version)), not_found);
+    }
+
+    #[test]
+    fn a_member_without_a_leader_is_healthy_only_for_serializable_reads() {
+        let (context, _receiver) = leaderless_member();
+        let unhealthy = plain(
+            503,
+            "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n",
+        );
+        let healthy = plain(200, r#"{"health":"true","reason":""}"#);
+        for (path, expected) in [
+            ("/health", &unhealthy),
+            ("/health?serializable=false", &unhealthy),
+            ("/health?exclude=NOSPACE", &unhealthy),
+            ("/health?serializable=true", &healthy),
+            ("/health?exclude=NOSPACE&serializable=true", &healthy),
+        ] {
+            let request = request(Method::GET, path);
+            assert_eq!(read(serve(&context, &request)), *expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_member_that_leads_and_can_read_is_healthy() {
+        let (context, _receiver) = member_with(Published {
+            leader: Some(2),
+            reads_need_no_quorum: true,
+            ..Published::at_start(Store::new().view(), 0)
+        });
+        assert_eq!(
+            read(serve(&context, &request(Method::GET, "/health"))),
+            plain(200, r#"{"health":"true","reason":""}"#)
+        );
+    }
+}

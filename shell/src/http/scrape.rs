@@ -1,0 +1,95 @@
+//! `/metrics`. The text is made on another thread, from counters and the published view, so it stops nobody.
+
+use http::{Response, StatusCode};
+use metastore_core::member::membership_rules::Contact;
+use prometheus::TextEncoder;
+use tokio::sync::Mutex;
+use tonic::body::Body;
+
+use super::{respond, text};
+use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
+use crate::grpc::{Context, allocated, methods, status};
+use crate::metrics;
+use crate::overload::Call;
+
+/// About the longest response.
+const TEXT_BYTES: usize = 256 << 10;
+
+/// One scrape at a time.
+static TURN: Mutex<()> = Mutex::const_new(());
+
+pub(super) async fn serve(context: &Context, call: &Call) -> Response<Body> {
+    if call.reserve_response(TEXT_BYTES).is_err() {
+        return text(StatusCode::TOO_MANY_REQUESTS, status::TOO_MANY_REQUESTS);
+    }
+    let (turn, context) = (TURN.lock().await, context.clone());
+    let encoded = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        // The counters of all methods exist before the first call.
+        methods::METHODS[0].details();
+        read_state(&context);
+        read_members(&context);
+        TextEncoder::new().encode_to_string(&prometheus::gather())
+    });
+    match encoded.await {
+        Ok(Ok(body)) => respond(
+            StatusCode::OK,
+            "text/plain; version=0.0.4; charset=utf-8; escaping=underscores",
+            body,
+        ),
+        _ => text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "cannot encode the metrics\n",
+        ),
+    }
+}
+
+fn read_state(context: &Context) {
+    let published = context.published();
+    metrics::HAS_LEADER.set(published.leader.is_some().into());
+    metrics::IS_LEADER.set((published.leader == Some(context.ids.member_id)).into());
+    metrics::IS_LEARNER.set(context.is_learner().into());
+    metrics::COMMITTED.set(published.committed.cast_signed());
+    metrics::APPLIED.set(published.applied.cast_signed());
+    metrics::QUOTA.set(context.quota_in_force());
+    metrics::SIZE.set(allocated(published.bytes_in_use));
+    metrics::SIZE_IN_USE.set(published.bytes_in_use.cast_signed());
+    metrics::REVISION.set(published.view.revision());
+    metrics::COMPACT_REVISION.set(published.view.compact_revision());
+    metrics::KEYS.set(published.key_count() as i64);
+    metrics::AUTH_REVISION.set(published.auth.revision().cast_signed());
+    metrics::CLUSTER_VERSION.set(published.cluster.version.into());
+    metrics::SERVER_VERSION
+        .with_label_values(&[ETCD_VERSION])
+        .set(1);
+    metrics::API_CLUSTER_VERSION
+        .with_label_values(&[ETCD_CLUSTER_VERSION])
+        .set(1);
+    metrics::BUILD
+        .with_label_values(&[env!("CARGO_PKG_VERSION")])
+        .set(1);
+    metrics::ALARMS.reset();
+    for alarm in context.alarms() {
+        let [id] = metrics::id(alarm.member_id);
+        metrics::ALARMS
+            .with_label_values(&[&id, alarm.alarm().as_str_name()])
+            .set(1);
+    }
+}
+
+fn read_members(context: &Context) {
+    let [own] = metrics::id(context.ids.member_id);
+    metrics::SERVER_ID.with_label_values(&[&own]).set(1);
+    metrics::KNOWN_PEERS.reset();
+    metrics::ACTIVE_PEERS.reset();
+    for member in context.published().committed_members.iter() {
+        let [id] = metrics::id(member.id);
+        metrics::KNOWN_PEERS.with_label_values(&[&own, &id]).set(1);
+        if id != own {
+            let is_connected = context.connectivity.get(member.id) != Contact::None;
+            metrics::ACTIVE_PEERS
+                .with_label_values(&[&own, &id])
+                .set(is_connected.into());
+        }
+    }
+}

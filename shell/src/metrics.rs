@@ -1,0 +1,206 @@
+//! All metrics. Those that etcd has keep its names, types, labels and buckets; the others begin with `metastore_`.
+
+mod rpc;
+
+use std::sync::{LazyLock, OnceLock};
+use std::time::{Duration, Instant};
+
+use prometheus::{
+    Counter, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
+    register_counter, register_histogram, register_histogram_vec, register_int_counter,
+    register_int_counter_vec, register_int_gauge, register_int_gauge_vec,
+};
+
+pub(crate) use self::rpc::{Rpc, RpcMetrics};
+use crate::config::{Config, MetricsLevel};
+
+const METHOD: &[&str] = &["grpc_type", "grpc_service", "grpc_method"];
+
+macro_rules! metrics {
+    ($($name:ident: $kind:ty = $register:expr;)*) => {
+        $(pub(crate) static $name: LazyLock<$kind> = LazyLock::new(|| $register.expect("a valid, new name"));)*
+
+        fn register_all() {
+            $(LazyLock::force(&$name);)*
+        }
+    };
+}
+
+metrics! {
+    // Read from the published view at each scrape.
+    HAS_LEADER: IntGauge = register_int_gauge!("etcd_server_has_leader",
+        "1 if this member knows a leader.");
+    IS_LEADER: IntGauge = register_int_gauge!("etcd_server_is_leader",
+        "1 if this member leads.");
+    IS_LEARNER: IntGauge = register_int_gauge!("etcd_server_is_learner",
+        "1 if this member is a learner.");
+    COMMITTED: IntGauge = register_int_gauge!("etcd_server_proposals_committed_total",
+        "The index of the last committed entry.");
+    APPLIED: IntGauge = register_int_gauge!("etcd_server_proposals_applied_total",
+        "The index of the last applied entry.");
+    QUOTA: IntGauge = register_int_gauge!("etcd_server_quota_backend_bytes",
+        "The size at which the store is full, by quota or by memory.");
+    SIZE: IntGauge = register_int_gauge!("etcd_mvcc_db_total_size_in_bytes",
+        "The size of the store in whole pages.");
+    SIZE_IN_USE: IntGauge = register_int_gauge!("etcd_mvcc_db_total_size_in_use_in_bytes",
+        "The size of keys, history and leases.");
+    REVISION: IntGauge = register_int_gauge!("etcd_debugging_mvcc_current_revision",
+        "The revision of the keys.");
+    COMPACT_REVISION: IntGauge = register_int_gauge!("etcd_debugging_mvcc_compact_revision",
+        "The compact revision, or -1.");
+    KEYS: IntGauge = register_int_gauge!("etcd_debugging_mvcc_keys_total",
+        "Keys that exist.");
+    AUTH_REVISION: IntGauge = register_int_gauge!("etcd_debugging_auth_revision",
+        "The revision of users and roles.");
+    ALARMS: IntGaugeVec = register_int_gauge_vec!("etcd_debugging_server_alarms",
+        "1 for each alarm.", &["server_id", "alarm_type"]);
+    SERVER_ID: IntGaugeVec = register_int_gauge_vec!("etcd_server_id",
+        "1 for the id of this member.", &["server_id"]);
+    SERVER_VERSION: IntGaugeVec = register_int_gauge_vec!("etcd_server_version",
+        "1 for the version of the API.", &["server_version"]);
+    API_CLUSTER_VERSION: IntGaugeVec = register_int_gauge_vec!("etcd_cluster_version",
+        "1 for the version of the API, without its last number.", &["cluster_version"]);
+    KNOWN_PEERS: IntGaugeVec = register_int_gauge_vec!("etcd_network_known_peers",
+        "1 for each member.", &["Local", "Remote"]);
+    ACTIVE_PEERS: IntGaugeVec = register_int_gauge_vec!("etcd_network_active_peers",
+        "1 for each member that this one is connected to.", &["Local", "Remote"]);
+    BUILD: IntGaugeVec = register_int_gauge_vec!("metastore_build_info",
+        "1 for the release of this member.", &["version"]);
+    CLUSTER_VERSION: IntGauge = register_int_gauge!("metastore_cluster_version",
+        "The version of the log that all members know.");
+
+    // The member.
+    LEADER_CHANGES: IntCounter = register_int_counter!("etcd_server_leader_changes_seen_total",
+        "New leaders that this member has seen.");
+    PROPOSALS_PENDING: IntGauge = register_int_gauge!("etcd_server_proposals_pending",
+        "Proposals that clients of this member wait for.");
+    PROPOSALS_FAILED: IntCounter = register_int_counter!("etcd_server_proposals_failed_total",
+        "Proposals that ended without the result of an entry.");
+    READ_INDEXES_FAILED: IntCounter = register_int_counter!("etcd_server_read_indexes_failed_total",
+        "Reads that got no read index.");
+    COMMIT_SECONDS: Histogram = register_histogram!("etcd_disk_backend_commit_duration_seconds",
+        "Steps that applied entries. The store is in memory.", doubling(0.001, 14));
+    MEMBER_BUSY: Counter = register_counter!("metastore_member_busy_seconds_total",
+        "Time in which the member thread did not wait.");
+    SLOW_REQUESTS: IntCounterVec = register_int_counter_vec!("metastore_slow_requests_total",
+        "Waits above --warning-unary-request-duration.", &["cause"]);
+
+    // The disk.
+    SYNC_SECONDS: Histogram = register_histogram!("etcd_disk_wal_fsync_duration_seconds",
+        "Syncs of the log.", doubling(0.001, 14));
+    LOG_BYTES: IntGauge = register_int_gauge!("etcd_disk_wal_write_bytes_total",
+        "Bytes written to the log.");
+    BATCH_RECORDS: Histogram = register_histogram!("metastore_wal_batch_records",
+        "Records in one write to the log.", doubling(1.0, 14));
+    CHECKPOINT_SECONDS: Histogram = register_histogram!("etcd_debugging_snap_save_total_duration_seconds",
+        "Checkpoints, with their pauses.", doubling(0.001, 14));
+
+    // Other members.
+    PEER_SENT: IntCounterVec = register_int_counter_vec!("etcd_network_peer_sent_bytes_total",
+        "Bytes of messages that a member has confirmed.", &["To"]);
+    PEER_RECEIVED: IntCounterVec = register_int_counter_vec!("etcd_network_peer_received_bytes_total",
+        "Bytes of messages from a member.", &["From"]);
+    PEER_FAILURES: IntCounterVec = register_int_counter_vec!("etcd_network_peer_sent_failures_total",
+        "Messages that could not be sent to a member.", &["To"]);
+    PEER_ROUND_TRIP: HistogramVec = register_histogram_vec!("etcd_network_peer_round_trip_time_seconds",
+        "Round trips to a member.", &["To"], doubling(0.0001, 16));
+
+    // Clients.
+    STARTED: IntCounterVec = register_int_counter_vec!("grpc_server_started_total",
+        "Calls that have begun.", METHOD);
+    HANDLED: IntCounterVec = register_int_counter_vec!("grpc_server_handled_total",
+        "Calls that have ended.", &["grpc_type", "grpc_service", "grpc_method", "grpc_code"]);
+    RECEIVED: IntCounterVec = register_int_counter_vec!("grpc_server_msg_received_total",
+        "Messages from clients.", METHOD);
+    SENT: IntCounterVec = register_int_counter_vec!("grpc_server_msg_sent_total",
+        "Messages to clients.", METHOD);
+    HANDLING_SECONDS: HistogramVec = register_histogram_vec!("grpc_server_handling_seconds",
+        "Calls, with --metrics=extensive.", METHOD, prometheus::DEFAULT_BUCKETS.into());
+    RECEIVED_BYTES: IntCounter = register_int_counter!("etcd_network_client_grpc_received_bytes_total",
+        "Bytes of messages from clients.");
+    SENT_BYTES: IntCounter = register_int_counter!("etcd_network_client_grpc_sent_bytes_total",
+        "Bytes of messages to clients.");
+    HEALTH_SUCCESSES: IntCounter = register_int_counter!("etcd_server_health_success",
+        "Good answers of /health.");
+    HEALTH_FAILURES: IntCounter = register_int_counter!("etcd_server_health_failures",
+        "Bad answers of /health.");
+    LAST_CHECK: IntGaugeVec = register_int_gauge_vec!("etcd_server_healthcheck",
+        "1 if a check of /livez or /readyz passed the last time.", &["type", "name"]);
+    CHECKS: IntCounterVec = register_int_counter_vec!("etcd_server_healthchecks_total",
+        "Checks of /livez and /readyz.", &["type", "name", "status"]);
+    WATCH_STREAMS: IntGauge = register_int_gauge!("etcd_debugging_mvcc_watch_stream_total",
+        "Open watch streams.");
+    WATCHERS: IntGauge = register_int_gauge!("etcd_debugging_mvcc_watcher_total",
+        "Watchers.");
+    SLOW_WATCHERS: IntGauge = register_int_gauge!("etcd_debugging_mvcc_slow_watcher_total",
+        "Watchers that read the history.");
+    WATCHER_LAG: IntGaugeVec = register_int_gauge_vec!("metastore_watcher_lag_revisions",
+        "How far the slowest watcher of a connection thread is behind.", &["thread"]);
+}
+
+static LEVEL: OnceLock<MetricsLevel> = OnceLock::new();
+static SLOW_AFTER: OnceLock<Duration> = OnceLock::new();
+
+/// Makes all metrics without labels exist, with 0.
+pub(crate) fn start(config: &Config) {
+    LEVEL.get_or_init(|| config.metrics);
+    if !config.warning_unary_request_duration.is_zero() {
+        SLOW_AFTER.get_or_init(|| config.warning_unary_request_duration);
+    }
+    register_all();
+}
+
+/// The label of a member.
+pub(crate) fn id(member: u64) -> [String; 1] {
+    [format!("{member:x}")]
+}
+
+fn doubling(first: f64, count: usize) -> Vec<f64> {
+    prometheus::exponential_buckets(first, 2.0, count).expect("positive numbers")
+}
+
+/// A wait of a request, until it is dropped. A long one is counted by its cause.
+pub(crate) struct Wait(&'static str, Instant);
+
+impl Wait {
+    pub(crate) fn begin(cause: &'static str) -> Self {
+        Self(cause, Instant::now())
+    }
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        if SLOW_AFTER
+            .get()
+            .is_some_and(|limit| self.1.elapsed() > *limit)
+        {
+            SLOW_REQUESTS.with_label_values(&[self.0]).inc();
+        }
+    }
+}
+
+/// A proposal that a client waits for, until it is dropped.
+pub(crate) struct PendingProposal {
+    /// As in etcd, one that its client gives up has failed, too.
+    pub(crate) is_applied: bool,
+    _wait: Wait,
+}
+
+impl PendingProposal {
+    pub(crate) fn begin() -> Self {
+        PROPOSALS_PENDING.inc();
+        Self {
+            is_applied: false,
+            _wait: Wait::begin("commit"),
+        }
+    }
+}
+
+impl Drop for PendingProposal {
+    fn drop(&mut self) {
+        PROPOSALS_PENDING.dec();
+        if !self.is_applied {
+            PROPOSALS_FAILED.inc();
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! One gRPC call on a connection of its own, for what a member asks before it runs.
+
+use std::fmt::Display;
+
+use http::header::{CONTENT_TYPE, TE};
+use http::{HeaderMap, Request};
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http2::Builder;
+use hyper_util::rt::TokioIo;
+use prost::Message;
+use tonic::{Code, Status};
+
+use super::dial::{connect, request_uri, secure};
+use super::frame::{self, FrameDecoder};
+use super::local_task::{LocalExecutor, LocalTask};
+use crate::config::Url;
+use crate::tls::Tls;
+
+/// Call it within a `LocalSet`. It has no timeout.
+pub(crate) async fn call<T: Message + Default>(
+    url: &Url,
+    tls: Option<&Tls>,
+    token: Option<&str>,
+    path: &str,
+    message: &impl Message,
+) -> Result<T, Status> {
+    let stream = secure(connect(url).await.map_err(failed)?, url, tls)
+        .await
+        .map_err(failed)?;
+    let (mut sender, connection) = Builder::new(LocalExecutor)
+        .handshake(TokioIo::new(stream))
+        .await
+        .map_err(failed)?;
+    // An error also ends the response, whose reader reports it.
+    let _connection = LocalTask::spawn(async move { drop(connection.await) });
+    let mut request = Request::post(request_uri(url, path))
+        .header(CONTENT_TYPE, "application/grpc")
+        .header(TE, "trailers");
+    if let Some(token) = token {
+        request = request.header("token", token);
+    }
+    let request = request
+        .body(Full::new(frame::encode(message)))
+        .map_err(failed)?;
+    let mut response = sender.send_request(request).await.map_err(failed)?;
+    check_status(response.headers())?;
+    let mut frames = FrameDecoder::default();
+    while let Some(piece) = response.frame().await {
+        let piece = piece.map_err(failed)?;
+        piece.trailers_ref().map_or(Ok(()), check_status)?;
+        frames.push(&piece.into_data().unwrap_or_default());
+        if let Some(contents) = frames.next()? {
+            return T::decode(contents).map_err(failed);
+        }
+    }
+    Err(failed("no answer"))
+}
+
+/// The error in these headers or trailers, if there is one.
+pub(crate) fn check_status(headers: &HeaderMap) -> Result<(), Status> {
+    Status::from_header_map(headers)
+        .filter(|it| it.code() != Code::Ok)
+        .map_or(Ok(()), Err)
+}
+
+fn failed(error: impl Display) -> Status {
+    Status::unavailable(error.to_string())
+}

@@ -1,0 +1,111 @@
+//! The README's cluster with TLS and users, and every command of etcdctl against it.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{env, fs};
+
+use metastore_test_support::etcd_programs::etcdctl;
+use metastore_test_support::server_process::{
+    free_addresses, program_under_test, spawn, wait_with_timeout,
+};
+
+use super::at_root;
+
+/// As root, by password. `etcdctl/` has `check perf`; `snapshot` is not built.
+const COMMANDS: &str = r#"
+export ETCDCTL_USER=root:change-me
+fails() { ! "$@" >out 2>&1; }
+prints() { timeout -s INT 3 etcdctl "${@:2}" >out || true; grep "$1" out; }
+fails etcdctl --cert= --key= --dial-timeout=1s get a
+lease=$(etcdctl lease grant 60 | cut -d' ' -f2)
+printf '\nput t 1\n\n\n' | etcdctl txn
+prints PUT watch t --rev 1
+prints proposal elect e proposal
+while read -r command; do etcdctl $command </dev/null; done <<EOF
+put a 1 --lease $lease
+get a --consistency s
+lease keep-alive --once $lease
+lease timetolive --keys $lease
+lease list
+lease revoke $lease
+del t
+compaction --physical 3
+lock l true
+endpoint health --cluster
+endpoint status --cluster
+endpoint hashkv --cluster
+defrag --cluster
+alarm list
+alarm disarm
+downgrade cancel
+auth status
+user list
+user get app --detail
+role list
+role get app
+role revoke-permission app /app/ --prefix
+user revoke-role app app
+role delete app
+EOF
+echo other | etcdctl user passwd app --interactive=false
+etcdctl user delete app
+fails etcdctl downgrade validate 3.6
+id=$(etcdctl member add m4 --learner --peer-urls https://127.0.0.1:1 | awk '/^Member/ { print $2 }')
+etcdctl member update "$id" --peer-urls https://127.0.0.1:2
+fails etcdctl member promote "$id"
+grep 'in sync with leader' out
+etcdctl member remove "$id"
+etcdctl move-leader "$(etcdctl member list | head -1 | cut -d, -f1)"
+etcdctl put /from/k mirrored
+timeout 3 etcdctl make-mirror "${ETCDCTL_ENDPOINTS%%,*}" --prefix /from/ --dest-prefix /to/ --dest-user "$ETCDCTL_USER" \
+    --dest-cacert ca.crt --dest-cert client.crt --dest-key client.key || true
+prints mirrored get /to/k
+# It reads /metrics without --cacert.
+SSL_CERT_FILE=ca.crt etcdctl check datascale | grep PASS
+etcdctl auth disable
+"#;
+
+#[test]
+#[ignore = "needs openssl 3 and etcdctl"]
+fn the_secure_cluster_of_the_readme_serves_every_command_of_etcdctl() {
+    let readme = fs::read_to_string(at_root("README.md")).unwrap();
+    let section = readme
+        .split("\n## ")
+        .find(|it| it.starts_with("TLS and users"))
+        .unwrap();
+    let mut script: String = section
+        .split("```")
+        .filter_map(|it| it.strip_prefix("sh\n"))
+        .collect();
+    for (port, free) in ["2379", "2380"].iter().zip(free_addresses(2)) {
+        script = script.replace(&format!(":{port}"), &format!(":\"{}\"", free.port()));
+    }
+    let folder = tempfile::TempDir::new().unwrap();
+    let log = fs::File::create(folder.path().join("log")).unwrap();
+    let [ours, theirs] =
+        [program_under_test(), etcdctl()].map(|it| it.with_file_name("").display().to_string());
+    let mut shell = Command::new("timeout");
+    shell.args([
+        "170",
+        "bash",
+        "-exc",
+        &format!("trap 'kill -9 $(jobs -p)' EXIT\n{script}{COMMANDS}"),
+    ]);
+    shell
+        .env(
+            "PATH",
+            format!("{ours}:{theirs}:{}", env::var("PATH").unwrap()),
+        )
+        .current_dir(folder.path());
+    shell
+        .stdin(Stdio::null())
+        .stdout(log.try_clone().unwrap())
+        .stderr(log);
+    let status = wait_with_timeout(&mut spawn(&mut shell).unwrap(), Duration::from_secs(180));
+    let log = fs::read_to_string(folder.path().join("log")).unwrap();
+    assert!(
+        status.success(),
+        "{}",
+        String::from_utf8_lossy(&log.as_bytes()[log.len().saturating_sub(1000)..])
+    );
+}

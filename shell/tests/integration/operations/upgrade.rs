@@ -1,0 +1,62 @@
+//! The data of every cluster version opens. `data/make.sh` makes such an archive with the program of a release.
+
+use std::process::Command;
+
+use metastore_core::state::cluster::VERSION;
+use metastore_test_support::http_client::get;
+use metastore_test_support::json_client::{JsonClient, bytes, key};
+use metastore_test_support::server_process::{ServerProcess, run_to_exit};
+use serde_json::{Value, json};
+
+use super::at_root;
+
+#[tokio::test]
+async fn the_data_directory_of_each_version_opens_with_the_state_that_it_had() {
+    for version in 0..=VERSION {
+        let mut server = ServerProcess::metastore(&[]);
+        let (archive, folder) = (
+            at_root(&format!("shell/tests/data/version-{version}.tar.gz")),
+            server.data_dir().with_file_name(""),
+        );
+        let unpacked = run_to_exit(
+            Command::new("tar")
+                .arg("-xzf")
+                .arg(archive)
+                .current_dir(&folder),
+        );
+        assert!(unpacked.status.success(), "{unpacked:?}");
+        server.spawn();
+        server.wait_until_ready();
+        let mut client = JsonClient::new(&server.client_url());
+        if version >= 1 {
+            client.call("Range", key("a")).await.unwrap_err();
+            client = client.log_in("root").await;
+            assert_eq!(
+                client.ok("Alarm", json!({})).await["alarms"][0]["memberID"],
+                "7"
+            );
+        }
+        let before: Value =
+            serde_json::from_slice(&std::fs::read(folder.join("hash.json")).unwrap()).unwrap();
+        assert_eq!(
+            client.ok("HashKV", json!({})).await["hash"]
+                .as_u64()
+                .unwrap(),
+            before[0]["HashKV"]["hash"]
+        );
+        let lease = client.ok("Range", key("leased")).await["kvs"][0]["lease"].take();
+        assert_eq!(
+            client
+                .ok("LeaseTimeToLive", json!({"ID": lease, "keys": true}))
+                .await["keys"][0],
+            bytes("leased")
+        );
+        client.ok("RoleAdd", json!({"name": "new"})).await;
+        assert!(
+            get(server.client_address(), "/metrics")
+                .await
+                .1
+                .contains(&format!("metastore_cluster_version {VERSION}\n"))
+        );
+    }
+}
