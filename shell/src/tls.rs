@@ -10,7 +10,7 @@ mod protocol;
 mod self_signed;
 mod verifier;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -40,7 +40,6 @@ struct Shared {
     handshakes: Handle,
     /// Whether the names in a client's certificate count: as a user, or as the address of a member.
     uses_names: bool,
-    log_limit: Mutex<LogRateLimit>,
 }
 
 impl Tls {
@@ -79,7 +78,6 @@ impl Tls {
             files: Mutex::new(files),
             handshakes,
             uses_names,
-            log_limit: Mutex::default(),
         })))
     }
 
@@ -119,7 +117,7 @@ impl Tls {
                 None
             }
             Err(error) => {
-                self.log_rejection(remote, &explain(&error));
+                log_rejection(self.0.side, remote, &explain(&error));
                 None
             }
         }
@@ -143,30 +141,6 @@ impl Tls {
         });
         let stream = connected.await.map_err(|error| explain(&error))?;
         Ok(Either::Right(Box::new(stream.into())))
-    }
-
-    /// Logs in etcd's words why a connection was closed. Most clients only report a timeout, so this is all that their
-    /// users can go by.
-    pub(crate) fn log_rejection(&self, remote: Option<std::net::SocketAddr>, error: &str) {
-        // It has names from the certificate, which anybody can choose.
-        let error = &format!("{error:.ERROR_LETTERS_MAX$}");
-        let mut limit = self
-            .0
-            .log_limit
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if limit.allows(
-            &format!("{:?} {error}", remote.map(|it| it.ip())),
-            Instant::now(),
-        ) {
-            let remote_addr = remote.map_or_else(|| "unix socket".to_owned(), |it| it.to_string());
-            tracing::warn!(
-                "remote-addr" = remote_addr,
-                error,
-                "rejected connection on {} endpoint",
-                self.0.side
-            );
-        }
     }
 
     /// Runs a handshake on the thread for them. The socket stays with the runtime of the caller.
@@ -204,6 +178,29 @@ impl fmt::Debug for Tls {
     }
 }
 
+/// Logs in etcd's words why a connection was closed. Most clients only report a timeout, so this is all that their
+/// users can go by.
+pub(crate) fn log_rejection(side: Side, remote: Option<std::net::SocketAddr>, error: &str) {
+    static LIMITS: LazyLock<[Mutex<LogRateLimit>; 2]> = LazyLock::new(Default::default);
+    // It has names from the certificate, which anybody can choose.
+    let error = &format!("{error:.ERROR_LETTERS_MAX$}");
+    let mut limit = LIMITS[side as usize]
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    if limit.allows(
+        &format!("{:?} {error}", remote.map(|it| it.ip())),
+        Instant::now(),
+    ) {
+        let remote_addr = remote.map_or_else(|| "unix socket".to_owned(), |it| it.to_string());
+        tracing::warn!(
+            "remote-addr" = remote_addr,
+            error,
+            "rejected connection on {} endpoint",
+            side
+        );
+    }
+}
+
 /// The thread ends with the process.
 fn spawn_thread(side: Side) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().build()?;
@@ -225,7 +222,7 @@ fn explain(error: &io::Error) -> String {
         }
         Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.to_string(),
         Some(Error::AlertReceived(alert)) => format!(
-            "the other side ended the handshake with {alert:?}; it must trust the CA of this member (etcdctl --cacert), \
+            "the other side ended the handshake with {alert:?}; it must trust the CA of this member (--cacert, or --peer-trusted-ca-file), \
              and connect by a name in its certificate"
         ),
         Some(Error::PeerIncompatible(reason)) => {

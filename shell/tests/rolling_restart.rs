@@ -1,5 +1,7 @@
 //! Members are restarted one after the other while clients write. Every write succeeds at its second attempt at the
 //! latest.
+//!
+//! With an earlier release in `METASTORE_TEST_PREVIOUS` the members start as that, and the restart is an upgrade.
 
 use std::{
     net::SocketAddr,
@@ -14,6 +16,7 @@ use metastore_proto::etcdserverpb::PutRequest;
 use metastore_test_support::{
     cluster::{Cluster, get, status_text},
     connection::{Connection, single_threaded_runtime},
+    server_process::program_under_test,
 };
 use tokio::task::JoinSet;
 
@@ -127,6 +130,11 @@ async fn attempt(
 #[test]
 fn a_rolling_restart_fails_no_write_twice() {
     let mut cluster = Cluster::of(3, &[]);
+    if let Some(previous) = std::env::var_os("METASTORE_TEST_PREVIOUS") {
+        for member in &mut cluster.members {
+            member.set_program(previous.clone().into());
+        }
+    }
     cluster.start();
     single_threaded_runtime().block_on(async {
         cluster.leader().await;
@@ -144,6 +152,7 @@ fn a_rolling_restart_fails_no_write_twice() {
             for member in &mut cluster.members {
                 std::thread::sleep(BETWEEN_RESTARTS);
                 member.stop();
+                member.set_program(program_under_test());
                 member.start();
             }
             std::thread::sleep(BETWEEN_RESTARTS);

@@ -126,6 +126,14 @@ fn warn(config: &Config, warnings: &mut Vec<String>) {
     let listened = [&config.listen_client_urls, &config.listen_peer_urls];
     let flags = ["advertise-client-urls", "initial-advertise-peer-urls"];
     for ((advertised, listened), flag) in advertised.into_iter().zip(listened).zip(flags) {
+        let has_other_scheme = |url: &&Url| {
+            !listened.contains(url) && listened.iter().any(|it| it.endpoint == url.endpoint)
+        };
+        if let Some(url) = advertised.iter().find(has_other_scheme) {
+            warnings.push(format!(
+                "--{flag} has {url}, but that port listens with another scheme"
+            ));
+        }
         if advertised.iter().all(Url::is_local) && !listened.iter().all(Url::is_local) {
             warnings.push(format!(
                 "--{flag} names only this machine's loopback although others can connect; set it to a URL they can reach"

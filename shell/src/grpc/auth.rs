@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use metastore_core::api::auth::{AuthChange, Caller, Login, UserPassword};
+use metastore_core::api::auth::{AuthChange, Login, UserPassword};
 use metastore_core::api::command::{Command, Request as ReplicatedRequest};
 use metastore_core::api::error::AuthError;
 use metastore_core::api::response::CommandResponse;
@@ -15,7 +15,7 @@ use metastore_proto::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
 use super::admission::LINEARIZABLE;
-use super::authorization::caller;
+use super::authorization::{caller, log_change};
 use super::{Context, status};
 use crate::auth::{PASSWORD_BYTES_MAX, SignError, digest, random_secret};
 use crate::overload::{Call, Overloaded};
@@ -36,16 +36,11 @@ impl AuthService {
     }
 
     async fn change(&self, change: AuthChange) -> Result<Option<api::ResponseHeader>, Status> {
-        let (what, name) = describe(&change);
-        let (name, caller) = (name.to_owned(), caller());
+        let what = describe(&change);
         self.context
-            .propose(Command::new(change.into(), caller.clone()))
+            .propose(Command::new(change.into(), caller()))
             .await?;
-        let by = match &caller {
-            Caller::User(name, _) => name,
-            _ => "",
-        };
-        tracing::info!(name, by, "{what}");
+        log_change(&what);
         Ok(self.header())
     }
 
@@ -331,19 +326,34 @@ fn too_many_logins() -> Status {
     Status::unavailable(status::TOO_MANY_REQUESTS)
 }
 
-/// The log line of a change, and the user or role that it concerns.
-fn describe(change: &AuthChange) -> (&'static str, &str) {
+/// The log line of a change.
+fn describe(change: &AuthChange) -> String {
+    let keys = |key: &[u8], end: &[u8]| format!("[{}, {})", key.escape_ascii(), end.escape_ascii());
     match change {
-        AuthChange::SetEnabled(true) => ("enabled authentication", ""),
-        AuthChange::SetEnabled(false) => ("disabled authentication", ""),
-        AuthChange::UserAdd(user) => ("added a user", &user.name),
-        AuthChange::UserDelete(name) => ("deleted a user", name),
-        AuthChange::UserChangePassword(user) => ("changed the password of a user", &user.name),
-        AuthChange::UserGrantRole(grant) => ("gave a role to a user", &grant.user),
-        AuthChange::UserRevokeRole(revoke) => ("took a role from a user", &revoke.name),
-        AuthChange::RoleAdd(name) => ("added a role", name),
-        AuthChange::RoleDelete(name) => ("deleted a role", name),
-        AuthChange::RoleGrantPermission(grant) => ("gave a permission to a role", &grant.name),
-        AuthChange::RoleRevokePermission(revoke) => ("took a permission from a role", &revoke.role),
+        AuthChange::SetEnabled(true) => "enabled authentication".into(),
+        AuthChange::SetEnabled(false) => "disabled authentication".into(),
+        AuthChange::UserAdd(user) => format!("added user {}", user.name),
+        AuthChange::UserDelete(name) => format!("deleted user {name}"),
+        AuthChange::UserChangePassword(user) => {
+            format!("changed the password of user {}", user.name)
+        }
+        AuthChange::UserGrantRole(it) => format!("gave role {} to user {}", it.role, it.user),
+        AuthChange::UserRevokeRole(it) => format!("took role {} from user {}", it.role, it.name),
+        AuthChange::RoleAdd(name) => format!("added role {name}"),
+        AuthChange::RoleDelete(name) => format!("deleted role {name}"),
+        AuthChange::RoleGrantPermission(grant) => {
+            let it = grant.perm.clone().unwrap_or_default();
+            format!(
+                "gave {} on {} to role {}",
+                it.perm_type().as_str_name(),
+                keys(&it.key, &it.range_end),
+                grant.name
+            )
+        }
+        AuthChange::RoleRevokePermission(it) => format!(
+            "took {} from role {}",
+            keys(&it.key, &it.range_end),
+            it.role
+        ),
     }
 }

@@ -32,6 +32,14 @@ pub(super) fn caller() -> Caller {
     CALLER.try_with(Caller::clone).unwrap_or_default()
 }
 
+/// Logs what an administrator has done, on the member that was asked.
+pub(super) fn log_change(what: &str) {
+    match caller() {
+        Caller::User(name, _) => tracing::info!(by = &*name, "{what}"),
+        _ => tracing::info!("{what}"),
+    }
+}
+
 impl Context {
     /// Finds the caller of a method, and checks the right that does not depend on the request.
     pub(super) async fn authenticate(

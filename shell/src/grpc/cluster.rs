@@ -16,7 +16,7 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::authorization::caller;
+use super::authorization::{caller, log_change};
 use super::{Context, status};
 use crate::cluster::ids;
 use crate::config::Url;
@@ -45,8 +45,10 @@ impl ClusterService {
             .published()
             .authorize(&caller(), Access::Root)
             .map_err(status::from_auth)?;
+        let what = format!("changed the members: {change:x?}");
         let changed = self.context.member.change_membership(change).await;
         let members = changed.map_err(|error| status::from_write_error(&error))?;
+        log_change(&what);
         Ok(members.iter().map(to_proto).collect())
     }
 

@@ -9,8 +9,8 @@ use tokio::sync::Semaphore;
 use tokio_util::either::Either;
 
 use super::dns;
-use crate::config::{Endpoint, Url};
-use crate::tls::{Names, Tls};
+use crate::config::{Endpoint, Side, Url};
+use crate::tls::{Names, Tls, log_rejection};
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
 /// A lookup takes a thread and cannot be cancelled.
@@ -35,7 +35,7 @@ pub(super) async fn accept(
                 names.common_name,
                 from.ip()
             );
-            tls.log_rejection(remote, &error);
+            log_rejection(Side::Peer, remote, &error);
             None
         }
         _ => Some(stream),

@@ -17,9 +17,11 @@ use tonic::body::Body;
 
 use super::connections::{AcceptedConnection, ConnectionOptions, stopped};
 use crate::auth::ConnectionAuth;
+use crate::config::Side;
 use crate::grpc::{Messages, ResponseBody, Services, admit_call, methods};
 use crate::http::{self as plain_http, Client, gateway};
 use crate::overload::{Call, ConnectionLoad, Overloaded};
+use crate::tls::log_rejection;
 use crate::transport::listeners::{Encryption, Protocols};
 use crate::transport::preface::PREFACE_TIMEOUT;
 use crate::transport::socket::{self, DetachedStream};
@@ -119,15 +121,18 @@ async fn establish(
     options: &ConnectionOptions,
 ) -> Option<(BufferedSocket, Arc<Client>)> {
     let socket = socket::attach(socket).ok()?;
-    let uses_tls = match encryption {
-        Encryption::None => false,
-        Encryption::Tls => true,
-        Encryption::Optional => {
-            tokio::time::timeout(PREFACE_TIMEOUT, socket::begins_with_tls(&socket))
-                .await
-                .ok()?
-        }
-    };
+    let uses_tls = encryption == Encryption::Tls
+        || tokio::time::timeout(PREFACE_TIMEOUT, socket::begins_with_tls(&socket))
+            .await
+            .ok()?;
+    if uses_tls && encryption == Encryption::None {
+        log_rejection(
+            Side::Client,
+            socket::remote_address(&socket),
+            "the client speaks TLS to a plain port; use http://, or listen on https://",
+        );
+        return None;
+    }
     let (stream, names) = match uses_tls {
         true => {
             options

@@ -84,10 +84,13 @@ impl MemberThread {
                     tracing::error!(error = %reason, "{LOG_FAILED}");
                     let _ = stopped.send(Stopped::DiskFailed(reason));
                 }
-Some(DriverExit::TooOld(version)) => {
-let reason = format!("the cluster has version {version}, which this release does not know; upgrade this member");
-let _ = stopped.send(Stopped::Diverged(reason));
-}
+                Some(DriverExit::TooOld(version)) => {
+                    let reason = format!(
+                        "the cluster has version {version}, which this release does not know; \
+                         upgrade this member"
+                    );
+                    let _ = stopped.send(Stopped::Diverged(reason));
+                }
                 Some(DriverExit::Removed) => {
                     tracing::warn!("{REMOVED}");
                     let _ = stopped.send(Stopped::Removed);

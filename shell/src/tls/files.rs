@@ -108,13 +108,15 @@ impl Files {
             },
         )?;
         // Only a warning: their CA files may differ from this one's.
-        if let Err(error) = self.verifier().verify(
+        let verifier = self.verifier();
+        let verified = verifier.verify(
             &pair.cert[0],
             &pair.cert[1..],
             Purpose::Client,
             UnixTime::now(),
-        ) {
-            tracing::warn!(error, "members with the same CA file will reject this one");
+        );
+        if let Err(error) = verified.and_then(|()| verifier.check_allowed(&pair.cert[0])) {
+            tracing::warn!(error, "members with the same flags will reject this one");
         }
         Ok(())
     }
@@ -249,7 +251,7 @@ fn system_roots() -> Vec<CertificateDer<'static>> {
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let all = all.ok().filter(|all| !all.is_empty());
-    let all = all.ok_or("found no complete PEM certificate; convert other formats with `openssl x509 -in FILE -out FILE.pem`")?;
+    let all = all.ok_or("found no complete PEM certificate; check that it is not the key, and convert other formats with `openssl x509 -in FILE -out FILE.pem`")?;
     for der in &all {
         if let Err(error) = certificate::check_dates(&certificate::parse(der)?, UnixTime::now()) {
             tracing::warn!("{error}");

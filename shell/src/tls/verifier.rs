@@ -124,7 +124,7 @@ impl Verifier {
         }
     }
 
-    fn check_allowed(&self, der: &CertificateDer<'_>) -> Result<(), String> {
+    pub(super) fn check_allowed(&self, der: &CertificateDer<'_>) -> Result<(), String> {
         let (cns, hosts) = (&self.settings.allowed_cns, &self.settings.allowed_hostnames);
         let (side, names) = (self.side, Names::of(der));
         if !cns.is_empty() && !cns.contains(&names.common_name) {

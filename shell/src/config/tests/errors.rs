@@ -50,6 +50,8 @@ fn tls_settings_that_cannot_protect_are_errors() {
     }
     let (_, warnings) = started(run("--trusted-ca-file ca", &[]));
     assert!(warnings[0].starts_with("http://localhost:2379 is plain text"));
+    let (_, warnings) = started(run("--advertise-client-urls https://localhost:2379", &[]));
+    assert!(warnings[0].ends_with("listens with another scheme"));
 }
 
 #[test]

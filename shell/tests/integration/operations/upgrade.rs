@@ -10,21 +10,27 @@ use serde_json::{Value, json};
 
 use super::at_root;
 
+fn with_data_of(version: u32) -> ServerProcess {
+    let server = ServerProcess::metastore(&[]);
+    let (archive, folder) = (
+        at_root(&format!("shell/tests/data/version-{version}.tar.gz")),
+        server.data_dir().with_file_name(""),
+    );
+    let unpacked = run_to_exit(
+        Command::new("tar")
+            .arg("-xzf")
+            .arg(archive)
+            .current_dir(&folder),
+    );
+    assert!(unpacked.status.success(), "{unpacked:?}");
+    server
+}
+
 #[tokio::test]
 async fn the_data_directory_of_each_version_opens_with_the_state_that_it_had() {
     for version in 0..=VERSION {
-        let mut server = ServerProcess::metastore(&[]);
-        let (archive, folder) = (
-            at_root(&format!("shell/tests/data/version-{version}.tar.gz")),
-            server.data_dir().with_file_name(""),
-        );
-        let unpacked = run_to_exit(
-            Command::new("tar")
-                .arg("-xzf")
-                .arg(archive)
-                .current_dir(&folder),
-        );
-        assert!(unpacked.status.success(), "{unpacked:?}");
+        let mut server = with_data_of(version);
+        let hash = std::fs::read(server.data_dir().with_file_name("hash.json")).unwrap();
         server.spawn();
         server.wait_until_ready();
         let mut client = JsonClient::new(&server.client_url());
@@ -36,8 +42,7 @@ async fn the_data_directory_of_each_version_opens_with_the_state_that_it_had() {
                 "7"
             );
         }
-        let before: Value =
-            serde_json::from_slice(&std::fs::read(folder.join("hash.json")).unwrap()).unwrap();
+        let before: Value = serde_json::from_slice(&hash).unwrap();
         assert_eq!(
             client.ok("HashKV", json!({})).await["hash"]
                 .as_u64()
@@ -59,4 +64,13 @@ async fn the_data_directory_of_each_version_opens_with_the_state_that_it_had() {
                 .contains(&format!("metastore_cluster_version {VERSION}\n"))
         );
     }
+}
+
+/// The archive is of a build in which only `VERSION` was changed.
+#[test]
+fn the_data_of_a_newer_version_is_not_served() {
+    let log = with_data_of(999).run_to_error().stderr;
+    assert!(log.contains("the cluster has version 999"), "{log}");
+    assert!(log.contains("upgrade this member"), "{log}");
+    assert!(!log.contains("ready to serve"), "{log}");
 }

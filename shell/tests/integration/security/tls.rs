@@ -110,6 +110,17 @@ async fn a_client_without_a_good_certificate_is_rejected_and_the_log_says_why() 
 }
 
 #[tokio::test]
+async fn tls_on_a_plain_port_is_logged_too() {
+    let (server, _) = super::start(&[]);
+    let client = JsonClient::with_tls(
+        &format!("https://{}", server.client_address()),
+        Authority::new("ca").trust(),
+    );
+    client.call("Put", key("k")).await.unwrap_err();
+    logs_rejection(&server, "speaks TLS to a plain port").await;
+}
+
+#[tokio::test]
 async fn the_common_name_is_the_user_unless_there_is_a_token() {
     let ca = Authority::new("ca");
     ca.issue("root");

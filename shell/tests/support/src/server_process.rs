@@ -99,6 +99,11 @@ impl ServerProcess {
         self.cluster = Some((members.to_owned(), state));
     }
 
+    /// Replaces the program for its next start.
+    pub fn set_program(&mut self, program: PathBuf) {
+        self.program = program;
+    }
+
     /// Replaces the extra flags for its next start.
     pub fn set_extra_flags(&mut self, extra_flags: &[&str]) {
         self.extra_flags = extra_flags.iter().map(|flag| (*flag).to_owned()).collect();
