@@ -79,6 +79,10 @@ struct Description {
     removed: Vec<u64>,
     #[prost(fixed32, tag = "5")]
     digest: u32,
+    #[prost(bytes = "vec", optional, tag = "6")]
+    auth: Option<Vec<u8>>,
+    #[prost(bytes = "vec", required, tag = "7")]
+    cluster: Vec<u8>,
 }
 
 /// The transaction with its guards replaced by their result in this view.
