@@ -1,6 +1,6 @@
 """What auth, TLS, logins, the gateway, batches and metrics cost, beside etcd. Prints medians of runs that take turns.
 
-    python3 benches/features.py [security] [logins] [gateway]
+    python3 benches/features.py [tls] [auth] [logins] [gateway]
 
 Run `cargo x etcd` and `cargo build --release -p metastore -p metastore-bench` first. Needs openssl and wrk.
 """
@@ -87,14 +87,26 @@ class Server:
         return {"a second": run["per_second"], "CPU µs": run["server_cpu_us"], "p99 µs": run["latency_us"]["p99"]}
 
 
-def security(server):
+def tls(server):
     for call in ["range", "put"]:
         for _ in range(ROUNDS):
             yield f"{call} with TLS", server.load(f"--cacert cert {call}")
             if server.name == "MetaStore":
                 yield call, server.load(call)
-                with server.auth() as token:
-                    yield f"{call} with auth", server.load(f"{token} {call}")
+
+
+def auth(server):
+    """The difference is smaller than the noise. So these are ratios of many short pairs of runs, in both orders."""
+
+    def load(call, enabled):
+        with server.auth() if enabled else contextlib.nullcontext("") as token:
+            return server.load(f"{token} {call}", 0.5)
+
+    if server.name == "MetaStore":
+        for call in ["range", "put"]:
+            for order in [(False, True), (True, False)] * 15:
+                runs = {enabled: load(call, enabled) for enabled in order}
+                yield f"{call}, auth on in % of off", {unit: 100 * it / runs[False][unit] for unit, it in runs[True].items()}
 
 
 def logins(server):
@@ -152,7 +164,7 @@ with tempfile.TemporaryDirectory(dir=TARGET) as folder:
     subprocess.run(
         """openssl req -x509 -newkey ec -pkeyopt group:P-256 -nodes -subj /CN=bench -keyout key -out cert
         -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1""".split(), check=True, capture_output=True)
-    for suite in [it for it in [security, logins, gateway] if it.__name__ in sys.argv or len(sys.argv) == 1]:
+    for suite in [it for it in [tls, auth, logins, gateway] if it.__name__ in sys.argv or len(sys.argv) == 1]:
         for program in PROGRAMS:
             rows = defaultdict(lambda: defaultdict(list))
             with Server(program) as running:
