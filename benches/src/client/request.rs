@@ -39,10 +39,8 @@ pub(crate) struct RangeOptions {
 impl PreparedRequest {
     /// `KV/Put` of one numbered key.
     pub(crate) fn put(authority: &str, key_bytes: usize, value: &[u8]) -> Self {
-        Self::with_keys(authority, PUT_PATH, key_bytes, &[0], |key| PutRequest {
-            key,
-            value: value.to_vec(),
-            ..PutRequest::default()
+        Self::with_keys(authority, PUT_PATH, key_bytes, &[0], |key| {
+            put_request(key, value)
         })
     }
 
@@ -81,11 +79,7 @@ impl PreparedRequest {
     ) -> Self {
         let offsets: Vec<u64> = (0..operations).collect();
         Self::with_keys(authority, TXN_PATH, key_bytes, &offsets, |key| {
-            let put = PutRequest {
-                key,
-                value: value.to_vec(),
-                ..PutRequest::default()
-            };
+            let put = put_request(key, value);
             let operation = RequestOp {
                 request: Some(Request::RequestPut(put)),
             };
@@ -110,11 +104,7 @@ impl PreparedRequest {
             key_bytes,
             &offsets,
             |key| {
-                let put = PutRequest {
-                    key,
-                    value: value.to_vec(),
-                    ..PutRequest::default()
-                };
+                let put = put_request(key, value);
                 BatchPutRequest {
                     puts: vec![put; offsets.len()],
                 }
@@ -183,6 +173,14 @@ impl PreparedRequest {
         prepared.key_bytes = key_bytes;
         prepared.set_key(0);
         prepared
+    }
+}
+
+fn put_request(key: Vec<u8>, value: &[u8]) -> PutRequest {
+    PutRequest {
+        key,
+        value: value.to_vec(),
+        ..PutRequest::default()
     }
 }
 

@@ -94,7 +94,8 @@ impl Maintenance for MaintenanceService {
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
         let request = request.into_inner();
-        let access = match AlarmAction::try_from(request.action) {
+        let action = AlarmAction::try_from(request.action);
+        let access = match action {
             Ok(AlarmAction::Get) => Access::AnyUser,
             _ => Access::Root,
         };
@@ -108,7 +109,7 @@ impl Maintenance for MaintenanceService {
             kind: named.alarm,
             until_bytes: None,
         };
-        let alarms = match AlarmAction::try_from(request.action) {
+        let alarms = match action {
             Ok(AlarmAction::Get) => {
                 self.context.catch_up().await?;
                 let all = self.context.alarms().into_iter();
