@@ -8,11 +8,13 @@ mod access;
 mod encoding;
 mod interval_set;
 mod store;
+mod stored;
 pub mod token;
 
 pub use access::Access;
 pub(crate) use encoding::EncodedAuth;
 pub use store::{AuthStore, ROOT};
+pub use stored::StoredAuth;
 
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@
 //! | [`state`] | the replicated state: a function of the log |
 //! | [`config`] | the configuration of a member |
 //! | [`raft`] | raft, by openraft |
+//! | [`backend`] | etcd's snapshots as bytes |
 //! | [`watch`] | which watcher receives which event |
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
 //!
@@ -24,6 +25,7 @@ compile_error!("injected faults are for simulations; no release build has them")
 
 pub mod api;
 pub mod auth;
+pub mod backend;
 pub mod config;
 pub mod failpoint;
 pub mod member;

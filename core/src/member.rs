@@ -21,6 +21,7 @@ use crate::raft::retention::SharedLogRetention;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::{StateMachine, StateMachineData};
 use crate::raft::types::{Peer, Raft};
+use crate::state::StateView;
 use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
 
@@ -222,6 +223,11 @@ impl Member {
     /// When to call [`Member::handle`] again if there is no other input before.
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.next_timer().map(|(at, _)| at)
+    }
+
+    /// The state after the last applied entry. It takes O(1) in the number of keys.
+    pub fn state_view(&self) -> StateView {
+        self.cx.state_machine.borrow().state.view()
     }
 
     /// The member's id.

@@ -27,6 +27,7 @@ pub mod record;
 mod retained;
 mod selection;
 pub mod store;
+pub(crate) mod stored;
 pub mod txn;
 mod validate;
 pub mod view;

@@ -14,6 +14,7 @@ pub(crate) mod membership;
 pub mod message;
 pub(crate) mod metrics;
 pub mod network;
+mod offline;
 pub(crate) mod openraft_config;
 pub(crate) mod outbox;
 pub(crate) mod proposer;
@@ -33,6 +34,8 @@ mod wire;
 pub use force_new_cluster::force_new_cluster;
 pub use log_storage::RecoveredLog;
 pub use message::{MessageKind, PeerMessage};
+pub(crate) use offline::restored_metadata;
+pub use offline::{RESTORED_INDEX, replay, restored_members};
 pub use wire::PEER_PROTOCOL;
 
 use crate::state::checkpoint::BadMetadata;

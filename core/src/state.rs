@@ -325,6 +325,11 @@ impl State {
         std::mem::take(&mut self.work)
     }
 
+    /// The cluster version and the alarms.
+    pub fn cluster(&self) -> &ClusterState {
+        &self.cluster
+    }
+
     /// The keys.
     pub fn kv(&self) -> &Store {
         &self.kv

@@ -5,6 +5,7 @@
 //! overrides the default.
 
 mod assemble;
+mod backup;
 mod command_line;
 mod discovery;
 pub mod duration;
@@ -29,6 +30,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use backup::BackupConfig;
 pub use discovery::{Discovery, DiscoveryService};
 pub use error::{ConfigError, Setting, SettingOrigin};
 pub use feature_gates::{FEATURES, FeatureGates};
@@ -148,6 +150,8 @@ pub struct Config {
 
     /// How history is compacted.
     pub compaction: CompactionConfig,
+    /// `None` without backups.
+    pub backup: Option<BackupConfig>,
     /// Interval of watch progress notifications, at least 100 ms.
     pub watch_progress_notify_interval: Duration,
     /// The interval of the corruption check; `None` is never.
@@ -347,6 +351,12 @@ pub struct CompactionConfig {
     pub batch_limit: u32,
     /// Pause between two steps. Not zero.
     pub sleep_interval: Duration,
+}
+
+/// The variables of this process, for [`parse`]. Those that are not UTF-8 are left out.
+pub fn variables() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
 /// Reads the arguments without the program's name, the variables, and the configuration file if they name one.

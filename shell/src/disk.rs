@@ -15,4 +15,4 @@ pub(crate) mod recovery;
 mod segment_files;
 pub mod wal_error;
 pub mod wal_file;
-mod wal_recovery;
+pub(crate) mod wal_recovery;

@@ -25,6 +25,7 @@ mod range_chunks;
 mod request_body;
 mod require_leader;
 mod response_body;
+mod snapshot;
 pub(crate) mod status;
 mod status_encoding;
 mod until_stopped;

@@ -2,11 +2,14 @@
 //!
 //! | folder | what is in it | may use |
 //! |---|---|---|
+//! | `commands` | `snapshot`, `migrate` and `check`, which run no member | all but `server` |
 //! | `server` | start and stop, the threads, the connections of clients | all |
-//! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member`, `overload`, `auth` |
+//! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member`, `overload`, `auth`, `snapshot` |
+//! | `backup` | backups by interval | `member`, `snapshot` |
 //! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
 //! | `peers` | the connections from and to other members | `member`, `transport`, `tls` |
 //! | `member` | the thread of the core, and the queues to and from it | `disk`, `overload`, `auth` |
+//! | `snapshot` | etcd's snapshot files, out and in | |
 //! | `auth` | passwords and tokens | |
 //! | `tls` | certificates and handshakes | `transport`, `disk` |
 //! | `overload` | the shares of each connection and call | |
@@ -18,6 +21,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod commands;
 pub mod config;
 pub mod disk;
 pub mod logging;
@@ -28,6 +32,7 @@ pub mod transport;
 
 mod auth;
 mod background;
+mod backup;
 mod cluster;
 mod grpc;
 mod http;
@@ -36,6 +41,7 @@ mod memory;
 mod metrics;
 mod overload;
 mod peers;
+mod snapshot;
 mod tls;
 
 pub use grpc::methods;

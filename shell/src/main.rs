@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use metastore::commands;
 use metastore::config::{
     self, Action, Config, ConfigError, LogConfig, LogFormat, LogLevel, LogOutput, Startup,
 };
@@ -22,6 +23,17 @@ use metastore::signals;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if let Err(error) = ignore_file_size_signal() {
+        print_error(&format!("cannot handle signals: {error}"));
+        return ExitCode::FAILURE;
+    }
+    if env::args_os()
+        .nth(1)
+        .is_some_and(|it| commands::is_command(&it))
+    {
+        let result = commands::run().inspect_err(|error| print_error(&format!("{error:#}")));
+        return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     let startup = match read_config() {
         Ok(startup) => startup,
         Err(error) => {
@@ -41,9 +53,7 @@ fn main() -> ExitCode {
 }
 
 fn read_config() -> Result<Startup, ConfigError> {
-    let variables = env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    config::parse(env::args_os().skip(1), variables, |path| {
+    config::parse(env::args_os().skip(1), config::variables(), |path| {
         fs::read_to_string(path)
     })
 }
@@ -94,10 +104,6 @@ fn start_log(config: &Config) -> Result<(), Box<dyn Error>> {
 }
 
 fn serve(config: &Config, warnings: &[String]) -> ExitCode {
-    if let Err(error) = ignore_file_size_signal() {
-        print_error(&format!("cannot handle signals: {error}"));
-        return ExitCode::FAILURE;
-    }
     if let Err(error) = start_log(config) {
         print_error(&error.to_string());
         return ExitCode::FAILURE;

@@ -6,9 +6,9 @@ use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use prometheus::{
-    Counter, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
-    register_counter, register_histogram, register_histogram_vec, register_int_counter,
-    register_int_counter_vec, register_int_gauge, register_int_gauge_vec,
+    Counter, Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
+    register_counter, register_gauge, register_histogram, register_histogram_vec,
+    register_int_counter, register_int_counter_vec, register_int_gauge, register_int_gauge_vec,
 };
 
 pub(crate) use self::rpc::{Rpc, RpcMetrics};
@@ -94,6 +94,14 @@ metrics! {
         "Records in one write to the log.", doubling(1.0, 14));
     CHECKPOINT_SECONDS: Histogram = register_histogram!("etcd_debugging_snap_save_total_duration_seconds",
         "Checkpoints, with their pauses.", doubling(0.001, 14));
+
+    // Backups.
+    BACKUP_INTERVAL: Gauge = register_gauge!("metastore_backup_interval_seconds",
+        "--backup-interval, or 0 without backups.");
+    BACKUP_TIME: IntGauge = register_int_gauge!("metastore_backup_last_success_timestamp_seconds",
+        "When the newest snapshot among the backups was taken, or 0.");
+    BACKUP_FAILURES: IntCounter = register_int_counter!("metastore_backup_failures_total",
+        "Attempts to write, check or remove a backup that failed.");
 
     // Other members.
     PEER_SENT: IntCounterVec = register_int_counter_vec!("etcd_network_peer_sent_bytes_total",

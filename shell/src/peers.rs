@@ -12,7 +12,7 @@
 mod address_check;
 mod connection;
 mod connectivity;
-mod dial;
+pub(crate) mod dial;
 pub(crate) mod discovery;
 mod dns;
 mod frame;

@@ -9,6 +9,8 @@
 //! | `wal` | writes the log, see [`crate::disk::log_thread`] |
 //! | `wal-segments` | prepares and removes files of the log |
 //! | `checkpoint` | writes checkpoints, see `disk/checkpoint_thread.rs` |
+//! | `backup` | writes and checks backups, see `backup.rs` |
+//! | `snapshot` | encodes one snapshot, see `snapshot/stream.rs` |
 //! | `drop` | frees replaced views |
 //! | `hashes` | hashes the history before each compaction, see `member/compaction_hashes.rs` |
 //! | `conn-N` | serve the connections of clients, see `server/connections.rs` |
@@ -39,6 +41,8 @@ use metastore_core::state::published::Published;
 use self::connections::{Connections, ThreadQueues};
 use self::threads::MemberThread;
 use crate::auth::Authenticator;
+use crate::backup::Backups;
+use crate::backup::location::Location;
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
 use crate::cluster::discovery;
 use crate::config::{Config, Side, Url};
@@ -77,6 +81,9 @@ pub enum StartError {
     /// The data in it cannot be used.
     #[error("{0}")]
     Data(String),
+    /// The place of backups cannot be used.
+    #[error("--backup-url: {0:#}")]
+    Backup(anyhow::Error),
     /// The system allows too few open files.
     #[error(transparent)]
     FileLimit(#[from] TooFewFiles),
@@ -144,6 +151,11 @@ impl Server {
             config.security.peer_tls.auto_tls,
         ) = (false, false);
         load_keys(&config).map_err(StartError::Security)?;
+        if let Some(backup) = &config.backup
+            && backup.url.contains("://")
+        {
+            Location::open(&backup.url).map_err(StartError::Backup)?;
+        }
         let has_data = config
             .data_dir
             .read_dir()
@@ -173,7 +185,7 @@ impl Server {
         let (auth, client_tls, peer_tls) = load_keys(config).map_err(StartError::Security)?;
         let (bootstrap, opened) = open_data(config, &mut data, peer_tls.as_ref())?;
         let identity = &bootstrap.identity;
-
+        let backups = Backups::new(config, identity).map_err(StartError::Backup)?;
         let (calls, receiver) = queue::new();
         let peers = PeerThread::start(
             options::local_member(config, identity, peer_tls),
@@ -195,13 +207,14 @@ impl Server {
             checkpoints: threads::spawn_checkpoints(opened.checkpoints, calls.clone())?,
             replaced: threads::spawn_dropper()?,
             compaction_hasher: compaction_hashes.spawn()?,
+            compactions: backups.as_ref().and_then(|it| it.compaction_sender.clone()),
             queues: queues.clone(),
             outbound: peers.outbound(),
             attributes: options::member_attributes(config, identity, memory.state_bytes),
             tokens: Arc::clone(&auth.tokens),
             ready,
-        };
-        let member = member.spawn(stop)?;
+        }
+        .spawn(stop)?;
         let published = wait_until_ready(config, &readiness, &stopped)?;
         let context = Context {
             auth: Arc::new(auth),
@@ -216,6 +229,7 @@ impl Server {
         };
         let options = options::connection_options(config, memory, client_tls);
         let connections = Connections::start(client_listeners, limits, queues, &context, &options)?;
+        backups.map_or(Ok(()), |it| it.spawn(context.member))?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
             connections,
@@ -351,6 +365,10 @@ fn open_data(
         opened.force_new_cluster(identity.member_id, urls)?;
     } else if opened.has_empty_log() {
         bootstrap.repeat_first_start(&discover()?, tls);
+    } else if let Some(members) = opened.restored_members() {
+        bootstrap
+            .check_restored(members, tls)
+            .map_err(|error| StartError::Bootstrap(error.to_string()))?;
     }
     Ok((bootstrap, opened))
 }

@@ -168,6 +168,15 @@ pub(crate) fn prometheus(arguments: &[String]) -> Outcome {
     Child::new("sh", "-ec").argument(script).run()
 }
 
+pub(crate) fn s3(arguments: &[String]) -> Outcome {
+    none(arguments)?;
+    Child::new(
+        "go",
+        "build -C .ci/s3 -mod=readonly -o ../../target/s3/ tool",
+    )
+    .run()
+}
+
 pub(crate) fn package(arguments: &[String]) -> Outcome {
     let (profile, folder, kinds) = match arguments {
         [dev, kinds @ ..] if dev == "--dev" => ("dev", "debug", kinds),

@@ -316,6 +316,8 @@ impl From<ApplyError> for RequestError {
     }
 }
 
+impl std::error::Error for RequestError {}
+
 impl fmt::Display for RequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

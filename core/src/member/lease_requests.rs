@@ -169,6 +169,9 @@ impl LeaseRequests {
         }
         self.send_forwarded(cx);
         self.expire(cx);
+        if cx.state_machine.borrow().state.cluster().stops_writes() {
+            self.lessor.postpone_expiries(cx.now);
+        }
         let mut proposals = self.lessor.take_proposals(cx.now);
         if cx.config.failpoints().is(Failpoint::RevokesReusedLease) {
             for (_, request) in &mut proposals {

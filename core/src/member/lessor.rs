@@ -227,6 +227,11 @@ impl Lessor {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
+    /// Proposes no end of a lease for a moment. As in etcd, the revision stands still during a CORRUPT alarm.
+    pub(super) fn postpone_expiries(&mut self, now: Duration) {
+        self.retry_at = now + RETRY_PAUSE;
+    }
+
     /// What has to be proposed now.
     pub(super) fn take_proposals(&mut self, now: Duration) -> Vec<(LessorProposal, Request)> {
         let Some(term) = self.term else {

@@ -15,7 +15,7 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    const ALL: Self = Self {
+    pub(super) const ALL: Self = Self {
         value: true,
         lease: true,
     };
@@ -42,6 +42,17 @@ impl Fields {
         tag: u32,
         record: &Record,
         bytes: &mut Vec<u8>,
+        append: impl FnMut(&[u8], &mut Vec<u8>),
+    ) {
+        encode_field_head(tag, self.len(record), bytes);
+        self.encode_fields(record, bytes, append);
+    }
+
+    /// The same as a message of its own.
+    pub(super) fn encode_fields(
+        self,
+        record: &Record,
+        bytes: &mut Vec<u8>,
         mut append: impl FnMut(&[u8], &mut Vec<u8>),
     ) {
         let mut field = |tag, content: &[u8], bytes: &mut Vec<u8>| {
@@ -50,7 +61,6 @@ impl Fields {
                 append(content, bytes);
             }
         };
-        encode_field_head(tag, self.len(record), bytes);
         field(TAG_KEY, record.key(), bytes);
         for (tag, number) in numbers(record) {
             if number != 0 {
@@ -118,7 +128,7 @@ pub(crate) fn field_len(len: usize) -> usize {
 }
 
 // Fields of `KeyValue`.
-const TAG_KEY: u32 = 1;
+pub(super) const TAG_KEY: u32 = 1;
 const TAG_CREATE_REVISION: u32 = 2;
 const TAG_MOD_REVISION: u32 = 3;
 const TAG_VERSION: u32 = 4;

@@ -1,6 +1,5 @@
 //! Events: the changes of past revisions, as unsynced watchers read them.
 
-use super::view::FIRST_REVISION;
 use super::{Change, Record, View};
 
 /// All changes of one revision, in order.
@@ -22,7 +21,7 @@ pub struct Events<'a> {
 
 impl<'a> Events<'a> {
     pub(crate) fn new(view: &'a View, from_revision: i64, revisions_max: usize) -> Self {
-        let next = from_revision.max(FIRST_REVISION + 1);
+        let next = from_revision.max(view.log.first_revision());
         let end = next.saturating_add(i64::try_from(revisions_max).unwrap_or(i64::MAX));
         Events {
             view,

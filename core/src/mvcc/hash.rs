@@ -1,10 +1,8 @@
 //! Hashes that members compare to detect different states.
 
 use metastore_proto::etcdserverpb::HashKvResponse;
-use metastore_proto::mvccpb::KeyValue;
-use prost::Message as _;
 
-use super::{Record, Store, View, header};
+use super::{Record, Store, View, header, stored};
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 
@@ -60,15 +58,27 @@ impl View {
             records.extend(recent.take_while(|record| record.mod_revision() <= revision));
         }
         records.sort_unstable_by_key(|record| record.position());
-        let hash = records
-            .iter()
-            .fold(crc32c::crc32c(b"key"), |hash, record| append(hash, record));
+        let mut bytes = Vec::new();
+        let hash = records.iter().fold(crc32c::crc32c(b"key"), |hash, record| {
+            bytes.clear();
+            bytes.extend_from_slice(&stored::Key::of(record));
+            stored::encode_value(record, &mut bytes);
+            crc32c::crc32c_append(hash, &bytes)
+        });
         HashKvResponse {
             header: header(self.revision),
             hash,
             compact_revision,
             hash_revision: revision,
         }
+    }
+
+    /// A hash of [`View::records`].
+    pub fn revision_hash(&self, revision: i64) -> u32 {
+        self.records(revision)
+            .iter()
+            .map(Record::as_bytes)
+            .fold(0, crc32c::crc32c_append)
     }
 
     /// A hash of the whole logical state: the revision, the compact revision and every retained record.
@@ -88,27 +98,6 @@ impl Store {
     pub fn state_hash(&self) -> u32 {
         self.view.state_hash()
     }
-}
-
-fn append(hash: u32, record: &Record) -> u32 {
-    let (main, sub) = record.position();
-    let mut position = Vec::with_capacity(18);
-    position.extend_from_slice(&main.to_be_bytes());
-    position.push(b'_');
-    position.extend_from_slice(&i64::from(sub).to_be_bytes());
-    let message = if record.is_tombstone() {
-        position.push(b't');
-        KeyValue {
-            key: record.key().to_vec(),
-            ..KeyValue::default()
-        }
-    } else {
-        record.to_key_value()
-    };
-    crc32c::crc32c_append(
-        crc32c::crc32c_append(hash, &position),
-        &message.encode_to_vec(),
-    )
 }
 
 #[cfg(test)]

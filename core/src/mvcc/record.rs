@@ -101,7 +101,7 @@ impl Record {
     }
 
     /// The packed bytes, as written to snapshots.
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
@@ -111,7 +111,7 @@ impl Record {
     }
 
     /// Restores a record from packed bytes. `None` if no store could have written them.
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Record> {
+    pub fn from_bytes(bytes: &[u8]) -> Option<Record> {
         if bytes.len() < HEADER
             || bytes[FLAGS] & !(TOMBSTONE | LEASED) != 0
             || bytes[HEADER - 1] != 0

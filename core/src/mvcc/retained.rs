@@ -48,7 +48,7 @@ impl View {
 
 impl Record {
     /// Whether a key with this newest record belongs to the state.
-    pub(super) fn is_retained(&self, compact: i64) -> bool {
+    pub(crate) fn is_retained(&self, compact: i64) -> bool {
         !self.is_tombstone() || self.mod_revision() >= compact
     }
 }

@@ -80,7 +80,8 @@ impl Store {
                 }
                 if record.mod_revision() >= view.compact_revision {
                     let events = view.log.records(record.mod_revision());
-                    let event = events.get(record.sub_revision() as usize);
+                    let index = events.binary_search_by_key(&record.position(), Record::position);
+                    let event = index.ok().map(|index| &events[index]);
                     assert_eq!(
                         event,
                         Some(record),
@@ -104,18 +105,19 @@ impl Store {
             view.revision + 1,
             "the log ends at the current revision"
         );
-        let first = view.compact_revision.max(FIRST_REVISION + 1);
+        // After a restore, the compact revision may lack records.
+        let first_complete = view.compact_revision.max(FIRST_REVISION) + 1;
         assert!(
-            view.log.first_revision() <= first,
+            view.log.first_revision() <= first_complete,
             "the log reaches back to the compact revision"
         );
-        for revision in first..=view.revision {
+        for revision in view.compact_revision.max(view.log.first_revision())..=view.revision {
             let records = view.log.records(revision);
             assert!(!records.is_empty(), "revision {revision} changed something");
             for (sub, record) in (0u32..).zip(records) {
-                assert_eq!(
-                    record.position(),
-                    (revision, sub),
+                assert!(
+                    record.mod_revision() == revision
+                        && (record.sub_revision() == sub || revision < first_complete),
                     "events are in order of position"
                 );
                 let history = view

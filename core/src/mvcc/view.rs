@@ -6,8 +6,10 @@ use super::event_log::EventLog;
 use super::events::Events;
 use super::keyspace::Keyspace;
 use super::range_stream::RangeStream;
+use super::record::Record;
 use super::work::Work;
 use crate::api::error::KvError;
+use crate::api::key::KeyRange;
 
 /// An immutable state. Creating and cloning one is O(1). It never sees later writes or compactions.
 ///
@@ -70,13 +72,23 @@ impl View {
 
     /// The changes of at most `revisions_max` revisions, from `from_revision` on, oldest first.
     ///
-    /// Fails below the compact revision. At the compact revision the events are complete. A start after the newest
-    /// revision returns nothing.
+    /// Fails below the compact revision. At the compact revision the events are complete, unless a restored snapshot
+    /// lacked them. A start after the newest revision returns nothing.
     pub fn events(&self, from_revision: i64, revisions_max: usize) -> Result<Events<'_>, KvError> {
         if from_revision < self.compact_revision {
             return Err(KvError::Compacted);
         }
         Ok(Events::new(self, from_revision, revisions_max))
+    }
+
+    /// The number of keys that exist now.
+    pub fn key_count(&self) -> usize {
+        self.keyspace.count(KeyRange::ALL, self.revision)
+    }
+
+    /// The records that a revision wrote. Empty if there is no such revision, or background compaction has removed it.
+    pub fn records(&self, revision: i64) -> &[Record] {
+        self.log.records(revision)
     }
 
     /// The revision at which a request for `revision` is read.

@@ -52,10 +52,15 @@ impl ClusterState {
         self.version >= needed
     }
 
+    /// Whether there is a CORRUPT alarm.
+    pub fn stops_writes(&self) -> bool {
+        self.alarms.iter().any(|it| it.kind() == AlarmType::Corrupt)
+    }
+
     /// Whether a CORRUPT alarm stops this request.
     pub(super) fn stops(&self, request: &Request) -> bool {
         use Request::{Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
-        self.alarms.iter().any(|it| it.kind() == AlarmType::Corrupt)
+        self.stops_writes()
             && matches!(
                 request,
                 Put(_) | DeleteRange(_) | Txn(_) | Compact(_) | LeaseGrant(_) | LeaseRevoke(_)

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use crate::api::alarm::Alarm;
 use crate::api::auth::Caller;
 use crate::api::error::{AuthError, RequestError};
-use crate::api::key::KeyRange;
 use crate::api::response::MemberInfo;
 use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
@@ -77,13 +76,6 @@ impl Published {
     pub fn hash(&self) -> u32 {
         let auth = prost::Message::encode_to_vec(&self.auth.encode().unwrap_or_default());
         crc32c::crc32c_append(self.view.state_hash(), &auth)
-    }
-
-    /// The number of keys that exist now.
-    pub fn key_count(&self) -> usize {
-        self.view
-            .keyspace
-            .count(KeyRange::ALL, self.view.revision())
     }
 
     /// The state before raft has started: these keys, and no status yet.

@@ -1,7 +1,7 @@
 //! Snapshot: encodes a view and extra data of the caller as checksummed frames, and decodes them.
 //!
 //! ```text
-//! stream  = frame*                        header, extra*, records*, close
+//! stream  = frame*                        header, (extra | records)*, close
 //! frame   = length u32 | crc-32c u32 | kind u8, payload      length and crc cover kind and payload
 //! header  = magic 8 | format version u32 | revision i64 | compact revision i64 | extra length u64
 //! extra   = the caller's bytes, cut anywhere
@@ -17,11 +17,14 @@ use std::fmt;
 
 use crate::api::key::KeyRange;
 use crate::mvcc::record::Position;
-use crate::mvcc::{Store, View};
+use crate::mvcc::{Record, Store, View};
 
 mod decoder;
+mod writer;
 
 pub use decoder::Decoder;
+pub(crate) use decoder::follows;
+pub(crate) use writer::Writer;
 
 /// Encodes a snapshot. Each item is one frame of at most [`FRAME_BYTES_MAX`].
 #[derive(Debug)]
@@ -84,13 +87,11 @@ impl Encoder {
 
     /// Like [`Encoder::new`], with `payload_bytes` in each frame. At least 1 and at most [`PAYLOAD_BYTES`].
     pub fn with_frames(view: View, extra: &[u8], payload_bytes: usize) -> Self {
-        let mut header = Vec::with_capacity(HEADER_BYTES);
-        header.extend_from_slice(MAGIC);
-        header.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
-        header.extend_from_slice(&view.revision().to_le_bytes());
-        header.extend_from_slice(&view.compact_revision().to_le_bytes());
-        header.extend_from_slice(&(extra.len() as u64).to_le_bytes());
-        let mut ready = VecDeque::from([frame(KIND_HEADER, &header)]);
+        let mut ready = VecDeque::from([header_frame(
+            view.revision(),
+            view.compact_revision(),
+            extra,
+        )]);
         ready.extend(
             extra
                 .chunks(payload_bytes)
@@ -126,10 +127,7 @@ impl Encoder {
                 if self.pending.len() >= self.frame_bytes {
                     break 'all;
                 }
-                let bytes = record.as_bytes();
-                let length = u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
-                self.pending.extend_from_slice(&length.to_le_bytes());
-                self.pending.extend_from_slice(bytes);
+                append_record(record, &mut self.pending);
                 self.records += 1;
                 last = Some(record);
             }
@@ -162,9 +160,7 @@ impl Encoder {
             return None;
         }
         self.stage = Stage::Done;
-        let mut close = self.records.to_le_bytes().to_vec();
-        close.extend_from_slice(&self.hash.to_le_bytes());
-        Some(frame(KIND_CLOSE, &close))
+        Some(close_frame(self.records, self.hash))
     }
 }
 
@@ -209,6 +205,29 @@ impl fmt::Display for SnapshotError {
 }
 
 impl std::error::Error for SnapshotError {}
+
+fn header_frame(revision: i64, compact_revision: i64, extra: &[u8]) -> Vec<u8> {
+    let mut header = Vec::with_capacity(HEADER_BYTES);
+    header.extend_from_slice(MAGIC);
+    header.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
+    header.extend_from_slice(&revision.to_le_bytes());
+    header.extend_from_slice(&compact_revision.to_le_bytes());
+    header.extend_from_slice(&(extra.len() as u64).to_le_bytes());
+    frame(KIND_HEADER, &header)
+}
+
+fn append_record(record: &Record, frame: &mut Vec<u8>) {
+    let bytes = record.as_bytes();
+    let length = u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
+    frame.extend_from_slice(&length.to_le_bytes());
+    frame.extend_from_slice(bytes);
+}
+
+fn close_frame(records: u64, hash: u32) -> Vec<u8> {
+    let mut close = records.to_le_bytes().to_vec();
+    close.extend_from_slice(&hash.to_le_bytes());
+    frame(KIND_CLOSE, &close)
+}
 
 fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let whole = FRAME_HEAD_BYTES + 1 + payload.len();

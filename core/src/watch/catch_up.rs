@@ -70,7 +70,7 @@ fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: i6
         }
         let records = view.log.records(revision);
         assert!(
-            revision <= 1 || !records.is_empty(),
+            revision <= view.compact_revision().max(1) || !records.is_empty(),
             "revision {revision} is not compacted, so it has events"
         );
         let before = batch.ends.len();

@@ -66,6 +66,11 @@ pub(crate) enum BootstrapError {
          member and add it anew: `member remove {id:x}`, then `member add`"
     )]
     AlreadyBootstrapped { id: u64, name: String },
+    #[error(
+        "the other members have gone on since an earlier restore of this snapshot with this --initial-cluster-token; to go back \
+         to the snapshot, restore all members with a new token; to replace only this member, remove it and add it anew without data"
+    )]
+    RestoredTwice,
     #[error("cannot ask other members: {0}; raise the limit on open files or memory")]
     System(#[from] io::Error),
 }
@@ -129,6 +134,25 @@ impl Bootstrap {
         members.any(|it| it.id == self.identity.member_id && it.is_learner)
     }
 
+    /// Checks at the first start after a restore that the cluster is new. Equal restores give equal ids, and this member
+    /// may have voted and acknowledged writes after an earlier one.
+    pub(crate) fn check_restored(
+        &self,
+        mut members: BTreeMap<u64, Vec<String>>,
+        tls: Option<&Tls>,
+    ) -> Result<(), BootstrapError> {
+        members.remove(&self.identity.member_id);
+        let others: Vec<Url> = members
+            .values()
+            .flatten()
+            .flat_map(|url| url.parse())
+            .collect();
+        check_first_start(&others, self.identity.member_id, tls).map_err(|error| match error {
+            BootstrapError::AlreadyBootstrapped { .. } => BootstrapError::RestoredTwice,
+            other => other,
+        })
+    }
+
     /// Repeats the first start of a member that has an identity and an empty log. The last process ended between the
     /// two, so it has neither voted nor acknowledged anything. A member that joins a cluster goes on waiting for its
     /// leader, and asks again who the members are.
@@ -160,13 +184,17 @@ impl Bootstrap {
 /// nobody responds, the cluster is taken to be new.
 fn found_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
     let bootstrap = from_flags(config)?;
-    let others = other_peer_urls(config);
-    if !others.is_empty() {
-        let results = discovery::discover(&others, tls, INITIAL_MEMBERS_TIMEOUT)?;
-        let clusters: Vec<_> = results.into_iter().flatten().collect();
-        reject_if_started(&clusters, bootstrap.identity.member_id)?;
-    }
+    check_first_start(&other_peer_urls(config), bootstrap.identity.member_id, tls)?;
     Ok(bootstrap)
+}
+
+fn check_first_start(others: &[Url], id: u64, tls: Option<&Tls>) -> Result<(), BootstrapError> {
+    if !others.is_empty() {
+        let results = discovery::discover(others, tls, INITIAL_MEMBERS_TIMEOUT)?;
+        let clusters: Vec<_> = results.into_iter().flatten().collect();
+        reject_if_started(&clusters, id)?;
+    }
+    Ok(())
 }
 
 fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {

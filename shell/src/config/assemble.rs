@@ -9,7 +9,7 @@ use super::value::{FlagValues, Value};
 use super::{
     AuthConfig, AuthToken, AutoCompaction, ClusterState, CompactionConfig, Config, KeepaliveConfig,
     LogConfig, LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side,
-    SocketOptions, TlsConfig, TlsVersion, Url, discovery, duration, security, support,
+    SocketOptions, TlsConfig, TlsVersion, Url, backup, discovery, duration, security, support,
 };
 
 /// The configuration, or its first error.
@@ -70,6 +70,7 @@ pub(super) fn assemble(
         enable_pprof: settings.bool("enable-pprof"),
         warning_apply_duration: settings.duration("warning-apply-duration"),
         warning_unary_request_duration: settings.duration("warning-unary-request-duration"),
+        backup: backup::read(settings)?,
         compaction: compaction(settings)?,
         watch_progress_notify_interval: progress_interval(settings, warnings),
         corrupt_check_time: unless_off(settings.duration("corrupt-check-time")),
@@ -116,6 +117,15 @@ fn check_listeners(config: &Config, warnings: &mut Vec<String>) -> Result<(), Co
 }
 
 fn warn(config: &Config, warnings: &mut Vec<String>) {
+    if config
+        .backup
+        .as_ref()
+        .is_some_and(|it| PathBuf::from(&it.url).starts_with(&config.data_dir))
+    {
+        warnings.push(
+            "--backup-url is inside --data-dir, so the backups are lost with the data".to_owned(),
+        );
+    }
     if config.unsafe_no_fsync {
         warnings.push("--unsafe-no-fsync is set: a crash can lose acknowledged writes".to_owned());
     }

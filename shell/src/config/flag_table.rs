@@ -234,6 +234,12 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("bcrypt-cost", Integer(4, 31), "10", Supported, "Cost of hashing a password."),
         flag("auth-token-ttl", Integer(1, u32::MAX as i64), "300", Supported, "Life of an unused simple token in seconds."),
     ]),
+    ("Backup", &[
+        flag("backup-url", Text, "", Supported, "Write backups to this directory, or to s3://BUCKET/PREFIX with the AWS_* variables. Not in etcd."),
+        flag("backup-interval", Duration, "1h", Supported, "Time between two snapshots. Not in etcd."),
+        flag("backup-retention", Integer(1, u32::MAX as i64), "24", Supported, "Snapshots to keep, with the changes after them. Not in etcd."),
+        flag("backup-changes-interval", Duration, "0s", Supported, "Also write the changes between snapshots this often; 0 is never. Not in etcd."),
+    ]),
     ("Monitoring", &[
         flag("logger", Choice(&["zap"]), "zap", Supported, "Shape of the log; only zap."),
         flag("log-outputs", LogOutputs, "default", Supported, "default or stderr, stdout, or file paths, as a list."),

@@ -14,7 +14,7 @@ pub(super) fn text(kind: &str) -> Option<String> {
     Some(match kind {
         "man" => man_page(),
         "bash" => format!(
-            "complete -o default -W '--help{}' metastore\n",
+            "complete -o default -W 'snapshot save restore status migrate check --help{}' metastore\n",
             each(|it| format!(" --{}", it.name))
         ),
         "zsh" => format!("#compdef metastore\n_arguments{}\n", each(zsh)),
@@ -29,6 +29,7 @@ fn man_page() -> String {
         env!("CARGO_PKG_VERSION"),
         env!("CARGO_PKG_DESCRIPTION")
     );
+    page += ".SH COMMANDS\nmetastore snapshot save|restore|status, metastore migrate and metastore check work on data. Each has --help.\n";
     page += ".SH SIGNALS\nSIGTERM and SIGINT stop the member. SIGHUP reloads the log level.\n.SH OPTIONS\n";
     for (section, flags) in SECTIONS {
         page += &format!(".SS {section}\n");

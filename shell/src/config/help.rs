@@ -85,8 +85,8 @@ const USAGE: &str = "\
 Usage:
   metastore [flags]                  start a member; the flags are etcd's
   metastore [flags] --check-config   check them, and start nothing
-  metastore --help=GROUP             list the flags of a group
-  metastore --version
+  metastore snapshot|migrate|check   save, restore, move or check data; each has --help
+  metastore --help=GROUP|--version   list the flags of a group, or print the version
 ";
 
 pub(super) const SOURCES: &str = "\

@@ -45,6 +45,14 @@ pub struct CheckpointError {
 }
 
 impl<F: Files> Checkpoints<F> {
+    /// The directory as it is.
+    pub(crate) fn at(files: Arc<F>, dir: &Path) -> Self {
+        Checkpoints {
+            files,
+            dir: dir.to_owned(),
+        }
+    }
+
     /// Opens the directory, and removes the files of interrupted writes. `sync` makes the newest checkpoint durable,
     /// even if an earlier process did not. Without it a crash of the machine may lose the names.
     pub fn open(files: Arc<F>, dir: &Path, sync: bool) -> Result<Checkpoints<F>, CheckpointError> {
@@ -65,10 +73,7 @@ impl<F: Files> Checkpoints<F> {
                 files.remove(&path).map_err(failed)?;
             }
         }
-        let checkpoints = Checkpoints {
-            files,
-            dir: dir.to_owned(),
-        };
+        let checkpoints = Checkpoints::at(files, dir);
         if sync {
             let files = &checkpoints.files;
             if let Some(newest) = checkpoints.list()?.first() {
@@ -173,7 +178,7 @@ impl<F: Files> Checkpoints<F> {
         Ok(bytes)
     }
 
-    fn path(&self, index: u64) -> PathBuf {
+    pub(crate) fn path(&self, index: u64) -> PathBuf {
         self.dir.join(format!("{index:016x}.{EXTENSION}"))
     }
 }

@@ -132,7 +132,7 @@ pub enum DataDirError {
     },
     /// etcd created it.
     #[error(
-        "data directory {path}: it holds the data of an etcd member, which is not read directly; give an empty path with --data-dir and copy the keys over from the running etcd"
+        "data directory {path}: it holds the data of an etcd member, which is not read directly; stop etcd, run `metastore snapshot restore {path}/member/snap/db --skip-hash-check --data-dir NEW` with this member's --name and --initial-* flags, and start on NEW; for several members, restore the same file on all, that with the highest revision in `metastore snapshot status`"
     )]
     OfEtcd {
         /// The path.
@@ -231,6 +231,16 @@ impl DataDir {
         })
     }
 
+    /// The owner of a directory, and whether a process uses it. It changes nothing.
+    pub(crate) fn inspect(root: &Path) -> Result<(Option<MemberIdentity>, bool), DataDirError> {
+        check_owner(root)?;
+        let lock = File::open(root.join("LOCK")).map(|it| it.try_lock_shared());
+        Ok((
+            read_identity(root)?,
+            matches!(lock, Ok(Err(fs::TryLockError::WouldBlock))),
+        ))
+    }
+
     /// Uses a separate directory for the log. It has a lock of its own, because copies of a data directory may use the
     /// same one. For a new member the directory is created if it is missing.
     ///
@@ -313,12 +323,12 @@ impl DataDir {
     /// Where the log is.
     pub fn wal_dir(&self) -> PathBuf {
         let separate = self.log.as_ref().map(|log| log.path.clone());
-        separate.unwrap_or_else(|| self.root.join("member/wal"))
+        separate.unwrap_or_else(|| self.root.join(WAL_DIR))
     }
 
     /// Where checkpoints are.
     pub fn snap_dir(&self) -> PathBuf {
-        self.root.join("member/snap")
+        self.root.join(SNAP_DIR)
     }
 }
 
@@ -447,6 +457,9 @@ mod hex_id {
         u64::from_str_radix(&text, 16).map_err(D::Error::custom)
     }
 }
+
+pub(crate) const WAL_DIR: &str = "member/wal";
+pub(crate) const SNAP_DIR: &str = "member/snap";
 
 /// The version of the layout. The formats of the files have their own versions.
 pub const LAYOUT_VERSION: u32 = 2;

@@ -1,12 +1,13 @@
 //! Recovers a member from its data directory: the newest checkpoint, then the log after it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
-use metastore_core::raft::{RecoveredLog, force_new_cluster};
+use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
 use metastore_core::storage::codec;
 use metastore_core::storage::snapshot::{Decoder, SnapshotError};
 use metastore_core::storage::wal::{LogIdentity, Replayed};
@@ -28,6 +29,11 @@ impl OpenedData {
     pub(crate) fn has_empty_log(&self) -> bool {
         let log = &self.recovered.log;
         log.vote.is_none() && log.entries.is_empty() && log.purged.is_none()
+    }
+
+    /// See [`raft::restored_members`].
+    pub(crate) fn restored_members(&self) -> Option<BTreeMap<u64, Vec<String>>> {
+        raft::restored_members(&self.recovered.log, &self.recovered.checkpoint.as_ref()?.1)
     }
 
     /// Makes this member the only one of its cluster, durably.
@@ -65,7 +71,7 @@ pub(crate) enum RecoveryError {
     #[error("{path}: cannot read: {source}")]
     Unreadable { path: PathBuf, source: io::Error },
     #[error(
-        "{path}: {source}; restore the file; if that cannot be done, and this is a member of several, remove it from the cluster and add it anew; if it is alone, restore its data directory from a backup"
+        "{path}: {source}; restore the file; if that cannot be done, and this is a member of several, remove it from the cluster and add it anew; if it is alone, restore its data directory from a backup (`metastore snapshot restore`)"
     )]
     Damaged {
         path: PathBuf,
@@ -128,7 +134,7 @@ pub(crate) fn open(
     })
 }
 
-fn load_checkpoint(file: &CheckpointFile) -> Result<(Store, Vec<u8>), RecoveryError> {
+pub(crate) fn load_checkpoint(file: &CheckpointFile) -> Result<(Store, Vec<u8>), RecoveryError> {
     let damaged = |source| RecoveryError::Damaged {
         path: file.path.clone(),
         source,
@@ -144,7 +150,7 @@ fn load_checkpoint(file: &CheckpointFile) -> Result<(Store, Vec<u8>), RecoveryEr
     decoder.finish().map_err(damaged)
 }
 
-fn decode_log(
+pub(crate) fn decode_log(
     replayed: Replayed,
     file: Option<&CheckpointFile>,
     checkpoint: Option<&(Store, Vec<u8>)>,
@@ -157,7 +163,7 @@ fn decode_log(
         log.committed = Some(codec::decode(&committed).map_err(|e| e.to_string())?);
     }
     if let (Some(file), Some((_, description))) = (file, checkpoint) {
-        let position = metastore_core::raft::position_of(description).map_err(|e| e.to_string())?;
+        let position = raft::position_of(description).map_err(|e| e.to_string())?;
         if position.map(|at| at.index()) != Some(file.index) {
             return Err(format!(
                 "the checkpoint named for entry {} holds another",

@@ -15,15 +15,15 @@ use super::wal_error::WalError;
 mod tests;
 
 /// A complete log, and what its writer needs to go on.
-pub(super) struct SegmentChain {
-    pub(super) replayed: Replayed,
+pub(crate) struct SegmentChain {
+    pub(crate) replayed: Replayed,
     /// All segments but the last, ascending.
     pub(super) sealed: Vec<SealedSegment>,
     /// The end of the segment before the last one, if it is missing. It has to be durable before anything is written to
     /// the last one.
     pub(super) unfinished: Option<UnfinishedEnd>,
     pub(super) last: LastSegment,
-    pub(super) torn: Option<TornSegment>,
+    pub(crate) torn: Option<TornSegment>,
     /// One more than the highest index of any entry that the log ever had.
     pub(super) next_index: u64,
 }
@@ -63,7 +63,7 @@ pub struct TornSegment {
 }
 
 /// Reads all segments; `None` if there are none. It changes nothing.
-pub(super) fn read_chain(
+pub(crate) fn read_chain(
     dir: &Path,
     identity: LogIdentity,
     checkpoint: Option<u64>,

@@ -1,10 +1,11 @@
-//! The Maintenance service: status, alarms, hashes and leader transfers. Snapshots are not implemented yet.
+//! The Maintenance service: status, alarms, hashes, snapshots and leader transfers.
 
 use std::pin::Pin;
 
 use futures_util::Stream;
 use metastore_core::api::alarm::Alarm;
 use metastore_core::auth::Access;
+use metastore_core::backend::LeaseTime;
 use metastore_core::state::published::Published;
 use metastore_core::state::quota;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -19,8 +20,9 @@ use metastore_proto::etcdserverpb::{
 use tonic::{Request, Response, Status};
 
 use super::authorization::caller;
-use super::{Context, blocking_read, status};
+use super::{Context, blocking_read, snapshot, status};
 use crate::config;
+use crate::snapshot::FULL_TTL;
 
 pub(crate) struct MaintenanceService {
     context: Context,
@@ -185,9 +187,15 @@ impl Maintenance for MaintenanceService {
 
     async fn snapshot(
         &self,
-        _: Request<SnapshotRequest>,
+        request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        Err(Status::unimplemented("snapshot is not implemented yet"))
+        let lease_time = match request.metadata().contains_key(FULL_TTL) {
+            true => LeaseTime::Full,
+            false => LeaseTime::Remaining,
+        };
+        Ok(Response::new(Box::pin(
+            snapshot::responses(&self.context, lease_time).await?,
+        )))
     }
 
     async fn move_leader(

@@ -56,7 +56,7 @@ fn read_state(context: &Context) {
     metrics::SIZE_IN_USE.set(published.bytes_in_use.cast_signed());
     metrics::REVISION.set(published.view.revision());
     metrics::COMPACT_REVISION.set(published.view.compact_revision());
-    metrics::KEYS.set(published.key_count() as i64);
+    metrics::KEYS.set(published.view.key_count() as i64);
     metrics::AUTH_REVISION.set(published.auth.revision().cast_signed());
     metrics::CLUSTER_VERSION.set(published.cluster.version.into());
     metrics::SERVER_VERSION

@@ -12,6 +12,7 @@ use metastore_core::api::command::Command;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::MemberInfo;
 use metastore_core::member::{Input, Member, Output};
+use metastore_core::mvcc::View;
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::checkpoint::Checkpoint;
@@ -57,6 +58,8 @@ pub(crate) struct Driver {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) group_commit: GroupCommit,
     pub(crate) compaction_hasher: CompactionHasher,
+    /// Gets the first view of each compaction, if changes are backed up.
+    pub(crate) compactions: Option<SyncSender<View>>,
     /// Zero of the member's time.
     pub(crate) origin: Instant,
     pub(crate) publish: PublishAttributes,
@@ -133,6 +136,10 @@ impl Driver {
             }
             if batch.stop {
                 return DriverExit::Stopped;
+            }
+            for reader in batch.state_readers {
+                // Its client may have left.
+                let _ = reader.send(self.member.state_view());
             }
             let (began, applied) = (Instant::now(), self.member.published().applied);
             for inputs in batch.inputs.into_inputs() {
@@ -254,6 +261,12 @@ impl Driver {
         self.compaction_hasher
             .record(&self.published.load(), &published);
         let replaced = self.published.swap(Arc::clone(&published));
+        if let Some(compactions) = &self.compactions
+            && published.view.compact_revision() != replaced.view.compact_revision()
+        {
+            // If there is no room, the next backup is a whole snapshot.
+            let _ = compactions.try_send(published.view.clone());
+        }
         self.view_feeds
             .iter()
             .for_each(|feed| feed.push(&published));

@@ -11,7 +11,9 @@ use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::{ClientResponse, CommandResponse, MemberInfo};
 use metastore_core::raft::PeerMessage;
+use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
+use tokio::sync::oneshot;
 
 use super::pending_calls::{MemberResponse, PendingCall, Token};
 use super::queue::{CallQueue, QueueError};
@@ -23,6 +25,8 @@ pub(crate) enum MemberCall {
     Request(Token, ClientRequest),
     /// Transfer leadership to any member that can take it, because this process is about to end; then send `()`.
     StepDown(Sender<()>),
+    /// Send the whole state. A published view lacks the leases.
+    StateView(oneshot::Sender<StateView>),
     /// Messages of another member.
     Messages {
         /// The sender.
@@ -136,6 +140,15 @@ impl MemberHandle {
         self.call(ClientRequest::TransferLeader(to))?
             .await
             .map(drop)
+    }
+
+    /// The state after the last applied entry. Any thread may ask.
+    pub(crate) async fn state_view(&self) -> Result<StateView, RequestError> {
+        let (sender, state) = oneshot::channel();
+        self.queue
+            .send(MemberCall::StateView(sender))
+            .map_err(|_| RequestError::Stopped)?;
+        state.await.map_err(|_| RequestError::Stopped)
     }
 
     /// The newest published view.

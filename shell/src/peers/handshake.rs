@@ -118,7 +118,8 @@ impl fmt::Display for HandshakeError {
                 f,
                 "cluster ID mismatch: the receiver belongs to cluster {ours:x}, the sender to cluster {theirs:x}; \
                  correct --initial-cluster or --initial-cluster-token of whichever is wrong and remove its data directory, \
-                 or remove the other cluster's peer URL"
+                 or remove the other cluster's peer URL. A restore makes a new cluster: restore all members from the same \
+                 snapshot with the same flags, or add this one anew without data"
             ),
             Self::Receiver { ours, theirs } => write!(
                 f,

@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use metastore_core::api::command::Command;
 use metastore_core::config::MemberConfig;
 use metastore_core::member::{Member, Recovered};
+use metastore_core::mvcc::View;
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::state::published::Published;
 
@@ -65,6 +66,7 @@ pub(super) struct MemberThread {
     pub(super) checkpoints: SyncSender<Checkpoint>,
     pub(super) replaced: Sender<Arc<Published>>,
     pub(super) compaction_hasher: CompactionHasher,
+    pub(super) compactions: Option<SyncSender<View>>,
     pub(super) queues: Vec<ThreadQueues>,
     pub(super) outbound: OutboundQueue,
     pub(super) tokens: Arc<Tokens>,
@@ -135,6 +137,7 @@ impl MemberThread {
             tokens: self.tokens,
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,
+            compactions: self.compactions,
             origin: self.origin,
             publish: PublishAttributes::new(self.attributes, self.ready),
         };

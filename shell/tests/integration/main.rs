@@ -9,3 +9,4 @@ mod etcdctl;
 mod operations;
 mod process;
 mod security;
+mod snapshots;

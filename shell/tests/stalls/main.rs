@@ -1,4 +1,4 @@
-//! How long a put waits beyond its fdatasync while the server compacts, writes checkpoints, or serves a slow reader.
+//! How long a put waits beyond its fdatasync while the server compacts, writes checkpoints, or serves long reads.
 
 mod filling;
 mod findings;
@@ -13,7 +13,7 @@ use std::{
 
 use filling::KEYS;
 use findings::{Findings, Window};
-use metastore_proto::etcdserverpb::{CompactionRequest, RangeRequest};
+use metastore_proto::etcdserverpb::{CompactionRequest, RangeRequest, SnapshotRequest};
 use metastore_test_support::{connection::single_threaded_runtime, server_process::ServerProcess};
 use open_loop::PHASE;
 use tonic::Code;
@@ -27,6 +27,7 @@ fn a_put_is_delayed_at_most_ten_milliseconds_beyond_its_fdatasync() {
     end(&mut server);
     let undisturbed = measure("nothing else", &mut server, |_, _| vec![whole_phase()]);
     let reader = measure("a reader holds a view", &mut server, hold_a_view);
+    let snapshots = measure("snapshots", &mut server, take_snapshots);
 
     server.start();
     let newest = filling::put_every_key(server.client_address());
@@ -42,9 +43,9 @@ fn a_put_is_delayed_at_most_ten_milliseconds_beyond_its_fdatasync() {
     end(&mut server);
     let checkpoints = measure("checkpoints", &mut server, watch_checkpoints);
 
-    let phases = [undisturbed, compaction, checkpoints, reader];
+    let phases = [undisturbed, compaction, checkpoints, reader, snapshots];
     println!("{}", findings::report(&phases));
-    let [undisturbed, compaction, checkpoints, reader] = &phases;
+    let [undisturbed, compaction, checkpoints, reader, _] = &phases;
     assert!(
         undisturbed.beyond_the_disk(999) <= HELD_UP_MAX,
         "puts are held up while nothing else goes on: this machine is too busy to tell why"
@@ -162,6 +163,22 @@ fn hold_a_view(server: &ServerProcess, origin: Instant) -> Vec<Window> {
             "the view shows {newest_read:?} and is of {of_view}"
         );
         vec![(begin, end)]
+    })
+}
+
+/// Reads one snapshot after the other until the puts are over.
+fn take_snapshots(server: &ServerProcess, origin: Instant) -> Vec<Window> {
+    single_threaded_runtime().block_on(async {
+        let (mut maintenance, begin) = (server.connect().await.maintenance, origin.elapsed());
+        while origin.elapsed() < PHASE {
+            let mut chunks = maintenance
+                .snapshot(SnapshotRequest {})
+                .await
+                .expect("a snapshot")
+                .into_inner();
+            while chunks.message().await.expect("a chunk").is_some() {}
+        }
+        vec![(begin, PHASE)]
     })
 }
 

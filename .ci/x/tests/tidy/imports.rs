@@ -67,6 +67,7 @@ const BANS: &[Ban] = &[
             "shell/src/disk",
             "shell/src/logging",
             "shell/src/memory",
+            "shell/src/snapshot",
             "shell/src/tls",
             "shell/src/transport",
         ],
@@ -105,7 +106,11 @@ const BANS: &[Ban] = &[
         why: SHELL_LAYERS,
     },
     Ban {
-        inside: &["shell/src/cluster"],
+        inside: &[
+            "shell/src/backup",
+            "shell/src/cluster",
+            "shell/src/commands",
+        ],
         except: &[],
         paths: &["crate::grpc", "crate::http", "crate::server"],
         why: SHELL_LAYERS,

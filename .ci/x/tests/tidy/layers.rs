@@ -15,6 +15,7 @@ const LAYERS: &[&str] = &[
     "state",
     "config",
     "raft",
+    "backend",
     "watch",
     "member",
 ];

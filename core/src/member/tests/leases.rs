@@ -1,8 +1,11 @@
 //! Leases of whole members: granted, renewed, ended, and kept over restarts and changes of leaders.
 
-use metastore_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
+use metastore_proto::etcdserverpb::{
+    AlarmType, LeaseGrantRequest, LeaseRevokeRequest, RangeRequest,
+};
 
 use super::*;
+use crate::api::alarm::{Alarm, AlarmChange};
 use crate::api::error::LeaseError;
 use crate::api::lease::{LeaseRequest, LeaseRequestKind};
 use crate::member::publish::LEASE_BYTES;
@@ -521,5 +524,23 @@ fn responses_about_leases_with_many_keys_do_not_delay_heartbeats() {
             }
             other => panic!("a request was answered {other:?}"),
         }
+    }
+}
+
+/// A cut-over relies on it.
+#[test]
+fn no_lease_ends_during_a_corrupt_alarm() {
+    let alarm = Alarm {
+        member_id: 0,
+        kind: AlarmType::Corrupt.into(),
+        until_bytes: None,
+    };
+    let mut cluster = Cluster::new(1);
+    cluster.grant(1, 1, 7, 2);
+    cluster.put_leased(1, 2, "a", 7);
+    for (token, is_active, keys) in [(3, true, 1), (4, false, 0)] {
+        cluster.propose(1, token, Request::Alarm(AlarmChange { alarm, is_active }));
+        cluster.pass(Duration::from_secs(5));
+        assert_eq!(cluster.keys(1).len(), keys);
     }
 }

@@ -279,9 +279,16 @@ impl Contents {
     }
 }
 
-/// Builds the event log. Every revision from the compact revision on must have all its records.
+/// Builds the event log. Every revision above the compact revision must have all its records.
+///
+/// After a restore the compact revision itself may lack some or all. It may be a bumped one, and etcd before 3.5.16
+/// removed its deletes.
 fn place_events(events: Vec<Record>, header: &Header) -> Result<EventLog, Reason> {
-    let first = header.first_event();
+    let is_compacted = |record: &Record| record.mod_revision() == header.compact_revision;
+    let first = match events.iter().any(is_compacted) {
+        true => header.compact_revision,
+        false => header.compact_revision.max(FIRST_REVISION) + 1,
+    };
     let revisions = usize::try_from(header.revision + 1 - first).unwrap_or(0);
     if revisions > events.len() {
         return Err("a revision without a record");
@@ -297,13 +304,19 @@ fn place_events(events: Vec<Record>, header: &Header) -> Result<EventLog, Reason
     for slot in slots {
         match slot {
             Slot::Empty => return Err("a revision without a record"),
-            Slot::One(record) if record.sub_revision() == 0 => log.push_one(record),
+            Slot::One(record) if record.sub_revision() == 0 || is_compacted(&record) => {
+                log.push_one(record)
+            }
             Slot::One(_) => return Err("a change missing from its revision"),
             Slot::Many(mut records) => {
                 records.sort_unstable_by_key(Record::sub_revision);
                 let is_in_order =
                     |(index, record): (usize, &Record)| record.sub_revision() as usize == index;
-                if !records.iter().enumerate().all(is_in_order) {
+                let is_valid = match is_compacted(&records[0]) {
+                    true => records.is_sorted_by(|a, b| a.position() < b.position()),
+                    false => records.iter().enumerate().all(is_in_order),
+                };
+                if !is_valid {
                     return Err("a change missing from its revision");
                 }
                 log.push(records);
@@ -338,7 +351,8 @@ fn record_length(bytes: &[u8]) -> Option<usize> {
     Some(4 + u32::from_le_bytes(length.try_into().expect("four bytes")) as usize)
 }
 
-fn follows(previous: &Record, record: &Record) -> Result<(), Reason> {
+/// Checks that a record can be the next one of its key.
+pub(crate) fn follows(previous: &Record, record: &Record) -> Result<(), Reason> {
     if previous.position() >= record.position() {
         return Err("a history out of order");
     }

@@ -4,6 +4,8 @@ use std::sync::mpsc::Sender;
 
 use metastore_core::api::request::ClientRequest;
 use metastore_core::member::{Input, InputBatch};
+use metastore_core::state::StateView;
+use tokio::sync::oneshot;
 
 use super::STEP_DOWN_TOKEN;
 use crate::member::handle::MemberCall;
@@ -17,6 +19,7 @@ pub(super) struct CallBatch {
     pub(super) synced_to: Option<u64>,
     /// The error after which the log cannot be written any more.
     pub(super) log_failure: Option<String>,
+    pub(super) state_readers: Vec<oneshot::Sender<StateView>>,
     pub(super) stop: bool,
 }
 
@@ -49,6 +52,7 @@ impl CallBatch {
             MemberCall::Checkpointed { index, result } => {
                 inputs.push(Input::Checkpointed { index, result });
             }
+            MemberCall::StateView(reader) => self.state_readers.push(reader),
             MemberCall::Stop => self.stop = true,
         }
     }

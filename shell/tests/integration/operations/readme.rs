@@ -1,4 +1,4 @@
-//! The README's cluster with TLS and users, and every command of etcdctl against it.
+//! The README's cluster with TLS and users, every command of etcdctl against it, and the pages that it links.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use metastore_test_support::server_process::{
 
 use super::at_root;
 
-/// As root, by password. `etcdctl/` has `check perf`; `snapshot` is not built.
+/// As root, by password. `etcdctl/` has `check perf`.
 const COMMANDS: &str = r#"
 export ETCDCTL_USER=root:change-me
 fails() { ! "$@" >out 2>&1; }
@@ -62,6 +62,9 @@ timeout 3 etcdctl make-mirror "${ETCDCTL_ENDPOINTS%%,*}" --prefix /from/ --dest-
 prints mirrored get /to/k
 # It reads /metrics without --cacert.
 SSL_CERT_FILE=ca.crt etcdctl check datascale | grep PASS
+ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*} etcdctl snapshot save theirs.db
+metastore snapshot save ours.db
+cmp ours.db theirs.db
 etcdctl auth disable
 "#;
 
@@ -73,11 +76,33 @@ fn the_secure_cluster_of_the_readme_serves_every_command_of_etcdctl() {
         .split("\n## ")
         .find(|it| it.starts_with("TLS and users"))
         .unwrap();
-    let mut script: String = section
+    run_commands(section, COMMANDS);
+}
+
+#[test]
+#[ignore = "needs etcd and its tools"]
+fn the_commands_of_the_pages_on_moves_and_backups_work() {
+    for (page, check) in [
+        (
+            "docs/migration.md",
+            "etcdctl get greeting | grep 'hello again'",
+        ),
+        ("docs/backups.md", "etcdctl get greeting | grep hello"),
+    ] {
+        run_commands(&fs::read_to_string(at_root(page)).unwrap(), check);
+    }
+}
+
+/// Runs the `sh` blocks of a text on free ports, and more commands after them.
+fn run_commands(text: &str, more: &str) {
+    let mut script: String = text
         .split("```")
         .filter_map(|it| it.strip_prefix("sh\n"))
         .collect();
-    for (port, free) in ["2379", "2380"].iter().zip(free_addresses(2)) {
+    for (port, free) in ["2379", "2380", "3379", "3380"]
+        .iter()
+        .zip(free_addresses(4))
+    {
         script = script.replace(&format!(":{port}"), &format!(":\"{}\"", free.port()));
     }
     let folder = tempfile::TempDir::new().unwrap();
@@ -89,7 +114,7 @@ fn the_secure_cluster_of_the_readme_serves_every_command_of_etcdctl() {
         "170",
         "bash",
         "-exc",
-        &format!("trap 'kill -9 $(jobs -p)' EXIT\n{script}{COMMANDS}"),
+        &format!("trap 'kill $(jobs -p); wait' EXIT\n{script}{more}"),
     ]);
     shell
         .env(

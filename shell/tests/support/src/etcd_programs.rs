@@ -1,4 +1,4 @@
-//! Paths of the real etcd and etcdctl. Tests that need them are ignored by default, and fail without them.
+//! Paths of the real etcd and its tools. Tests that need them are ignored by default, and fail without them.
 
 use std::{
     env,
@@ -26,6 +26,11 @@ pub fn etcd() -> PathBuf {
 /// The real etcdctl.
 pub fn etcdctl() -> PathBuf {
     program("METASTORE_TEST_ETCDCTL", "etcdctl")
+}
+
+/// The real etcdutl.
+pub fn etcdutl() -> PathBuf {
+    program("METASTORE_TEST_ETCDUTL", "etcdutl")
 }
 
 /// A command without the caller's `ETCD_*` and `ETCDCTL_*` variables, which would change what the program does.

@@ -1,0 +1,163 @@
+//! Writes a state as etcd's database.
+//!
+//! Members, alarms and the cluster version stay behind. They belong to this cluster, and a restore makes another.
+
+use std::io::{self, Write};
+
+use prost::Message;
+
+use super::bbolt::{Layout, Writer};
+use super::position_order::{BATCH_RECORDS, PositionOrder};
+use super::schema;
+use crate::mvcc::{NEVER_COMPACTED, Record, stored};
+use crate::state::StateView;
+
+/// etcd rejects a version above its own and raises a lower one. 3.7 stores nothing that 3.6 lacks, and 3.5 ignores this.
+const STORAGE_VERSION: &str = "3.6.0";
+
+/// A database that is measured and can be written. Beside users and roles, it takes at most 24 MiB and one record.
+pub struct Export<'a> {
+    state: &'a StateView,
+    records: Records<'a>,
+    lease_time: LeaseTime,
+    layout: Layout,
+}
+
+/// The time that a lease has after a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseTime {
+    /// What was last recorded.
+    Remaining,
+    /// Its TTL.
+    Full,
+}
+
+enum Records<'a> {
+    All(PositionOrder<'a>),
+    Changes(&'a [Record]),
+}
+
+impl<'a> Export<'a> {
+    /// The whole state. This reads the head of every record.
+    pub fn snapshot(state: &'a StateView, lease_time: LeaseTime) -> Self {
+        Self::measure(
+            state,
+            Records::All(PositionOrder::new(&state.kv, BATCH_RECORDS)),
+            lease_time,
+        )
+    }
+
+    /// The state with only these records, which are its last revisions, in order. etcd cannot use it.
+    pub fn changes(state: &'a StateView, records: &'a [Record]) -> Self {
+        Self::measure(state, Records::Changes(records), LeaseTime::Remaining)
+    }
+
+    /// The number of bytes that [`Export::write`] writes: a multiple of 4096.
+    pub fn bytes(&self) -> u64 {
+        self.layout.bytes()
+    }
+
+    /// Writes the database in small pieces. A snapshot file has their SHA-256 after them.
+    ///
+    /// # Errors
+    /// Only those of `output`.
+    pub fn write(mut self, output: &mut dyn Write) -> io::Result<()> {
+        let written = self.buckets(Writer::writing(self.layout, output)?)?;
+        assert_eq!(written, self.layout, "the state is immutable");
+        Ok(())
+    }
+
+    fn measure(state: &'a StateView, records: Records<'a>, lease_time: LeaseTime) -> Self {
+        let mut export = Self {
+            state,
+            records,
+            lease_time,
+            layout: Layout::default(),
+        };
+        export.layout = export
+            .buckets(Writer::measuring())
+            .expect("nothing is written");
+        export
+    }
+
+    fn buckets(&mut self, mut writer: Writer<'_>) -> io::Result<Layout> {
+        writer.end_bucket("alarm")?;
+        self.auth(&mut writer)?;
+        writer.end_bucket("cluster")?;
+        self.keys(&mut writer)?;
+        self.leases(&mut writer)?;
+        writer.end_bucket("members")?;
+        writer.end_bucket("members_removed")?;
+        self.meta(&mut writer)?;
+        writer.finish()
+    }
+
+    fn auth(&self, writer: &mut Writer<'_>) -> io::Result<()> {
+        let auth = self.state.auth.to_stored();
+        writer.put(schema::AUTH_ENABLED, &[auth.enabled.into()])?;
+        writer.put(schema::AUTH_REVISION, &auth.revision.to_be_bytes())?;
+        writer.end_bucket(schema::AUTH)?;
+        for (name, role) in &auth.roles {
+            writer.put(name.as_bytes(), &role.encode_to_vec())?;
+        }
+        writer.end_bucket(schema::ROLES)?;
+        for (name, user) in &auth.users {
+            writer.put(name.as_bytes(), &user.encode_to_vec())?;
+        }
+        writer.end_bucket(schema::USERS)
+    }
+
+    fn keys(&mut self, writer: &mut Writer<'_>) -> io::Result<()> {
+        let put = |record: &Record| {
+            writer.put_with(
+                &stored::Key::of(record),
+                stored::value_len(record),
+                |data| stored::encode_value(record, data),
+            )
+        };
+        let bucket = match &mut self.records {
+            Records::All(records) => records.for_each(put).map(|()| schema::KEY),
+            Records::Changes(records) => records
+                .iter()
+                .try_for_each(put)
+                .map(|()| schema::KEY_CHANGES),
+        };
+        writer.end_bucket(bucket?)
+    }
+
+    fn leases(&self, writer: &mut Writer<'_>) -> io::Result<()> {
+        // As bytes, negative ids come last.
+        let all = || self.state.leases.terms();
+        for terms in all()
+            .skip_while(|it| it.id < 0)
+            .chain(all().take_while(|it| it.id < 0))
+        {
+            let remaining_ttl = match self.lease_time {
+                LeaseTime::Remaining => terms.remaining_seconds,
+                LeaseTime::Full => 0,
+            };
+            let lease = schema::Lease {
+                id: terms.id,
+                ttl: terms.ttl_seconds,
+                remaining_ttl,
+            };
+            writer.put(&terms.id.to_be_bytes(), &lease.encode_to_vec())?;
+        }
+        writer.end_bucket(schema::LEASE)
+    }
+
+    /// etcd needs a position in raft, and its restore replaces it. A constant one gives equal states equal bytes.
+    fn meta(&self, writer: &mut Writer<'_>) -> io::Result<()> {
+        writer.put(b"confState", br#"{"voters":[1],"auto_leave":false}"#)?;
+        writer.put(b"consistent_index", &1_u64.to_be_bytes())?;
+        let compact_revision = self.state.kv.compact_revision();
+        if compact_revision != NEVER_COMPACTED {
+            let revision = stored::Key::new((compact_revision, 0), false);
+            writer.put(schema::FINISHED_COMPACTION, &revision)?;
+            writer.put(schema::SCHEDULED_COMPACTION, &revision)?;
+        }
+        writer.put(schema::STORAGE_VERSION, STORAGE_VERSION.as_bytes())?;
+        writer.put(b"term", &1_u64.to_be_bytes())?;
+        writer.end_bucket(schema::META)
+    }
+}

@@ -1,0 +1,192 @@
+//! Makes a checkpoint of etcd's records. What passes both checks here, a member can start from.
+
+use std::collections::BTreeMap;
+use std::io::{self, Seek, Write};
+
+use prost::Message;
+use sha1::{Digest, Sha1};
+
+use super::{Metadata, invalid};
+use crate::api::lease::LeaseTerms;
+use crate::mvcc::Record;
+use crate::mvcc::record::Position;
+use crate::mvcc::view::FIRST_REVISION;
+use crate::raft;
+use crate::storage::snapshot::{self, Writer};
+
+const WITHOUT_HISTORY: &str = "if there is no better file, --bump-revision 1 --mark-compacted restores what is left, without history";
+
+/// The first pass, in order of position: no change above the compact revision is missing.
+pub struct RevisionCheck {
+    compact_revision: i64,
+    last: Position,
+}
+
+impl RevisionCheck {
+    /// Before the first record.
+    pub fn new(compact_revision: i64) -> Self {
+        Self {
+            compact_revision,
+            last: (FIRST_REVISION, 0),
+        }
+    }
+
+    /// Checks the next record.
+    pub fn push(&mut self, record: &Record) -> io::Result<()> {
+        let ((main, sub), last) = (record.position(), self.last);
+        let follows = match sub {
+            0 => main - 1 == last.0.max(self.compact_revision),
+            _ => last == (main, sub - 1),
+        };
+        if (main, sub) <= last {
+            return Err(invalid(format!("revision {main} is there twice")));
+        }
+        if main > self.compact_revision && !follows {
+            return Err(invalid(format!(
+                "changes are missing before change {sub} of revision {main}; {WITHOUT_HISTORY}"
+            )));
+        }
+        self.last = (main, sub);
+        Ok(())
+    }
+
+    /// The revision of the last record, or 1. The store is at the compact revision if that is higher.
+    pub fn revision(&self) -> i64 {
+        self.last.0
+    }
+}
+
+/// The second pass, in order of key and position: drops what is compacted, checks each history, and writes the rest.
+pub struct Import<W> {
+    writer: Writer<W>,
+    metadata: Metadata,
+    missing_lease_seconds: i64,
+    /// The last record. The next one decides whether it is compacted.
+    last: Option<Record>,
+    imported: Imported,
+}
+
+/// What a checkpoint has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Imported {
+    /// The revision of the store.
+    pub revision: i64,
+    /// Keys that exist at that revision.
+    pub keys: u64,
+    /// All leases.
+    pub leases: usize,
+    /// Those that only a key named.
+    pub missing_leases: usize,
+}
+
+impl<W: Write + Seek> Import<W> {
+    /// A lease that a key names and `metadata` lacks gets a TTL of `missing_lease_seconds`.
+    pub fn new(output: W, metadata: Metadata, missing_lease_seconds: i64) -> io::Result<Self> {
+        let imported = Imported {
+            revision: metadata.compact_revision.max(FIRST_REVISION),
+            ..Imported::default()
+        };
+        Ok(Self {
+            writer: Writer::new(output)?,
+            metadata,
+            missing_lease_seconds,
+            last: None,
+            imported,
+        })
+    }
+
+    /// Takes the next record.
+    pub fn push(&mut self, record: Record) -> io::Result<()> {
+        if self
+            .last
+            .as_ref()
+            .is_some_and(|it| it.key() != record.key())
+        {
+            self.end_key()?;
+        }
+        let (revision, compact) = (record.mod_revision(), self.metadata.compact_revision);
+        let is_retained = |it: &Record| {
+            it.mod_revision() >= compact || (revision > compact && !it.is_tombstone())
+        };
+        let checked = match self.last.take().filter(is_retained) {
+            Some(previous) => {
+                self.writer.push(&previous)?;
+                snapshot::follows(&previous, &record)
+            }
+            None if revision > compact && record.version() != 1 => {
+                Err("a history without its beginning")
+            }
+            None => Ok(()),
+        };
+        checked.map_err(|reason| {
+            let key = record.key().escape_ascii().to_string();
+            invalid(format!(
+                "key \"{key:.200}\" at revision {revision}: {reason}; {WITHOUT_HISTORY}"
+            ))
+        })?;
+        self.imported.revision = self.imported.revision.max(revision);
+        self.last = Some(record);
+        Ok(())
+    }
+
+    /// Call it after the last record. Equal states give equal texts, from whatever files they come, and no others do.
+    pub fn fingerprint(&mut self) -> io::Result<String> {
+        self.end_key()?;
+        let Metadata {
+            compact_revision,
+            leases,
+            auth,
+            ..
+        } = &self.metadata;
+        let mut hash = Sha1::new_with_prefix(self.writer.checksums());
+        hash.update(compact_revision.to_le_bytes());
+        hash.update(
+            auth.encode()
+                .unwrap_or_default()
+                .encode_length_delimited_to_vec(),
+        );
+        leases
+            .values()
+            .for_each(|it| hash.update(it.encode_length_delimited_to_vec()));
+        Ok(format!("{:x}", hash.finalize()))
+    }
+
+    /// Ends the checkpoint as that of a new cluster with these voters and their peer URLs. There is at least one.
+    pub fn finish(mut self, members: &BTreeMap<u64, Vec<String>>) -> io::Result<Imported> {
+        self.end_key()?;
+        let Metadata {
+            compact_revision,
+            leases,
+            auth,
+            ..
+        } = self.metadata;
+        self.imported.leases = leases.len();
+        let extra = raft::restored_metadata(members, leases.into_values().collect(), &auth);
+        self.writer
+            .finish(self.imported.revision, compact_revision, &extra)?;
+        Ok(self.imported)
+    }
+
+    fn end_key(&mut self) -> io::Result<()> {
+        let Some(newest) = self
+            .last
+            .take()
+            .filter(|it| it.is_retained(self.metadata.compact_revision))
+        else {
+            return Ok(());
+        };
+        self.imported.keys += u64::from(!newest.is_tombstone());
+        let id = newest.lease();
+        if id != 0 {
+            self.metadata.leases.entry(id).or_insert_with(|| {
+                self.imported.missing_leases += 1;
+                LeaseTerms {
+                    id,
+                    ttl_seconds: self.missing_lease_seconds,
+                    ..LeaseTerms::default()
+                }
+            });
+        }
+        self.writer.push(&newest)
+    }
+}

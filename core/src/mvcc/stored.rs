@@ -1,0 +1,62 @@
+//! A record as etcd stores it in its bucket `key`, and as HashKV reads it.
+
+use std::ops::Deref;
+
+use super::Record;
+use super::encoding::{self, Fields, TAG_KEY};
+use super::record::Position;
+
+/// Main revision, `_` and sub revision, both of eight bytes and big-endian. A delete has a `t` after them.
+pub(crate) struct Key {
+    bytes: [u8; 18],
+    is_tombstone: bool,
+}
+
+impl Key {
+    pub(crate) fn new((main, sub): Position, is_tombstone: bool) -> Self {
+        let mut bytes = *b"00000000_00000000t";
+        bytes[..8].copy_from_slice(&main.to_be_bytes());
+        bytes[9..17].copy_from_slice(&i64::from(sub).to_be_bytes());
+        Self {
+            bytes,
+            is_tombstone,
+        }
+    }
+
+    pub(crate) fn of(record: &Record) -> Self {
+        Self::new(record.position(), record.is_tombstone())
+    }
+
+    /// The arguments of [`Key::new`] that give these bytes.
+    pub(crate) fn parse(bytes: &[u8]) -> Option<(Position, bool)> {
+        let main = i64::from_be_bytes(*bytes.first_chunk()?);
+        let sub = u32::from_be_bytes(*bytes.get(13..)?.first_chunk()?);
+        let is_tombstone = bytes.len() == 18;
+        (*Self::new((main, sub), is_tombstone) == *bytes).then_some(((main, sub), is_tombstone))
+    }
+}
+
+impl Deref for Key {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..17 + usize::from(self.is_tombstone)]
+    }
+}
+
+/// Appends a `KeyValue`. That of a delete has only the key.
+pub(crate) fn encode_value(record: &Record, bytes: &mut Vec<u8>) {
+    if record.is_tombstone() {
+        encoding::encode_field_head(TAG_KEY, record.key().len(), bytes);
+        bytes.extend_from_slice(record.key());
+    } else {
+        Fields::ALL.encode_fields(record, bytes, |it, bytes| bytes.extend_from_slice(it));
+    }
+}
+
+pub(crate) fn value_len(record: &Record) -> usize {
+    match record.is_tombstone() {
+        true => encoding::field_len(record.key().len()),
+        false => encoding::record_len(record),
+    }
+}

@@ -1,0 +1,108 @@
+//! Raft's part in what is done to data without a running member: a restore and a check.
+
+use std::collections::BTreeMap;
+
+use openraft::entry::RaftEntry;
+use openraft::vote::RaftLeaderId;
+use openraft::{EntryPayload, Membership};
+use prost::Message;
+
+use super::RecoveredLog;
+use super::state_machine::StateMachineData;
+use super::types::{LogId, Peer, SnapshotMeta, StoredMembership, Vote};
+use crate::api::lease::LeaseTerms;
+use crate::auth::AuthStore;
+use crate::mvcc::Store;
+use crate::state::State;
+use crate::state::checkpoint::{BadMetadata, EncodedMetadata};
+use crate::state::cluster::{ClusterState, VERSION};
+use crate::storage::codec;
+
+/// The log index of a restored checkpoint. Its term is 0, so the first election is that of any new cluster.
+pub const RESTORED_INDEX: u64 = 1;
+
+fn restored_position() -> LogId {
+    LogId::new(
+        Vote::new_committed(0, 0).leader_id.to_committed(),
+        RESTORED_INDEX,
+    )
+}
+
+/// The metadata of the checkpoint that all members of a restored cluster start from.
+pub(crate) fn restored_metadata(
+    members: &BTreeMap<u64, Vec<String>>,
+    leases: Vec<LeaseTerms>,
+    auth: &AuthStore,
+) -> Vec<u8> {
+    let peers: BTreeMap<_, _> = members
+        .iter()
+        .map(|(id, urls)| {
+            (
+                *id,
+                Peer {
+                    urls: urls.clone(),
+                    auto_promote: true,
+                },
+            )
+        })
+        .collect();
+    let membership = Membership::new(vec![members.keys().copied().collect()], peers)
+        .expect("all voters are members");
+    let last_log_id = Some(restored_position());
+    let meta = SnapshotMeta {
+        last_log_id,
+        last_membership: StoredMembership::new(last_log_id, membership),
+    };
+    let metadata = EncodedMetadata {
+        meta: codec::encode(&meta),
+        leases,
+        auth: auth.encode(),
+        cluster: ClusterState {
+            version: VERSION,
+            alarms: Vec::new(),
+        },
+        ..EncodedMetadata::default()
+    };
+    metadata.encode_to_vec()
+}
+
+/// The peer URLs of all members by id, if this is the data of a restore, and no member has run on them.
+pub fn restored_members(log: &RecoveredLog, metadata: &[u8]) -> Option<BTreeMap<u64, Vec<String>>> {
+    if log.purged != Some(restored_position()) || !log.entries.is_empty() {
+        return None;
+    }
+    let meta: SnapshotMeta = codec::decode(&EncodedMetadata::decode(metadata).ok()?.meta).ok()?;
+    let members = meta.last_membership.membership().nodes();
+    Some(members.map(|(id, peer)| (*id, peer.urls.clone())).collect())
+}
+
+/// The state after all entries of a log, committed or not.
+///
+/// # Errors
+/// If the checkpoint cannot be read.
+pub fn replay(
+    checkpoint: Option<(Store, Vec<u8>)>,
+    mut log: RecoveredLog,
+) -> Result<State, BadMetadata> {
+    let mut state = match checkpoint {
+        Some((store, metadata)) => StateMachineData::restore(store, &metadata)?.state,
+        None => State::new(),
+    };
+    log.follow_checkpoint();
+    for entry in log.entries {
+        match &entry.payload {
+            EntryPayload::Normal(command) => {
+                drop(state.apply_without_response(entry.index(), command))
+            }
+            EntryPayload::Blank => state.skip(entry.index()),
+            EntryPayload::Membership(membership) => {
+                let known = state.view().members.into_keys();
+                let removed: Vec<_> = known
+                    .filter(|id| membership.get_node(id).is_none())
+                    .collect();
+                state.remove_members(entry.index(), &removed);
+            }
+        }
+    }
+    Ok(state)
+}

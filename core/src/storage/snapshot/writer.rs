@@ -1,0 +1,79 @@
+//! Writes a snapshot of records that are not in memory together.
+
+use std::io::{self, Seek, Write};
+
+use super::{
+    FRAME_BYTES_MAX, FRAME_HEAD_BYTES, KIND_EXTRA, KIND_RECORDS, PAYLOAD_BYTES, append_record,
+    begin_frame, close_frame, end_frame, frame, header_frame,
+};
+use crate::mvcc::Record;
+
+/// The extra data may depend on the records. So they follow them, and the header is filled in last.
+pub(crate) struct Writer<W> {
+    output: W,
+    pending: Vec<u8>,
+    /// The lengths and checksums of the frames after the header.
+    heads: Vec<u8>,
+    records: u64,
+}
+
+impl<W: Write + Seek> Writer<W> {
+    pub(crate) fn new(mut output: W) -> io::Result<Self> {
+        output.write_all(&header_frame(0, 0, &[]))?;
+        Ok(Self {
+            output,
+            pending: begin_frame(KIND_RECORDS, &[], 0),
+            heads: Vec::new(),
+            records: 0,
+        })
+    }
+
+    /// Records come by key, then by position.
+    pub(crate) fn push(&mut self, record: &Record) -> io::Result<()> {
+        append_record(record, &mut self.pending);
+        self.records += 1;
+        while self.pending.len() > FRAME_BYTES_MAX {
+            let rest = begin_frame(
+                KIND_RECORDS,
+                &self.pending[FRAME_BYTES_MAX..],
+                2 * FRAME_BYTES_MAX,
+            );
+            let mut full = std::mem::replace(&mut self.pending, rest);
+            full.truncate(FRAME_BYTES_MAX);
+            self.write(&end_frame(full))?;
+        }
+        Ok(())
+    }
+
+    /// The checksums of all records so far.
+    pub(crate) fn checksums(&self) -> Vec<u8> {
+        [
+            &self.heads[..],
+            &crc32c::crc32c(&self.pending).to_le_bytes(),
+        ]
+        .concat()
+    }
+
+    pub(crate) fn finish(
+        mut self,
+        revision: i64,
+        compact_revision: i64,
+        extra: &[u8],
+    ) -> io::Result<()> {
+        let last = end_frame(std::mem::take(&mut self.pending));
+        self.write(&last)?;
+        for chunk in extra.chunks(PAYLOAD_BYTES) {
+            self.write(&frame(KIND_EXTRA, chunk))?;
+        }
+        let header = header_frame(revision, compact_revision, extra);
+        let hash = crc32c::crc32c_append(crc32c::crc32c(&header[..FRAME_HEAD_BYTES]), &self.heads);
+        self.output.write_all(&close_frame(self.records, hash))?;
+        self.output.rewind()?;
+        self.output.write_all(&header)
+    }
+
+    fn write(&mut self, frame: &[u8]) -> io::Result<()> {
+        self.heads.extend_from_slice(&frame[..FRAME_HEAD_BYTES]);
+        self.output.write_all(frame)
+    }
+}

@@ -1,0 +1,125 @@
+//! `metastore check`: reads a data directory as a start would, and changes nothing.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use metastore_core::raft;
+use metastore_core::state::StateView;
+use metastore_core::state::cluster::VERSION;
+
+use crate::disk::checkpoint_file::Checkpoints;
+use crate::disk::data_dir::{DataDir, SNAP_DIR, WAL_DIR};
+use crate::disk::files::RealFiles;
+use crate::disk::recovery::{decode_log, load_checkpoint};
+use crate::disk::wal_error::WalError;
+use crate::disk::wal_recovery::read_chain;
+
+/// Say what a data directory holds and what is damaged, without changing it
+///
+/// It takes as much memory as the member. The exit code is 1 if the member could not start from it.
+#[derive(clap::Args)]
+pub(super) struct Check {
+    /// The data directory of a stopped member
+    data_dir: PathBuf,
+    /// The member's --wal-dir, if it has one
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
+}
+
+impl Check {
+    pub(super) fn run(self) -> Result<()> {
+        let path = self.data_dir.display();
+        ensure!(
+            self.data_dir.is_dir(),
+            "{path} is not a directory; `metastore snapshot status` checks a snapshot"
+        );
+        let (identity, is_in_use) = DataDir::inspect(&self.data_dir)?;
+        ensure!(
+            !is_in_use,
+            "a member is writing to {path}; stop it, or ask it with `etcdctl endpoint status`"
+        );
+        let identity = identity.with_context(|| {
+            format!("{path}/identity is missing, so this is not the data of a member")
+        })?;
+        say!(
+            "member      {} ({:x}) of cluster {:x}",
+            identity.name,
+            identity.member_id,
+            identity.cluster_id
+        );
+
+        let files = Checkpoints::at(Arc::new(RealFiles), &self.data_dir.join(SNAP_DIR)).list()?;
+        let newest = files.first();
+        let checkpoint = newest.map(load_checkpoint).transpose();
+        match (&checkpoint, newest) {
+            (Err(error), _) => say!("checkpoint  DAMAGED: {error}"),
+            (_, Some(file)) => say!(
+                "checkpoint  up to entry {}, {} bytes",
+                file.index,
+                file.bytes
+            ),
+            (_, None) => say!("checkpoint  none yet"),
+        }
+        let dir = self.wal_dir.unwrap_or_else(|| self.data_dir.join(WAL_DIR));
+        let log = read_chain(&dir, identity.log(), newest.map(|it| it.index))
+            .and_then(|it| it.ok_or(WalError::Missing { dir }));
+        match &log {
+            Err(error) => say!("log         DAMAGED: {error}"),
+            Ok(log) => say!("log         {} entries", log.replayed.entries.len()),
+        }
+        let (Ok(checkpoint), Ok(log)) = (checkpoint, log) else {
+            bail!("{path} is damaged");
+        };
+        if let Some(torn) = log.torn {
+            say!(
+                "torn write  {} from byte {}: never acknowledged, a start cuts it off",
+                torn.path.display(),
+                torn.offset
+            );
+        }
+        let log = decode_log(log.replayed, newest, checkpoint.as_ref())
+            .map_err(|it| anyhow!("the log is damaged: {it}"))?;
+        let state = raft::replay(checkpoint, log)?.view();
+        ensure!(
+            state.cluster.version <= VERSION,
+            "a newer release has written {path}; check it with that one"
+        );
+        describe(&state)?;
+        say!("nothing is damaged");
+        Ok(())
+    }
+}
+
+fn describe(state: &StateView) -> Result<()> {
+    let StateView { kv, auth, .. } = state;
+    say!(
+        "revision    {}, with entries that may not be committed",
+        kv.revision()
+    );
+    say!(
+        "history     from revision {}, HashKV {}",
+        kv.compact_revision().max(1),
+        kv.hash_kv(0)?.hash
+    );
+    say!("keys        {}", kv.key_count());
+    say!("leases      {}", state.leases.len());
+    let enabled = if auth.is_enabled() {
+        "enabled"
+    } else {
+        "disabled"
+    };
+    say!(
+        "auth        {enabled}, {} users, {} roles",
+        auth.user_names().len(),
+        auth.role_names().len()
+    );
+    for alarm in &state.cluster.alarms {
+        say!(
+            "alarm       {} of member {:x}",
+            alarm.kind().as_str_name(),
+            alarm.member_id
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,280 @@
+//! `metastore migrate`: moves a running cluster to another, with equal revisions.
+//!
+//! It uses only etcd's API, so either side may be etcd or MetaStore. The target is restored from a snapshot. Then each
+//! revision that a watch of the source reports is repeated there. Nothing is written to the source but one alarm.
+
+mod auth;
+mod comparison;
+mod cut_over;
+mod leases;
+mod local_member;
+mod replay;
+mod requests;
+mod source_members;
+mod watch;
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use metastore_core::backend::{Contents, Database, Metadata};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep};
+
+use self::leases::Leases;
+use self::local_member::LocalMember;
+use self::replay::Replay;
+use self::source_members::SourceMembers;
+use super::client::{Client, Credentials};
+use super::{POLL_INTERVAL, save, until_signal};
+use crate::snapshot::FULL_TTL;
+use crate::snapshot::file::SnapshotFile;
+
+/// The cut-over begins only if the target is less than this behind.
+const LAG_MAX: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// HashKV reads the whole store.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
+
+const BEGIN_AGAIN: &str = "to begin again, remove the --snapshot file and the data of the target";
+
+/// Move a running cluster of etcd to MetaStore, or back, with equal revisions
+///
+/// It saves a snapshot of the source. With MEMBER FLAGS it restores that and runs the new member. With --to it waits
+/// until you have restored and started the target. Then it repeats every write there. No client may write to the target.
+///
+/// At SIGUSR1 it cuts over: it stops writes at the source, copies users, roles and leases, and compares both sides. Then
+/// stop the source and send the clients to the target. Until the cut-over is done, Ctrl-C leaves the source as it was.
+#[derive(clap::Args)]
+pub(super) struct Migrate {
+    /// Client URLs of the source
+    #[arg(long, value_name = "ENDPOINTS")]
+    from: String,
+    /// Client URLs of the target [default: those that the new member advertises]
+    #[arg(long, value_name = "ENDPOINTS", required_unless_present = "member")]
+    to: Option<String>,
+    /// Where to save the snapshot. If it exists, an interrupted move goes on
+    #[arg(long, value_name = "FILE", default_value = "migrate.db")]
+    snapshot: PathBuf,
+    /// Cut over as soon as the target has caught up
+    #[arg(long)]
+    cut_over: bool,
+    #[command(flatten)]
+    credentials: Credentials,
+    /// --cacert for the target, if it differs
+    #[arg(long, value_name = "FILE")]
+    to_cacert: Option<PathBuf>,
+    /// --cert for the target, if it differs
+    #[arg(long, value_name = "FILE", requires = "to_key")]
+    to_cert: Option<PathBuf>,
+    /// --key for the target, if it differs
+    #[arg(long, value_name = "FILE", requires = "to_cert")]
+    to_key: Option<PathBuf>,
+    /// The flags of the new member, such as --data-dir and its URLs
+    #[arg(last = true, value_name = "MEMBER FLAGS")]
+    member: Vec<String>,
+}
+
+/// Both clusters.
+#[derive(Clone)]
+struct Sides {
+    source: Rc<Client>,
+    target: Rc<Client>,
+}
+
+/// What the first snapshot says.
+struct Beginning {
+    revision: i64,
+    metadata: Metadata,
+    /// See [`Database::records`].
+    is_bumped: bool,
+}
+
+impl Migrate {
+    pub(super) async fn run(self) -> Result<()> {
+        let is_told = Arc::new(AtomicBool::new(self.cut_over));
+        signal_hook::flag::register(signal_hook::consts::SIGUSR1, Arc::clone(&is_told))?;
+        // A terminal that closes must not leave the alarm at the source.
+        signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::default())?;
+        let mut member = (!self.member.is_empty())
+            .then(|| LocalMember::new(&self.member, &self.snapshot))
+            .transpose()?;
+        let sides = self.connect(member.as_ref())?;
+        let following = async {
+            let (mut replay, is_bumped) = self.begin(&sides, member.as_mut()).await?;
+            let report = spawn_local(report_lag(
+                Rc::clone(&sides.source),
+                Rc::clone(&replay.revision),
+            ));
+            follow(&mut replay, member.as_mut(), &is_told, is_bumped).await?;
+            report.abort();
+            Ok((
+                replay,
+                is_bumped,
+                SourceMembers::list(&sides.source, &self.from, &self.credentials).await?,
+            ))
+        };
+        let (mut replay, is_bumped, source_members) = until_signal(following)
+            .await
+            .context("the move has stopped, and the source is as it was")?;
+        cut_over::run(&mut replay, &save::folder_of(&self.snapshot)?, is_bumped).await?;
+        // This ends the watch, for which a stopping etcd would wait.
+        let leases = Rc::clone(&replay.leases);
+        drop(replay);
+        // The move is done, so a signal is no failure.
+        let _ = until_signal(leases.keep_while_source_runs(&source_members)).await;
+        drop(leases);
+        match member {
+            Some(member) => member.wait().await,
+            None => Ok(()),
+        }
+    }
+
+    fn connect(&self, member: Option<&LocalMember>) -> Result<Sides> {
+        let mut credentials = self.credentials.clone();
+        credentials.cacert = self.to_cacert.clone().or(credentials.cacert);
+        credentials.cert = self.to_cert.clone().or(credentials.cert);
+        credentials.key = self.to_key.clone().or(credentials.key);
+        let to = self
+            .to
+            .clone()
+            .or(member.map(LocalMember::endpoints))
+            .expect("one of them is required");
+        Ok(Sides {
+            source: Client::new(&self.from, &self.credentials)?,
+            target: Client::new(&to, &credentials)?,
+        })
+    }
+
+    /// Returns when the target runs, and is known to be a copy of the source.
+    async fn begin(
+        &self,
+        sides: &Sides,
+        mut member: Option<&mut LocalMember>,
+    ) -> Result<(Replay, bool)> {
+        sides.source.reach().await?;
+        cut_over::check_no_alarm(&sides.source).await?;
+        let (name, goes_on) = (self.snapshot.display(), self.snapshot.exists());
+        if !goes_on {
+            save::save(&sides.source, &self.snapshot, Some(FULL_TTL)).await?;
+        }
+        let beginning =
+            Beginning::read(&SnapshotFile::open(&self.snapshot)?).context(name.to_string())?;
+        say!(
+            "{} {name} at revision {}",
+            if goes_on { "going on from" } else { "saved" },
+            beginning.revision
+        );
+        // It starts now, because the source may compact before the target runs.
+        let mut revisions = watch::spawn(Rc::clone(&sides.source), beginning.revision);
+        match &mut member {
+            Some(member) => member.start(&self.snapshot).await?,
+            None if goes_on => {}
+            None => say!("restore it on each member of the target, and start them"),
+        }
+        wait_for_target(&sides.target, member).await?;
+        let (target, source) = (sides.target.header().await?, sides.source.header().await?);
+        ensure!(
+            target.cluster_id != source.cluster_id,
+            "both sides are cluster {:x}; give the target other URLs, or restore it with another --initial-cluster-token",
+            source.cluster_id
+        );
+        let leases = Leases::keep(sides.clone(), &beginning.metadata).await?;
+        ensure!(
+            (beginning.revision..=source.revision).contains(&target.revision)
+                && comparison::is_copy(sides, target.revision, beginning.revision).await?,
+            "the target at revision {} is not a copy of the source: it is not from {name}, a client wrote to it, or a lease \
+             expired there; {BEGIN_AGAIN}",
+            target.revision
+        );
+        if target.revision > beginning.revision {
+            revisions = watch::spawn(Rc::clone(&sides.source), target.revision);
+        }
+        Ok((
+            Replay::new(sides.clone(), revisions, leases, target.revision),
+            beginning.is_bumped,
+        ))
+    }
+}
+
+impl Beginning {
+    fn read(file: &SnapshotFile) -> Result<Self> {
+        let (database, metadata) = Database::open(file, Contents::Snapshot)?;
+        let mut revision = metadata.compact_revision.max(1);
+        let is_bumped = database.records(|record| {
+            revision = revision.max(record.mod_revision());
+            Ok(())
+        })?;
+        Ok(Self {
+            revision,
+            metadata,
+            is_bumped,
+        })
+    }
+}
+
+async fn wait_for_target(target: &Client, mut member: Option<&mut LocalMember>) -> Result<()> {
+    let mut report_at = Instant::now() + 5 * REPORT_INTERVAL;
+    loop {
+        match target.call_once::<()>("Maintenance/Alarm", &()).await {
+            Err(error) if error.is_transient() && report_at < Instant::now() => {
+                say!("waiting for the target: {error}");
+                report_at += 15 * REPORT_INTERVAL;
+            }
+            Err(error) if error.is_transient() => sleep(POLL_INTERVAL).await,
+            result => return Ok(result?),
+        }
+        member.iter_mut().try_for_each(|it| it.check_running())?;
+    }
+}
+
+/// Returns when it is time to cut over.
+async fn follow(
+    replay: &mut Replay,
+    mut member: Option<&mut LocalMember>,
+    is_told: &AtomicBool,
+    is_bumped: bool,
+) -> Result<()> {
+    say!(
+        "following the source; to cut over once the lag is below a second: kill -USR1 {}",
+        std::process::id()
+    );
+    let mut compare_at = Instant::now();
+    loop {
+        member.iter_mut().try_for_each(|it| it.check_running())?;
+        if compare_at <= Instant::now() {
+            comparison::compare_hashes(replay, is_bumped).await?;
+            replay.leases.revoke_ended().await?;
+            compare_at = Instant::now() + COMPARE_INTERVAL;
+        }
+        let began = Instant::now();
+        replay.catch_up().await?;
+        if is_told.load(Ordering::Relaxed) && began.elapsed() < LAG_MAX {
+            return Ok(());
+        }
+        tokio::time::sleep_until(began + POLL_INTERVAL).await;
+    }
+}
+
+async fn report_lag(source: Rc<Client>, target: Rc<Cell<i64>>) {
+    let (mut last, mut grown) = (None, 0);
+    while let Ok(header) = source.header().await {
+        let now @ (revision, lag) = (target.get(), (header.revision - target.get()).max(0));
+        grown = if last.is_some_and(|(_, before)| lag > before) {
+            grown + 1
+        } else {
+            0
+        };
+        if grown == 5 {
+            say!("the lag keeps growing; the cut-over has to wait until clients write less");
+        }
+        if last.replace(now) != Some(now) {
+            say!("revision {revision}, lag {lag} revisions");
+        }
+        sleep(REPORT_INTERVAL).await;
+    }
+}

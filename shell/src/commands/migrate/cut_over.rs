@@ -1,0 +1,148 @@
+//! The cut-over. A CORRUPT alarm stops all writes at the source. It is taken back unless everything succeeds.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use metastore_core::auth::StoredAuth;
+use metastore_core::backend::{Contents, Database, Metadata};
+use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
+use metastore_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse};
+use tokio::time::Instant;
+
+use super::replay::{Replay, diverged};
+use super::{auth, comparison};
+use crate::commands::client::Client;
+use crate::commands::{save, until_signal};
+use crate::snapshot::file::SnapshotFile;
+
+const ALARM: &str = "Maintenance/Alarm";
+
+/// `folder` takes a snapshot for a moment.
+pub(super) async fn run(replay: &mut Replay, folder: &Path, is_bumped: bool) -> Result<()> {
+    let sides = replay.sides.clone();
+    say!("preparing the cut-over");
+    let prepared = until_signal(async {
+        // Only a snapshot shows the hashes of passwords.
+        let users = metadata(&sides.target, folder).await?.auth.to_stored();
+        replay.leases.revoke_ended().await?;
+        replay.catch_up().await?;
+        check_no_alarm(&sides.source).await?;
+        Ok(users)
+    });
+    let users = prepared
+        .await
+        .context("the cut-over has not begun, and the source is as it was")?;
+    let began = Instant::now();
+    let finished = async {
+        // Neither repeated nor interrupted: a call that is left under way could overtake the one that takes it back.
+        let raised = sides
+            .source
+            .call_once::<()>(ALARM, &request(AlarmAction::Activate))
+            .await;
+        raised.context("the alarm may still arrive; then run `etcdctl alarm disarm`")?;
+        say!("stopped writes at the source with a CORRUPT alarm");
+        until_signal(finish(replay, &users, folder, is_bumped)).await
+    };
+    if let Err(error) = finished.await {
+        match alarm(&sides.source, AlarmAction::Deactivate).await {
+            Ok(_) => bail!("the cut-over has failed, and the source takes writes again: {error:#}"),
+            Err(_) => bail!(
+                "the cut-over has failed, and the source takes no writes until you run `etcdctl alarm disarm`: {error:#}"
+            ),
+        }
+    }
+    say!(
+        "cut over at revision {} in {:.1?}; now stop the source, and send the clients to the target",
+        replay.revision.get(),
+        began.elapsed()
+    );
+    say!("to stay with the source instead, before any client has moved: etcdctl alarm disarm");
+    Ok(())
+}
+
+pub(super) async fn check_no_alarm(source: &Client) -> Result<()> {
+    ensure!(
+        !alarm(source, AlarmAction::Get).await?,
+        "the source has a CORRUPT alarm; if it is from an earlier cut-over and no client has moved, run `etcdctl alarm disarm` there"
+    );
+    Ok(())
+}
+
+async fn finish(
+    replay: &mut Replay,
+    users: &StoredAuth,
+    folder: &Path,
+    is_bumped: bool,
+) -> Result<()> {
+    let sides = replay.sides.clone();
+    let (last, hashes_are_equal) = tokio::try_join!(
+        metadata(&sides.source, folder),
+        comparison::compare_hashes(replay, is_bumped)
+    )?;
+    let revision = replay.revision.get();
+    if !hashes_are_equal {
+        ensure!(
+            comparison::have_equal_keys(&sides, revision).await?,
+            diverged(revision)
+        );
+        say!("both sides have the same keys at revision {revision}");
+    }
+    replay.leases.copy(&last).await?;
+    let wanted = last.auth.to_stored();
+    if wanted != *users {
+        auth::copy(&sides.target, users, &wanted).await?;
+        let copied = StoredAuth {
+            revision: wanted.revision,
+            ..metadata(&sides.target, folder).await?.auth.to_stored()
+        };
+        ensure!(
+            copied == wanted,
+            "somebody has changed users or roles at the target; run this command again"
+        );
+    }
+    say!(
+        "both sides have {} leases, {} users and {} roles",
+        last.leases.len(),
+        wanted.users.len(),
+        wanted.roles.len()
+    );
+    // The alarm does not stop changes of auth, and somebody may have disarmed it.
+    let auth: AuthStatusResponse = sides.source.call("Auth/AuthStatus", &()).await?;
+    ensure!(
+        (auth.enabled, auth.auth_revision) == (wanted.enabled, wanted.revision)
+            && alarm(&sides.source, AlarmAction::Get).await?
+            && sides.source.header().await?.revision == revision,
+        "the source has changed meanwhile; run this command again"
+    );
+    ensure!(
+        sides.target.header().await?.revision == revision,
+        diverged(revision)
+    );
+    Ok(())
+}
+
+/// The users, roles and leases of a cluster now.
+async fn metadata(client: &Client, folder: &Path) -> Result<Metadata> {
+    let file = tempfile::tempfile_in(folder)?;
+    client.header().await?;
+    save::download(client, &file, None).await?;
+    Ok(Database::open(&SnapshotFile::new(file, String::new())?, Contents::Snapshot)?.1)
+}
+
+/// Returns whether the response lists an alarm.
+async fn alarm(source: &Client, action: AlarmAction) -> Result<bool> {
+    Ok(!source
+        .call::<AlarmResponse>(ALARM, &request(action))
+        .await?
+        .alarms
+        .is_empty())
+}
+
+/// Member 0 stands for the whole cluster.
+fn request(action: AlarmAction) -> AlarmRequest {
+    AlarmRequest {
+        action: action.into(),
+        member_id: 0,
+        alarm: AlarmType::Corrupt.into(),
+    }
+}

@@ -1,0 +1,277 @@
+//! The leases of the target. They are renewed all the time, because only the source may decide that keys go.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use metastore_core::backend::Metadata;
+use metastore_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse,
+};
+use metastore_proto::mvccpb::KeyValue;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::source_members::SourceMembers;
+use super::{BEGIN_AGAIN, Sides};
+use crate::commands::POLL_INTERVAL;
+use crate::commands::client::Client;
+
+/// The TTL of a lease that the source has ended already.
+const ENDED_SECONDS: i64 = 60;
+const CALLS_AT_ONCE: usize = 64;
+/// Short leases wait for at most so many long ones.
+const RENEWALS_AT_ONCE: usize = 500;
+/// Less than the shortest TTL with default flags, which is two seconds.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct Leases {
+    sides: Sides,
+    by_id: RefCell<BTreeMap<i64, Lease>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Lease {
+    /// 0 if it is not known yet.
+    ttl_seconds: i64,
+    renew_at: Instant,
+}
+
+impl Lease {
+    fn renewed(ttl_seconds: i64) -> Self {
+        Self {
+            ttl_seconds,
+            renew_at: Instant::now() + Duration::from_secs(ttl_seconds.unsigned_abs()) / 4,
+        }
+    }
+}
+
+impl Leases {
+    /// Renews the leases of the target until the result is dropped.
+    pub(super) async fn keep(sides: Sides, snapshot: &Metadata) -> Result<Rc<Self>> {
+        let due = |id| Lease {
+            ttl_seconds: snapshot.leases.get(&id).map_or(0, |it| it.ttl_seconds),
+            renew_at: Instant::now(),
+        };
+        let by_id = RefCell::new(
+            list(&sides.target)
+                .await?
+                .into_iter()
+                .map(|id| (id, due(id)))
+                .collect(),
+        );
+        let leases = Rc::new(Self { sides, by_id });
+        tokio::task::spawn_local(renew(Rc::downgrade(&leases)));
+        Ok(leases)
+    }
+
+    /// A watch shows no grants. So a lease is granted when the first key names it.
+    pub(super) async fn grant_missing(&self, ids: impl Iterator<Item = i64>) -> Result<()> {
+        let missing: BTreeSet<_> = ids
+            .filter(|id| *id != 0 && !self.by_id.borrow().contains_key(id))
+            .collect();
+        for_each(missing, async |id| {
+            let ttl = status(&self.sides.source, id, false).await?.granted_ttl;
+            self.grant(id, if ttl > 0 { ttl } else { ENDED_SECONDS })
+                .await
+        })
+        .await
+    }
+
+    /// Revokes the leases that the source no longer has. Those with keys wait for their deletes.
+    pub(super) async fn revoke_ended(&self) -> Result<()> {
+        let ended = &self.ids() - &list(&self.sides.source).await?;
+        for_each(ended, async |id| {
+            self.revoke_if_keys(id, &[]).await.map(drop)
+        })
+        .await
+    }
+
+    /// Revokes the lease whose keys these deletes are. Returns whether there is one.
+    pub(super) async fn revoke_with_keys(&self, deletes: &[KeyValue]) -> Result<bool> {
+        let first = RangeRequest {
+            key: deletes[0].key.clone(),
+            ..RangeRequest::default()
+        };
+        match self
+            .sides
+            .target
+            .call::<RangeResponse>("KV/Range", &first)
+            .await?
+            .kvs
+            .first()
+        {
+            Some(kv) if kv.lease != 0 => self.revoke_if_keys(kv.lease, deletes).await,
+            _ => Ok(false),
+        }
+    }
+
+    /// Gives the target the leases of a snapshot, which has its revision.
+    pub(super) async fn copy(&self, snapshot: &Metadata) -> Result<()> {
+        let present = list(&self.sides.target).await?;
+        let ids: BTreeSet<_> = present
+            .iter()
+            .chain(snapshot.leases.keys())
+            .copied()
+            .collect();
+        for_each(ids, async |id| {
+            let wanted = snapshot.leases.get(&id).map(|it| it.ttl_seconds);
+            if present.contains(&id) {
+                let ttl = self.by_id.borrow().get(&id).map(|it| it.ttl_seconds);
+                // The TTL of a lease with keys cannot be changed. A longer one is safe, and may be the target's minimum.
+                if (ttl.is_some() && ttl == wanted) || !self.revoke_if_keys(id, &[]).await? {
+                    ensure!(
+                        ttl >= wanted,
+                        "lease {id:x} was granted again with a longer TTL; {BEGIN_AGAIN}"
+                    );
+                    return Ok(());
+                }
+            }
+            match wanted {
+                Some(ttl) => self.grant(id, ttl).await,
+                None => Ok(()),
+            }
+        })
+        .await
+    }
+
+    /// A source with an alarm still renews leases. Their clients go on, so the target must not give their locks away.
+    pub(super) async fn keep_while_source_runs(&self, source: &SourceMembers) -> Result<()> {
+        if self.by_id.borrow().is_empty() {
+            return Ok(());
+        }
+        say!(
+            "renewing {} leases at the target until the source has stopped",
+            self.by_id.borrow().len()
+        );
+        source.wait_until_stopped().await;
+        // A client may have renewed its lease at the source a moment ago.
+        let now = Instant::now();
+        self.by_id
+            .borrow_mut()
+            .values_mut()
+            .for_each(|it| it.renew_at = now);
+        while self.by_id.borrow().values().any(|it| it.renew_at == now) {
+            sleep(POLL_INTERVAL).await;
+        }
+        say!("the source has stopped; from now on, leases expire at the target");
+        Ok(())
+    }
+
+    fn ids(&self) -> BTreeSet<i64> {
+        self.by_id.borrow().keys().copied().collect()
+    }
+
+    async fn grant(&self, id: i64, ttl: i64) -> Result<()> {
+        let ttl = match self
+            .sides
+            .target
+            .call::<LeaseGrantResponse>("Lease/LeaseGrant", &LeaseGrantRequest { id, ttl })
+            .await
+        {
+            // The answer to an earlier try was lost.
+            Err(error) if error.says("already exists") => ttl,
+            granted => granted?.ttl,
+        };
+        self.by_id.borrow_mut().insert(id, Lease::renewed(ttl));
+        Ok(())
+    }
+
+    /// Revokes a lease if that deletes exactly these keys in this order. Returns whether it does.
+    async fn revoke_if_keys(&self, id: i64, deletes: &[KeyValue]) -> Result<bool> {
+        let mut keys = status(&self.sides.target, id, true).await?.keys;
+        keys.sort_unstable();
+        if keys.iter().ne(deletes.iter().map(|it| &it.key)) {
+            return Ok(false);
+        }
+        self.by_id.borrow_mut().remove(&id);
+        match self
+            .sides
+            .target
+            .call::<()>("Lease/LeaseRevoke", &LeaseRevokeRequest { id })
+            .await
+        {
+            Err(error) if !error.says("lease not found") => Err(error.into()),
+            _ => Ok(true),
+        }
+    }
+
+    /// Returns whether more are due.
+    async fn renew_due(&self) -> Result<bool> {
+        let now = Instant::now();
+        let mut due: Vec<_> = self
+            .by_id
+            .borrow()
+            .iter()
+            .filter(|(_, it)| it.renew_at <= now)
+            .map(|(id, it)| (*it, *id))
+            .collect();
+        if due.is_empty() {
+            return Ok(false);
+        }
+        due.sort_unstable();
+        due.truncate(RENEWALS_AT_ONCE);
+        let requests = stream::iter(due.clone()).map(|(_, id)| LeaseKeepAliveRequest { id });
+        let mut responses = self
+            .sides
+            .target
+            .stream("Lease/LeaseKeepAlive", requests, None)
+            .await?;
+        while let Some(LeaseKeepAliveResponse { id, ttl, .. }) = responses.next().await? {
+            let mut by_id = self.by_id.borrow_mut();
+            // It may have been revoked and granted again meanwhile.
+            if by_id.get(&id).is_some_and(|it| it.renew_at <= now) {
+                by_id.remove(&id);
+                by_id.extend((ttl > 0).then(|| (id, Lease::renewed(ttl))));
+            }
+        }
+        Ok(due.len() == RENEWALS_AT_ONCE)
+    }
+}
+
+/// It never gives up. If a lease with keys expires all the same, the revisions of the two sides differ.
+async fn renew(leases: Weak<Leases>) {
+    while let Some(leases) = leases.upgrade() {
+        match timeout(RENEWAL_TIMEOUT, leases.renew_due()).await {
+            Ok(Ok(true)) => continue,
+            Ok(Ok(false)) => {}
+            // This logs in again.
+            Ok(Err(_)) => drop(timeout(RENEWAL_TIMEOUT, leases.sides.target.header()).await),
+            Err(_) => leases.sides.target.next_endpoint(),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn for_each(ids: BTreeSet<i64>, work: impl AsyncFn(i64) -> Result<()>) -> Result<()> {
+    stream::iter(ids)
+        .map(Ok)
+        .try_for_each_concurrent(CALLS_AT_ONCE, |id| work(id))
+        .await
+}
+
+async fn list(client: &Client) -> Result<BTreeSet<i64>> {
+    // A member lists the leases that it has applied.
+    client.header().await?;
+    Ok(client
+        .call::<LeaseLeasesResponse>("Lease/LeaseLeases", &())
+        .await?
+        .leases
+        .iter()
+        .map(|it| it.id)
+        .collect())
+}
+
+/// Without keys and TTL if there is no such lease.
+async fn status(client: &Client, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse> {
+    Ok(client
+        .call(
+            "Lease/LeaseTimeToLive",
+            &LeaseTimeToLiveRequest { id, keys },
+        )
+        .await?)
+}

@@ -1,0 +1,178 @@
+//! The requests that repeat revisions.
+
+use std::collections::BTreeSet;
+
+use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use metastore_proto::etcdserverpb::request_op::Request;
+use metastore_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
+};
+use metastore_proto::mvccpb::KeyValue;
+
+pub(super) fn is_delete(change: &KeyValue) -> bool {
+    change.version == 0
+}
+
+/// Transactions for the first of these consecutive revisions, as many as can be under way together.
+///
+/// One at a time would cost a sync each, and fall behind any busy source. But a server may execute them in any order.
+/// So each has a condition that holds only after the one before it, and another against its own repetition.
+pub(super) fn pipeline<'a>(revisions: impl IntoIterator<Item = &'a [KeyValue]>) -> Vec<TxnRequest> {
+    let (mut txns, mut changed, mut after_last) = (Vec::new(), BTreeSet::new(), None);
+    for changes in revisions {
+        let put = changes.iter().find(|it| !is_delete(it));
+        let own = put.unwrap_or(&changes[0]);
+        let compare = after_last
+            .take()
+            .into_iter()
+            .chain([mod_revision(own, CompareResult::Less, own.mod_revision)])
+            .collect();
+        txns.push(TxnRequest {
+            compare,
+            success: changes.iter().map(|it| operation(it, Vec::new())).collect(),
+            failure: Vec::new(),
+        });
+        // A missing key proves its delete only if it has been there all the time.
+        let Some(proof) = put.or_else(|| changes.iter().find(|it| !changed.contains(&it.key)))
+        else {
+            break;
+        };
+        after_last = Some(mod_revision(
+            proof,
+            CompareResult::Equal,
+            put.map_or(0, |it| it.mod_revision),
+        ));
+        changed.extend(changes.iter().map(|it| &it.key));
+    }
+    txns
+}
+
+/// The fewest operations for one revision: deletes of neighbours become one. `keys` has those that existed before it,
+/// at least from its first deleted key to its last.
+pub(super) fn with_ranges(changes: &[KeyValue], mut keys: BTreeSet<Vec<u8>>) -> Vec<RequestOp> {
+    keys.extend(changes.iter().map(|it| it.key.clone()));
+    let are_neighbours = |a: &KeyValue, b: &KeyValue| {
+        is_delete(a) && is_delete(b) && keys.range::<Vec<u8>, _>(&a.key..).nth(1) == Some(&b.key)
+    };
+    changes
+        .chunk_by(are_neighbours)
+        .map(|run| {
+            operation(
+                &run[0],
+                run[1..].last().map_or(Vec::new(), |it| after(&it.key)),
+            )
+        })
+        .collect()
+}
+
+/// The next possible key.
+pub(super) fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+fn operation(change: &KeyValue, range_end: Vec<u8>) -> RequestOp {
+    let KeyValue {
+        key, value, lease, ..
+    } = change.clone();
+    let request = match is_delete(change) {
+        true => Request::RequestDeleteRange(DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: false,
+        }),
+        false => Request::RequestPut(PutRequest {
+            key,
+            value,
+            lease,
+            ..PutRequest::default()
+        }),
+    };
+    RequestOp {
+        request: Some(request),
+    }
+}
+
+fn mod_revision(of: &KeyValue, result: CompareResult, revision: i64) -> Compare {
+    Compare {
+        key: of.key.clone(),
+        range_end: Vec::new(),
+        target: CompareTarget::Mod.into(),
+        result: result.into(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_core::mvcc::{Changes, Record, Store};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn execute(store: &mut Store, txn: &TxnRequest) {
+        store
+            .txn(txn, &mut Changes::new())
+            .expect("a valid transaction");
+    }
+
+    fn txn_of(success: Vec<RequestOp>) -> TxnRequest {
+        TxnRequest {
+            success,
+            ..TxnRequest::default()
+        }
+    }
+
+    /// The hash and the revisions of a store after puts and deletes of a few keys.
+    fn history() -> impl Strategy<Value = (u32, Vec<Vec<KeyValue>>)> {
+        prop::collection::vec(prop::collection::btree_map(1..6_u8, 0..2_i64, 1..4), 1..30).prop_map(
+            |txns| {
+                let mut store = Store::new();
+                for txn in txns {
+                    let changes = txn.into_iter().map(|(key, version)| KeyValue {
+                        key: vec![key],
+                        version,
+                        ..KeyValue::default()
+                    });
+                    execute(
+                        &mut store,
+                        &txn_of(changes.map(|it| operation(&it, Vec::new())).collect()),
+                    );
+                }
+                let revisions = (2..=store.revision()).map(|it| {
+                    store
+                        .view()
+                        .records(it)
+                        .iter()
+                        .map(Record::to_key_value)
+                        .collect()
+                });
+                (store.state_hash(), revisions.collect())
+            },
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn a_pipeline_may_be_executed_in_any_order((hash, revisions) in history(), order in Just((0..30).collect::<Vec<usize>>()).prop_shuffle()) {
+            let mut target = Store::new();
+            for _ in &revisions {
+                let txns = pipeline(revisions.iter().filter(|it| it[0].mod_revision > target.revision()).map(Vec::as_slice));
+                order.iter().filter_map(|index| txns.get(*index)).for_each(|txn| execute(&mut target, txn));
+            }
+            prop_assert_eq!(target.state_hash(), hash);
+        }
+
+        #[test]
+        fn ranges_delete_no_other_key((hash, revisions) in history()) {
+            let (mut target, mut keys) = (Store::new(), BTreeSet::new());
+            for changes in revisions {
+                execute(&mut target, &txn_of(with_ranges(&changes, keys.clone())));
+                for change in changes {
+                    keys.remove(&change.key);
+                    keys.extend((!is_delete(&change)).then_some(change.key));
+                }
+            }
+            prop_assert_eq!(target.state_hash(), hash);
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! `metastore snapshot restore`: makes the data directory of a member of a new cluster.
+//!
+//! All that takes time or can be refused happens in temporary files. The data directory is made after that.
+
+use std::fs;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Write};
+use std::path::{self, Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+
+use anyhow::{Context, Result, bail, ensure};
+use chrono::{DateTime, Utc};
+use metastore_core::backend::Imported;
+use metastore_core::raft::RESTORED_INDEX;
+use tempfile::NamedTempFile;
+
+use super::POLL_INTERVAL;
+use crate::backup::catalog::{self, BackupFile, RecoveryPoint};
+use crate::backup::location::Location;
+use crate::cluster::ids;
+use crate::config::Config;
+use crate::disk::checkpoint_file::Checkpoints;
+use crate::disk::data_dir::{DataDir, MemberIdentity};
+use crate::disk::files::{Files, RealFiles};
+use crate::disk::wal_file::{Wal, WalOptions};
+use crate::snapshot::conversion::{Conversion, Options};
+use crate::snapshot::file::SnapshotFile;
+
+const DEFAULT_TOKEN: &str = "etcd-cluster";
+
+/// Make a data directory from a snapshot of MetaStore or of etcd 3.5 to 3.7, or from backups
+///
+/// The result is a new cluster. Restore all its members from the same file, with the same --initial-cluster and the
+/// same new --initial-cluster-token. The disk of --data-dir needs twice the size of the snapshot, or three times for
+/// backups.
+#[derive(clap::Args)]
+pub(super) struct Restore {
+    /// A snapshot, member/snap/db of a stopped etcd, or a --backup-url
+    source: String,
+    /// Missing or empty [default: NAME.etcd]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// A separate directory for the log
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<String>,
+    /// The name of this member [default: default]
+    #[arg(long)]
+    name: Option<String>,
+    #[arg(
+        long,
+        value_name = "URLS",
+        help = "Its peer URLs [default: http://localhost:2380]"
+    )]
+    initial_advertise_peer_urls: Option<String>,
+    /// All members [default: this one alone]
+    #[arg(long, value_name = "NAME=URL,…")]
+    initial_cluster: Option<String>,
+    /// Needed for several members: a text that no earlier restore has used
+    #[arg(long, value_name = "TOKEN")]
+    initial_cluster_token: Option<String>,
+    /// Accept a file without the right SHA-256, such as member/snap/db
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_name = "BOOL")]
+    skip_hash_check: Option<bool>,
+    /// Add this to the revision, so that clients never see it go back
+    #[arg(long, default_value_t = 0, value_name = "N", value_parser = 0..)]
+    bump_revision: i64,
+    /// Compact at the bumped revision, so that watchers list anew
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_name = "BOOL")]
+    mark_compacted: Option<bool>,
+    /// Leave out all later revisions
+    #[arg(long, value_name = "REVISION", value_parser = 1..)]
+    to_revision: Option<i64>,
+    /// Leave out all backups after this time, such as 2026-12-25T08:00:00Z
+    #[arg(long, value_name = "TIME", conflicts_with = "to_revision", value_parser = parse_time)]
+    to_time: Option<DateTime<Utc>>,
+    /// They tune bbolt in etcdutl, and have no effect.
+    #[arg(long = "initial-memory-map-size", alias = "timeout", hide = true)]
+    _ignored: Option<String>,
+}
+
+fn parse_time(text: &str) -> Result<DateTime<Utc>, &'static str> {
+    text.parse()
+        .map_err(|_| "expected a time with its zone, such as 2026-12-25T08:00:00Z")
+}
+
+impl Restore {
+    pub(super) async fn run(self) -> Result<()> {
+        let bump_revision = Some(self.bump_revision).filter(|it| *it > 0);
+        ensure!(
+            bump_revision.is_some() == (self.mark_compacted == Some(true)),
+            "--bump-revision and --mark-compacted need each other"
+        );
+        let options = Options {
+            skip_hash_check: self.skip_hash_check == Some(true),
+            to_revision: self.to_revision,
+            bump_revision,
+        };
+        let destination = Destination::new(self.config()?)?;
+        let mut conversion = Conversion::new(&destination.folder, options)?;
+        let (source, path) = (&self.source, Path::new(&self.source));
+        ensure!(
+            !path.join("member/snap/db").exists(),
+            "{source} is a data directory of etcd; restore {source}/member/snap/db"
+        );
+        if source.contains("://") || path.is_dir() {
+            let time = self
+                .to_time
+                .map_or(RecoveryPoint::NEWEST, RecoveryPoint::Time);
+            read_backups(
+                source,
+                self.to_revision.map_or(time, RecoveryPoint::Revision),
+                &mut conversion,
+                &destination.folder,
+            )
+            .await
+            .context(source.clone())?;
+        } else {
+            ensure!(
+                self.to_time.is_none(),
+                "--to-time needs a folder of backups, because a snapshot has no times"
+            );
+            let file = SnapshotFile::open(path)?;
+            conversion.add(&file)?;
+            if BackupFile::parse(source).is_some() {
+                say!(
+                    "note: this is one snapshot of the backups; name its folder to get the changes after it, too"
+                );
+            }
+            if !file.has_hash() {
+                say!(
+                    "note: member/snap/db lacks the last writes if its etcd was killed, or was behind its cluster"
+                );
+            }
+        }
+        destination.write(conversion)
+    }
+
+    fn config(&self) -> Result<Config> {
+        let flags = [
+            ("data-dir", &self.data_dir),
+            ("wal-dir", &self.wal_dir),
+            ("name", &self.name),
+            (
+                "initial-advertise-peer-urls",
+                &self.initial_advertise_peer_urls,
+            ),
+            ("initial-cluster", &self.initial_cluster),
+            ("initial-cluster-token", &self.initial_cluster_token),
+        ];
+        let given = flags
+            .iter()
+            .filter_map(|(name, value)| Some(format!("--{name}={}", value.as_ref()?)));
+        super::member_config(&given.collect::<Vec<_>>(), [])
+    }
+}
+
+/// Gives a conversion the backups that reach a point. `folder` takes one file at a time.
+pub(super) async fn read_backups(
+    url: &str,
+    point: RecoveryPoint,
+    conversion: &mut Conversion,
+    folder: &Path,
+) -> Result<()> {
+    let location = Location::open(url)?;
+    let files = location.list().await?;
+    ensure!(!files.is_empty(), "it is not a folder with backups");
+    let chain = catalog::select(&files, point)?;
+    say!(
+        "reading {} and {} files of changes, up to {:?}",
+        chain[0],
+        chain.len() - 1,
+        chain[chain.len() - 1].time
+    );
+    let other = files.iter().rfind(|it| it.folder != chain[0].folder);
+    let other = other.map_or(String::new(), |it| {
+        format!("{}/{} or ", url.trim_end_matches('/'), it.folder)
+    });
+    for file in chain {
+        let mut copy = tempfile::tempfile_in(folder)?;
+        location.read(file, |piece| copy.write_all(piece)).await?;
+        let advice = || {
+            format!(
+                "cannot use the backup of {:?} (try {other}an earlier --to-time)",
+                file.time
+            )
+        };
+        conversion
+            .add(&SnapshotFile::new(copy, file.to_string())?)
+            .with_context(advice)?;
+        ensure!(
+            conversion.revision() == file.revision,
+            "{}: a file before it is missing",
+            advice()
+        );
+    }
+    Ok(())
+}
+
+/// A member without data.
+pub(super) struct Destination {
+    config: Config,
+    /// For temporary files: the data directory, or the nearest one above it that exists.
+    pub(super) folder: PathBuf,
+}
+
+impl Destination {
+    pub(super) fn new(config: Config) -> Result<Self> {
+        config.check_bootstrap()?;
+        ensure!(
+            config.initial_cluster.len() == 1 || config.initial_cluster_token != DEFAULT_TOKEN,
+            "give all members the same new --initial-cluster-token, such as the date and time; it keeps them apart from earlier restores"
+        );
+        check_empty(&config)?;
+        let data_dir = path::absolute(&config.data_dir)?;
+        let folder = data_dir
+            .ancestors()
+            .find(|it| it.exists())
+            .expect("the root exists")
+            .to_owned();
+        Ok(Self { config, folder })
+    }
+
+    pub(super) fn write(self, conversion: Conversion) -> Result<()> {
+        let config = &self.config;
+        let checkpoint = NamedTempFile::with_prefix_in(TEMPORARY, &self.folder)?;
+        let mut import = while_syncing(checkpoint.as_file(), || {
+            conversion.import(checkpoint.as_file())
+        })?;
+        // Members that are restored together cannot agree on a random number. Their data keep them apart from the old
+        // cluster, and from a member that was given another snapshot.
+        let token = match config.initial_cluster.len() {
+            1 => RandomState::new().hash_one(()).to_string(),
+            _ => config.initial_cluster_token.clone() + &import.fingerprint()?,
+        };
+        let ids = ids::initial_ids(&config.initial_cluster, &token);
+        let members = config.initial_cluster.iter().map(|(name, urls)| {
+            (
+                ids.members[name],
+                urls.iter().map(ToString::to_string).collect(),
+            )
+        });
+        let Imported {
+            revision,
+            keys,
+            leases,
+            missing_leases,
+        } = import.finish(&members.collect())?;
+        checkpoint.as_file().sync_all()?;
+        let identity = MemberIdentity::new(
+            ids.cluster_id,
+            ids.members[&config.name],
+            config.name.clone(),
+        );
+        self.install(checkpoint, identity)?;
+        if missing_leases > 0 {
+            say!(
+                "note: keys name {missing_leases} leases that the snapshot lacks; they were granted anew"
+            );
+        }
+        say!(
+            "restored revision {revision} with {keys} keys and {leases} leases into {}",
+            config.data_dir.display()
+        );
+        say!(
+            "it is member {} of the new cluster {:x}",
+            config.name,
+            ids.cluster_id
+        );
+        if config.initial_cluster.len() > 1 {
+            say!("restore the other members from the same files; each must print this cluster");
+        }
+        Ok(())
+    }
+
+    /// The identity is last. A start refuses a checkpoint without it.
+    fn install(&self, checkpoint: NamedTempFile, identity: MemberIdentity) -> Result<()> {
+        let Config {
+            data_dir, wal_dir, ..
+        } = &self.config;
+        check_empty(&self.config)?;
+        let is_new = !data_dir.exists();
+        let mut data = DataDir::open(data_dir)?;
+        ensure!(
+            data.identity().is_none(),
+            "another process has just filled {}",
+            data_dir.display()
+        );
+        let fill = || {
+            let files = Arc::new(RealFiles);
+            checkpoint.persist(
+                Checkpoints::at(Arc::clone(&files), &data.snap_dir()).path(RESTORED_INDEX),
+            )?;
+            files.sync_dir(&data.snap_dir())?;
+            wal_dir.iter().try_for_each(|it| data.set_wal_dir(it))?;
+            Wal::create(
+                files,
+                &data.wal_dir(),
+                identity.log(),
+                WalOptions {
+                    background: false,
+                    ..WalOptions::default()
+                },
+            )?;
+            Ok(data.claim(&RealFiles, identity)?)
+        };
+        fill().inspect_err(|_| {
+            // The first error is the one to report.
+            for path in directories(&self.config).flat_map(|it| contents(it).unwrap_or_default()) {
+                let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+            }
+            let _ = is_new.then(|| fs::remove_dir(data_dir));
+        })
+    }
+}
+
+/// Keeps the disk busy during the work, so that little is left for the last sync.
+fn while_syncing<T>(file: &fs::File, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    thread::scope(|scope| {
+        let (working, done) = mpsc::channel::<()>();
+        let syncs = scope.spawn(move || {
+            while done.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                file.sync_data()?;
+            }
+            io::Result::Ok(())
+        });
+        let result = work();
+        drop(working);
+        syncs.join().expect("a sync does not panic")?;
+        result
+    })
+}
+
+/// The beginning of the name of an unfinished checkpoint.
+const TEMPORARY: &str = "metastore-restore-";
+
+fn directories(config: &Config) -> impl Iterator<Item = &PathBuf> {
+    config.wal_dir.iter().chain([&config.data_dir])
+}
+
+fn check_empty(config: &Config) -> Result<()> {
+    for dir in directories(config) {
+        match contents(dir) {
+            Ok(paths) => ensure!(
+                paths.is_empty(),
+                "{} is not empty; move it aside, or name another directory",
+                dir.display()
+            ),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => bail!("cannot use {}: {error}", dir.display()),
+        }
+    }
+    Ok(())
+}
+
+/// A new file system counts as empty.
+fn contents(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        if name != "lost+found" && !name.to_string_lossy().starts_with(TEMPORARY) {
+            paths.push(dir.join(name));
+        }
+    }
+    Ok(paths)
+}

@@ -1,0 +1,126 @@
+//! `metastore snapshot status` and `metastore snapshot list`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::{env, io};
+
+use anyhow::{Context, Result, ensure};
+use metastore_core::backend::{Contents, Database, Imported};
+use serde_json::json;
+
+use super::restore::read_backups;
+use crate::backup::catalog::{self, RecoveryPoint};
+use crate::backup::location::Location;
+use crate::snapshot::conversion::{Conversion, Options};
+use crate::snapshot::file::SnapshotFile;
+
+/// Check a snapshot as a restore would, and say what it holds
+///
+/// It needs as much space in TMPDIR as the file has.
+#[derive(clap::Args)]
+pub(super) struct Status {
+    /// A snapshot, or member/snap/db of a stopped etcd
+    file: PathBuf,
+    /// The format. json has etcdutl's fields
+    #[arg(long, short, default_value = "table", value_parser = ["table", "json"])]
+    write_out: String,
+}
+
+/// List the backups that members have written
+#[derive(clap::Args)]
+pub(super) struct List {
+    /// Their --backup-url
+    url: String,
+    /// Also read the newest backup of each member as a restore would. It needs twice its size in TMPDIR
+    #[arg(long)]
+    verify: bool,
+}
+
+impl Status {
+    pub(super) fn run(self) -> Result<()> {
+        let file = SnapshotFile::open(&self.file)?;
+        let mut conversion = Conversion::new(
+            &env::temp_dir(),
+            Options {
+                skip_hash_check: !file.has_hash(),
+                ..Options::default()
+            },
+        )?;
+        conversion.add(&file)?;
+        let imported = check(conversion).context(file.name.clone())?;
+        let (_, metadata) = Database::open(&file, Contents::Snapshot)?;
+        let (hash, bytes) = Database::hash_and_size(&file)?;
+        let fields = [
+            (
+                "hash",
+                if self.write_out == "json" {
+                    json!(hash)
+                } else {
+                    json!(format!("{hash:x}"))
+                },
+            ),
+            ("revision", json!(imported.revision)),
+            ("totalKey", json!(imported.keys)),
+            ("totalSize", json!(bytes)),
+            ("version", json!(metadata.storage_version)),
+            ("compactRevision", json!(metadata.compact_revision)),
+            ("leases", json!(metadata.leases.len())),
+            ("users", json!(metadata.auth.user_names().len())),
+            ("roles", json!(metadata.auth.role_names().len())),
+            ("authEnabled", json!(metadata.auth.is_enabled())),
+            ("hasSha256", json!(file.has_hash())),
+        ];
+        if self.write_out == "json" {
+            say!("{}", serde_json::Value::from_iter(fields));
+        } else {
+            for (name, value) in fields {
+                say!("{name:<16} {}", value.to_string().trim_matches('"'));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl List {
+    pub(super) async fn run(self) -> Result<()> {
+        let files = Location::open(&self.url)?.list().await?;
+        ensure!(
+            catalog::chains(&files).next().is_some(),
+            "there are no backups in {}",
+            self.url
+        );
+        for chain in catalog::chains(&files) {
+            let (first, last) = (&chain[0], &chain[chain.len() - 1]);
+            say!(
+                "{first}  revision {} to {}  {:?} to {:?}",
+                first.revision,
+                last.revision,
+                first.time,
+                last.time
+            );
+        }
+        if self.verify {
+            for folder in files.iter().map(|it| &it.folder).collect::<BTreeSet<_>>() {
+                let url = format!("{}/{folder}", self.url.trim_end_matches('/'));
+                let mut conversion = Conversion::new(&env::temp_dir(), Options::default())?;
+                let read = read_backups(
+                    &url,
+                    RecoveryPoint::NEWEST,
+                    &mut conversion,
+                    &env::temp_dir(),
+                )
+                .await;
+                let imported = read.and_then(|()| check(conversion)).context(url.clone())?;
+                say!("{url} restores to revision {}", imported.revision);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The rest of a restore, without its output.
+fn check(conversion: Conversion) -> Result<Imported> {
+    Ok(conversion
+        .import(io::empty())?
+        .finish(&BTreeMap::from([(1, Vec::new())]))?)
+}

@@ -1,0 +1,69 @@
+//! The flags of backups.
+
+use std::time::Duration;
+
+use super::ConfigError;
+use super::value::FlagValues;
+
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Backups by interval.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupConfig {
+    /// A directory, or `s3://BUCKET/PREFIX`.
+    pub url: String,
+    /// Between two snapshots. At least 100 ms.
+    pub interval: Duration,
+    /// Between two files of changes. At least 100 ms; `None` is never.
+    pub changes_interval: Option<Duration>,
+    /// The number of snapshots that are kept. Not 0.
+    pub retention: u32,
+}
+
+pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, ConfigError> {
+    let url = settings.text("backup-url");
+    if url.is_empty() {
+        let given = [
+            "backup-interval",
+            "backup-changes-interval",
+            "backup-retention",
+        ]
+        .into_iter()
+        .find(|it| settings.is_given(it));
+        return given.map_or(Ok(None), |flag| {
+            Err(ConfigError::Needs {
+                setting: format!("--{flag}"),
+                needed: "--backup-url".into(),
+            })
+        });
+    }
+    if url.contains('@') && url.contains("://") {
+        return Err(settings.invalid(
+            "backup-url",
+            "…".into(),
+            "give the keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".into(),
+        ));
+    }
+    if url.split('/').next().is_some_and(|it| it.contains(':')) && !url.starts_with("s3://") {
+        return Err(settings.invalid(
+            "backup-url",
+            url,
+            "expected a directory, or s3://BUCKET/PREFIX".into(),
+        ));
+    }
+    let interval = |flag| match settings.duration(flag) {
+        short if short < INTERVAL_MIN => {
+            Err(settings.invalid(flag, format!("{short:?}"), "expected at least 100ms".into()))
+        }
+        interval => Ok(interval),
+    };
+    let has_changes = !settings.duration("backup-changes-interval").is_zero();
+    Ok(Some(BackupConfig {
+        url,
+        interval: interval("backup-interval")?,
+        changes_interval: has_changes
+            .then(|| interval("backup-changes-interval"))
+            .transpose()?,
+        retention: settings.unsigned_32("backup-retention"),
+    }))
+}

@@ -1,0 +1,12 @@
+//! Snapshot files: etcd's database, followed by its SHA-256. `metastore_core::backend` decides what the bytes mean.
+
+pub(crate) mod conversion;
+pub(crate) mod file;
+pub(crate) mod progress;
+mod sort;
+pub(crate) mod stream;
+
+/// With this metadata, a call of `Maintenance.Snapshot` gets leases with their full TTL. etcd ignores it.
+pub(crate) const FULL_TTL: &str = "metastore-full-ttl";
+
+const HASH_BYTES: usize = 32;

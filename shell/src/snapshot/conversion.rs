@@ -1,0 +1,141 @@
+//! Makes a checkpoint of a snapshot file and the changes after it.
+
+use std::io::{Seek, Write};
+use std::path::Path;
+use std::thread;
+
+use anyhow::{Context, Result, bail, ensure};
+use metastore_core::api::lease::TTL_SECONDS_MAX;
+use metastore_core::backend::{
+    Contents, Database, Import, Metadata, REVISION_MAX, ReadAt, RevisionCheck,
+};
+
+use super::file::SnapshotFile;
+use super::progress::Progress;
+use super::sort::{RUN_BYTES, Sorter};
+
+/// The TTL of a lease that began and ended between two files.
+const UNSEEN_LEASE_SECONDS: i64 = 60;
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Options {
+    pub(crate) skip_hash_check: bool,
+    /// Later revisions are left out.
+    pub(crate) to_revision: Option<i64>,
+    /// Added to the revision, which is then compacted. At least 1.
+    pub(crate) bump_revision: Option<i64>,
+}
+
+pub(crate) struct Conversion {
+    options: Options,
+    sorter: Sorter,
+    /// `None` before the first file.
+    metadata: Option<Metadata>,
+    /// The revision at the end of the last file.
+    revision: i64,
+}
+
+impl Conversion {
+    /// `folder` needs as much free space as the files have.
+    pub(crate) fn new(folder: &Path, options: Options) -> Result<Self> {
+        let runs = tempfile::tempfile_in(folder)
+            .with_context(|| format!("cannot write in {}", folder.display()))?;
+        Ok(Self {
+            options,
+            sorter: Sorter::new(runs, RUN_BYTES),
+            metadata: None,
+            revision: 0,
+        })
+    }
+
+    /// Reads a snapshot, or after that the next file of changes.
+    pub(crate) fn add(&mut self, file: &SnapshotFile) -> Result<()> {
+        let (read, hash) = thread::scope(|scope| {
+            let hash = scope.spawn(|| file.hash());
+            (
+                self.read(file),
+                hash.join().expect("hashing does not panic"),
+            )
+        });
+        let name = &file.name;
+        let hash = read.and_then(|()| Ok(hash?)).context(name.clone())?;
+        match hash.finish() {
+            _ if self.options.skip_hash_check => Ok(()),
+            _ if !file.has_hash() => bail!(
+                "{name} has no SHA-256 at its end; if it is from a data directory, add --skip-hash-check"
+            ),
+            // etcdutl 3.7.4.
+            Err(error) => bail!(
+                "{name}: {error}; use another copy. Only if `etcdutl hashkv` has written to it, add --skip-hash-check"
+            ),
+            Ok(()) => Ok(()),
+        }
+    }
+
+    /// Writes all records. The caller finishes the checkpoint.
+    pub(crate) fn import<W: Write + Seek>(self, output: W) -> Result<Import<W>> {
+        let mut metadata = self.metadata.expect("a file was added");
+        let (first, last) = (metadata.compact_revision.max(1), self.revision);
+        let revision = self.options.to_revision.unwrap_or(last);
+        ensure!(
+            (first..=last).contains(&revision),
+            "--to-revision {revision}: the snapshot has revisions {first} to {last}"
+        );
+        if let Some(bump) = self.options.bump_revision {
+            ensure!(
+                bump <= REVISION_MAX - revision,
+                "--bump-revision {bump} leads beyond revision {REVISION_MAX}"
+            );
+            metadata.compact_revision = revision + bump;
+        }
+        // etcd never deletes a key whose lease is missing.
+        let missing_lease_seconds = if revision < last {
+            UNSEEN_LEASE_SECONDS
+        } else {
+            TTL_SECONDS_MAX
+        };
+        let mut import = Import::new(output, metadata, missing_lease_seconds)?;
+        self.sorter.merge(|record| import.push(record))?;
+        Ok(import)
+    }
+
+    fn read(&mut self, file: &SnapshotFile) -> Result<()> {
+        let contents = self
+            .metadata
+            .as_ref()
+            .map_or(Contents::Snapshot, |_| Contents::Changes);
+        let (database, metadata) = Database::open(file, contents)?;
+        let mut check = RevisionCheck::new(match contents {
+            Contents::Changes => self.revision,
+            Contents::Snapshot if self.options.bump_revision.is_some() => REVISION_MAX,
+            Contents::Snapshot => metadata.compact_revision,
+        });
+        let (mut progress, to_revision) = (
+            Progress::new("reading", file.size()),
+            self.options.to_revision.unwrap_or(i64::MAX),
+        );
+        database.records(|record| {
+            progress.add(record.as_bytes().len())?;
+            check.push(&record)?;
+            match self.revision < record.mod_revision() && record.mod_revision() <= to_revision {
+                true => self.sorter.push(record),
+                false => Ok(()),
+            }
+        })?;
+        self.revision = match contents {
+            Contents::Snapshot => check.revision().max(metadata.compact_revision),
+            Contents::Changes => check.revision().max(self.revision),
+        };
+        match &mut self.metadata {
+            // Only a part of this file counts. Its keys may need its leases.
+            Some(earlier) if self.revision > to_revision => earlier.leases.extend(metadata.leases),
+            any => *any = Some(metadata),
+        }
+        Ok(())
+    }
+
+    /// The revision at the end of the last file.
+    pub(crate) fn revision(&self) -> i64 {
+        self.revision
+    }
+}

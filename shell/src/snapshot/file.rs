@@ -1,0 +1,73 @@
+//! A snapshot file, or etcd's `member/snap/db`, open for reading only.
+
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use metastore_core::backend::ReadAt;
+
+use super::HASH_BYTES;
+use super::stream::HashCheck;
+
+const READ_BYTES: usize = 256 << 10;
+/// Every page size is a multiple of this. So the length of a file says whether it has a hash.
+const SECTOR_BYTES: u64 = 512;
+
+pub(crate) struct SnapshotFile {
+    /// For messages.
+    pub(crate) name: String,
+    file: File,
+    bytes: u64,
+}
+
+impl SnapshotFile {
+    pub(crate) fn open(path: &Path) -> Result<Self> {
+        let name = path.display().to_string();
+        let cannot_open = || format!("cannot open {name}");
+        ensure!(
+            path.metadata().with_context(cannot_open)?.is_file(),
+            "{name} is not a regular file"
+        );
+        let file = File::open(path).with_context(cannot_open)?;
+        ensure!(
+            !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)),
+            "{name} is in use; stop its etcd, or take a snapshot with `metastore snapshot save`"
+        );
+        Self::new(file, name)
+    }
+
+    pub(crate) fn new(file: File, name: String) -> Result<Self> {
+        Ok(Self {
+            bytes: file.metadata()?.len(),
+            file,
+            name,
+        })
+    }
+
+    pub(crate) fn has_hash(&self) -> bool {
+        self.bytes % SECTOR_BYTES == HASH_BYTES as u64
+    }
+
+    /// Reads the whole file.
+    pub(crate) fn hash(&self) -> io::Result<HashCheck> {
+        let (mut check, mut buffer) = (HashCheck::new(), vec![0; READ_BYTES]);
+        for offset in (0..self.bytes).step_by(READ_BYTES) {
+            buffer.truncate((self.bytes - offset).try_into().unwrap_or(READ_BYTES));
+            self.file.read_exact_at(&mut buffer, offset)?;
+            check.push(&buffer);
+        }
+        Ok(check)
+    }
+}
+
+impl ReadAt for SnapshotFile {
+    fn size(&self) -> u64 {
+        self.bytes - self.bytes % SECTOR_BYTES
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
+    }
+}

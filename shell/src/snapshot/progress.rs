@@ -1,0 +1,56 @@
+//! The progress bar of a command, and its end by a signal.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
+
+const DRAW_BYTES: usize = 1 << 20;
+
+static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+
+/// From now on the first SIGINT or SIGTERM is an error, so that the command cleans up. The second ends the process.
+pub(crate) fn catch_signals() -> io::Result<()> {
+    for signal in [SIGINT, SIGTERM] {
+        flag::register_conditional_default(signal, Arc::clone(&INTERRUPTED))?;
+        flag::register(signal, Arc::clone(&INTERRUPTED))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn check_signals() -> io::Result<()> {
+    match INTERRUPTED.load(Ordering::Relaxed) {
+        true => Err(io::Error::other("stopped by a signal")),
+        false => Ok(()),
+    }
+}
+
+/// Drawn on standard error if that is a terminal, and removed when dropped.
+pub(crate) struct Progress {
+    bar: ProgressBar,
+    undrawn: usize,
+}
+
+impl Progress {
+    pub(crate) fn new(action: &'static str, bytes: u64) -> Self {
+        let style = ProgressStyle::with_template("{msg} {wide_bar} {bytes}/{total_bytes}")
+            .expect("a valid template");
+        Self {
+            bar: ProgressBar::new(bytes)
+                .with_style(style)
+                .with_message(action),
+            undrawn: 0,
+        }
+    }
+
+    pub(crate) fn add(&mut self, bytes: usize) -> io::Result<()> {
+        self.undrawn += bytes;
+        if self.undrawn >= DRAW_BYTES {
+            self.bar.inc(std::mem::take(&mut self.undrawn) as u64);
+        }
+        check_signals()
+    }
+}

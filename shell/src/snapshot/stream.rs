@@ -1,0 +1,144 @@
+//! Writes a snapshot file on a background thread, as fast as its chunks are taken. And checks one that arrives.
+
+use std::io::{self, Write};
+
+use aws_lc_rs::digest::{Context, SHA256};
+use metastore_core::backend::{Export, LeaseTime};
+use metastore_core::mvcc::Record;
+use metastore_core::state::StateView;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+
+use super::HASH_BYTES;
+use crate::background;
+
+const CHUNK_BYTES: usize = 512 << 10;
+const QUEUED_CHUNKS: usize = 4;
+
+/// See [`Export`].
+pub(crate) enum Selection {
+    Snapshot(LeaseTime),
+    Changes(Vec<Record>),
+}
+
+pub(crate) struct Chunk {
+    pub(crate) bytes: Vec<u8>,
+    /// Bytes of the database after this chunk.
+    pub(crate) remaining: u64,
+    /// The hash is the last chunk.
+    pub(crate) is_hash: bool,
+}
+
+/// The thread ends when the receiver is dropped. It keeps `permit` until then.
+pub(crate) fn spawn(
+    state: StateView,
+    selection: Selection,
+    permit: impl Send + 'static,
+) -> io::Result<Receiver<Chunk>> {
+    let (sender, chunks) = channel(QUEUED_CHUNKS);
+    background::spawn("snapshot", move || {
+        let _permit = permit;
+        let export = match &selection {
+            Selection::Snapshot(lease_time) => Export::snapshot(&state, *lease_time),
+            Selection::Changes(records) => Export::changes(&state, records),
+        };
+        let mut output = Chunker {
+            sender,
+            pending: Vec::new(),
+            remaining: export.bytes(),
+            hash: Context::new(&SHA256),
+        };
+        export.write(&mut output)?;
+        output.flush()?;
+        output.send(output.hash.clone().finish().as_ref().to_vec(), true)
+    })?;
+    Ok(chunks)
+}
+
+struct Chunker {
+    sender: Sender<Chunk>,
+    pending: Vec<u8>,
+    remaining: u64,
+    hash: Context,
+}
+
+impl Chunker {
+    fn send(&self, bytes: Vec<u8>, is_hash: bool) -> io::Result<()> {
+        let sent = self.sender.blocking_send(Chunk {
+            bytes,
+            remaining: self.remaining,
+            is_hash,
+        });
+        sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+impl Write for Chunker {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.pending.len() == CHUNK_BYTES {
+            self.flush()?;
+        }
+        let taken = bytes.len().min(CHUNK_BYTES - self.pending.len());
+        self.pending.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let bytes = std::mem::replace(&mut self.pending, Vec::with_capacity(CHUNK_BYTES));
+        self.hash.update(&bytes);
+        self.remaining -= bytes.len() as u64;
+        self.send(bytes, false)
+    }
+}
+
+/// Checks that pieces of any size end with the SHA-256 of all bytes before it.
+pub(crate) struct HashCheck {
+    hash: Context,
+    /// The last bytes, which are not hashed.
+    tail: Vec<u8>,
+}
+
+impl HashCheck {
+    pub(crate) fn new() -> Self {
+        Self {
+            hash: Context::new(&SHA256),
+            tail: Vec::new(),
+        }
+    }
+
+    pub(crate) fn push(&mut self, piece: &[u8]) {
+        let (front, back) = piece.split_at(piece.len().saturating_sub(HASH_BYTES));
+        self.tail.extend_from_slice(back);
+        let old = self.tail.len().saturating_sub(HASH_BYTES);
+        self.hash.update(self.tail.drain(..old).as_slice());
+        self.hash.update(front);
+    }
+
+    pub(crate) fn finish(self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.hash.finish().as_ref() == self.tail,
+            "the SHA-256 at its end is not that of its contents"
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hash_is_checked_in_pieces_of_any_size() {
+        let mut file: Vec<u8> = (0..100).collect();
+        file.extend(aws_lc_rs::digest::digest(&SHA256, &file).as_ref());
+        for size in 1..file.len() {
+            let passes = |bytes: &[u8]| {
+                let mut check = HashCheck::new();
+                bytes.chunks(size).for_each(|it| check.push(it));
+                check.finish().is_ok()
+            };
+            let mut damaged = file.clone();
+            damaged[size] ^= 1;
+            assert!(passes(&file) && !passes(&damaged) && !passes(&file[..size]));
+        }
+    }
+}

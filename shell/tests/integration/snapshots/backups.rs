@@ -1,0 +1,158 @@
+//! Backups by interval, and restores from them.
+
+use std::fs;
+use std::process::Stdio;
+
+use metastore_test_support::eventually::eventually;
+use metastore_test_support::http_client;
+use metastore_test_support::server_process::{free_addresses, kill_with_parent_thread, spawn};
+
+use super::*;
+
+const CHANGES: &str = "--backup-changes-interval=100ms";
+
+/// Waits until the backups have the newest revision of the server. Returns their list.
+async fn wait_for_backup(mut list: Command, server: &ServerProcess) -> String {
+    let (revision, _) = hash(server, 0).await;
+    eventually("a backup", async || match run_to_exit(&mut list) {
+        output if output.stdout.contains(&format!("to {revision} ")) => Ok(output.stdout),
+        output => Err(format!("{output:?}")),
+    })
+    .await
+}
+
+async fn wait_for_metric(server: &ServerProcess, name: &str) {
+    eventually(name, async || {
+        let (_, text) = http_client::get(server.client_address(), "/metrics").await;
+        text.lines()
+            .find(|it| it.starts_with(name) && !it.ends_with(" 0"))
+            .map(drop)
+            .ok_or("0".into())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn changes_lead_to_any_revision_across_compactions_and_restarts() {
+    let folder = Folder::new();
+    let list = || folder.command(&program_under_test(), "snapshot list b");
+    let mut server = started(
+        &program_under_test(),
+        &[
+            &format!("--backup-url={}", folder.path("b").display()),
+            CHANGES,
+        ],
+    );
+    wait_for_backup(list(), &server).await;
+    grant(&server, 7, 600).await;
+    fill(&server, "a", 200, 10, 7).await;
+    let middle = hash(&server, 100).await;
+    compact(&server, 201).await;
+    fill(&server, "b", 1, 10, 0).await;
+    wait_for_backup(list(), &server).await;
+    let (time, at_time) = (chrono::Utc::now(), hash(&server, 0).await);
+    server.kill();
+    server.start();
+    delete_prefix(&server.connect().await, "a").await.unwrap();
+    let listed = wait_for_backup(list(), &server).await;
+    assert_eq!(listed.lines().count(), 1, "{listed}");
+
+    let points = [
+        ("--to-revision 100".into(), middle, 99),
+        (format!("--to-time {time:?}"), at_time, 200),
+        (String::new(), hash(&server, 0).await, 0),
+    ];
+    for (point, expected, leased) in points {
+        let restored = folder.restored(&format!("b {point}")).await;
+        assert_eq!(
+            (hash(&restored, 0).await, lease(&restored, 7).await),
+            (expected, (600, leased)),
+            "{point}"
+        );
+    }
+    folder.fails("snapshot restore b --to-revision 999", "no backup reaches");
+    folder
+        .run("find".as_ref(), "b -name *Z-202-* -delete")
+        .await;
+    folder.fails("snapshot restore b", "changes are missing");
+    folder.fails("snapshot list b --verify", "changes are missing");
+
+    fs::remove_dir_all(folder.path("b")).unwrap();
+    fill(&server, "c", 1, 1, 0).await;
+    wait_for_backup(list(), &server).await;
+    assert_eq!(folder.run("stat".as_ref(), "-c %a b").await, "700\n");
+}
+
+#[tokio::test]
+async fn old_backups_go_and_failures_are_counted() {
+    let folder = Folder::new();
+    let list = || folder.command(&program_under_test(), "snapshot list b");
+    let url = format!("--backup-url={}", folder.path("b").display());
+    let server = started(
+        &program_under_test(),
+        &[&url, "--backup-interval=200ms", "--backup-retention=2"],
+    );
+    wait_for_metric(&server, "metastore_backup_last_success").await;
+    for _ in 0..5 {
+        fill(&server, "a", 1, 1, 0).await;
+        // The oldest goes after the newest is checked.
+        assert!(wait_for_backup(list(), &server).await.lines().count() <= 3);
+    }
+    server.signal(libc::SIGSTOP);
+    assert!(folder.metastore("snapshot list b").await.lines().count() >= 2);
+    fs::remove_dir_all(folder.path("b")).unwrap();
+    fs::write(folder.path("b"), "in the way").unwrap();
+    server.signal(libc::SIGCONT);
+    wait_for_metric(&server, "metastore_backup_failures_total").await;
+    fs::remove_file(folder.path("b")).unwrap();
+    wait_for_backup(list(), &server).await;
+}
+
+#[tokio::test]
+#[ignore = "needs `cargo x s3`"]
+async fn a_backup_goes_to_s3_in_parts_and_comes_back() {
+    let (folder, address) = (Folder::new(), free_addresses(1)[0]);
+    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/s3/gofakes3");
+    let mut s3 = folder.command(
+        &program,
+        &format!("-backend memory -initialbucket bucket -host {address}"),
+    );
+    kill_with_parent_thread(s3.stderr(Stdio::null()));
+    let mut s3 = spawn(&mut s3).expect("the S3 server");
+    let variables =
+        format!("AWS_ENDPOINT=http://{address} AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret");
+    fs::write(
+        folder.path("script"),
+        format!(
+            "#!/bin/sh\nexec env {variables} {:?} \"$@\"",
+            program_under_test()
+        ),
+    )
+    .unwrap();
+    // A file that this process has written cannot be executed while another test forks.
+    folder.run("install".as_ref(), "script metastore").await;
+    let metastore = folder.path("metastore");
+
+    let mut server = started(&metastore, &[]);
+    fill(&server, "large", 12, 1 << 20, 0).await;
+    server.stop();
+    server.set_extra_flags(&["--backup-url=s3://bucket/a/prefix", CHANGES]);
+    server.start();
+    wait_for_metric(&server, "metastore_backup_last_success").await;
+    fill(&server, "small", 10, 1, 0).await;
+    wait_for_backup(
+        folder.command(&metastore, "snapshot list s3://bucket"),
+        &server,
+    )
+    .await;
+    let restored = folder
+        .restore(
+            &metastore,
+            "s3://bucket/a/prefix",
+            ServerProcess::metastore(&[]),
+        )
+        .await;
+    assert_eq!(hash(&restored, 0).await, hash(&server, 0).await);
+    s3.kill().unwrap();
+    s3.wait().unwrap();
+}
