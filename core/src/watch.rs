@@ -10,6 +10,7 @@ pub(crate) mod event;
 mod hub;
 mod index;
 mod intervals;
+mod large_revision;
 mod response;
 mod stream;
 mod streams;

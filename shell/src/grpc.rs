@@ -15,6 +15,7 @@ mod election;
 mod health;
 mod key_cleanup;
 mod kv;
+mod large_message;
 mod large_response;
 mod lease;
 mod lock;

@@ -1,5 +1,6 @@
 //! Event log: the records that each revision wrote, in order. Watch catch-up and background compaction read it.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use im::OrdMap;
@@ -25,7 +26,21 @@ pub struct EventLog {
 #[derive(Clone, Debug)]
 enum RevisionRecords {
     One(Record),
-    Many(Arc<Vec<Record>>),
+    Many(Arc<ManyRecords>),
+}
+
+#[derive(Debug)]
+pub(crate) struct ManyRecords {
+    records: Vec<Record>,
+    is_sorted_delete: bool,
+}
+
+impl Deref for ManyRecords {
+    type Target = [Record];
+
+    fn deref(&self) -> &[Record] {
+        &self.records
+    }
 }
 
 impl EventLog {
@@ -55,29 +70,58 @@ impl EventLog {
 
     /// The records written by `revision`, in order. Empty if the revision is not in the log.
     pub fn records(&self, revision: i64) -> &[Record] {
+        self.get(revision).map_or(&[], RevisionRecords::records)
+    }
+
+    fn get(&self, revision: i64) -> Option<&RevisionRecords> {
         if !(self.origin..self.next).contains(&revision) {
-            return &[];
+            return None;
         }
         let block = self.block_of(revision);
         let written = match block == self.block_of(self.next) {
             true => Some(self.tail.as_slice()),
             false => self.full.get(&block).map(|block| &**block),
         };
-        written.map_or(&[], |written| {
-            written[self.index_in_block(revision)].records()
-        })
+        Some(&written?[self.index_in_block(revision)])
+    }
+
+    /// The records of a revision, to keep.
+    pub(crate) fn share(&self, revision: i64) -> Arc<ManyRecords> {
+        match self.get(revision) {
+            Some(RevisionRecords::Many(many)) => Arc::clone(many),
+            _ => Arc::new(ManyRecords {
+                records: self.records(revision).to_vec(),
+                is_sorted_delete: false,
+            }),
+        }
+    }
+
+    /// Whether a revision has several deletes in the order of their keys, and nothing else. A delete of a range and the
+    /// end of a lease do, and only they can be of any size.
+    pub(crate) fn is_sorted_delete(&self, revision: i64) -> bool {
+        matches!(self.get(revision), Some(RevisionRecords::Many(many)) if many.is_sorted_delete)
     }
 
     /// Appends the records of the next revision. There must be at least one.
     pub fn push(&mut self, mut records: Vec<Record>) {
         assert!(!records.is_empty(), "every revision changes something");
-        let at_next = |record: &Record| record.mod_revision() == self.next;
-        assert!(records.iter().all(at_next), "revisions are contiguous");
+        let (mut is_sorted_delete, mut last_key) = (true, &[][..]);
+        for record in &records {
+            assert!(
+                record.mod_revision() == self.next,
+                "revisions are contiguous"
+            );
+            is_sorted_delete = is_sorted_delete && record.is_tombstone() && last_key < record.key();
+            last_key = record.key();
+        }
         if records.len() == 1 {
             return self.push_one(records.swap_remove(0));
         }
         records.shrink_to_fit();
-        self.append(RevisionRecords::Many(Arc::new(records)));
+        self.append(RevisionRecords::Many(Arc::new(ManyRecords {
+            records,
+            is_sorted_delete,
+        })));
     }
 
     /// Appends the next revision, which has only this record.

@@ -2,6 +2,7 @@
 
 use super::config::HubConfig;
 use super::event::{Event, previous_of};
+use super::large_revision::{LargeRevisions, Selection};
 use super::response::Parts;
 use super::watcher::Watcher;
 use crate::failpoint::Failpoint;
@@ -21,6 +22,7 @@ pub(super) fn read(
     watcher: &Watcher,
     settings: &HubConfig,
     streams: usize,
+    large: &mut LargeRevisions,
 ) -> CatchUp {
     assert!(
         watcher.next >= view.compact_revision(),
@@ -35,8 +37,21 @@ pub(super) fn read(
     let changes_max = i64::from(settings.changes_per_step.max(1));
     let next = match &watcher.range.end {
         None => read_key(view, watcher, &mut batch, changes_max),
-        Some(_) => read_range(view, watcher, &mut batch, changes_max),
+        Some(_) => read_range(view, watcher, &mut batch, settings),
     };
+    if next == watcher.next {
+        let events = large.events(
+            view,
+            next,
+            Selection::of(view, next, watcher),
+            watcher.options.previous,
+            settings,
+        );
+        return CatchUp {
+            events: Some(Parts::Large(events.into())),
+            next: next + 1,
+        };
+    }
     CatchUp {
         events: batch.into_parts(),
         next,
@@ -62,10 +77,11 @@ fn read_key(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: i64)
     view.revision() + 1
 }
 
-fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: i64) -> i64 {
-    let end = view.revision().min(watcher.next + changes_max - 1);
-    for revision in watcher.next..=end {
-        if batch.is_full() {
+/// Stops before a revision that is too large for one step, also if that is the first.
+fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, settings: &HubConfig) -> i64 {
+    let mut looked_at = 0;
+    for revision in watcher.next..=view.revision() {
+        if batch.is_full() || looked_at >= settings.step_changes() {
             return revision;
         }
         let records = view.log.records(revision);
@@ -73,15 +89,21 @@ fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: i6
             revision <= view.compact_revision().max(1) || !records.is_empty(),
             "revision {revision} is not compacted, so it has events"
         );
-        let before = batch.ends.len();
-        for record in records {
-            if watcher.range.contains(record.key()) {
-                batch.add(view, watcher, record);
+        looked_at += records.len();
+        let (before, bytes_before) = (batch.ends.len(), batch.bytes.len());
+        let selection = Selection::of(view, revision, watcher);
+        let are_too_many = selection.len() > settings.step_changes();
+        for index in selection {
+            if are_too_many || batch.bytes.len() - bytes_before > settings.step_bytes() {
+                batch.ends.truncate(before);
+                batch.bytes.truncate(bytes_before);
+                return revision;
             }
+            batch.add(view, watcher, &records[index]);
         }
         batch.revisions += i64::from(batch.ends.len() > before);
     }
-    end + 1
+    view.revision() + 1
 }
 
 /// The events of one response.

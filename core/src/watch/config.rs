@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use crate::failpoint::Failpoints;
 
+/// Copying so many bytes counts as much as one change.
+pub(super) const BYTES_PER_CHANGE: usize = 512;
+
 /// The configuration of a hub.
 #[derive(Clone, Copy, Debug)]
 pub struct HubConfig {
@@ -16,7 +19,7 @@ pub struct HubConfig {
     pub stream_bytes_max: usize,
     /// The same for all streams of the hub together. If there are many, each gets an equal part of it.
     pub hub_bytes_max: usize,
-    /// Number of log revisions, or changes of a key, that one step through the history reads.
+    /// Number of changes that one step reads or encodes.
     pub changes_per_step: u32,
     /// Maximum number of events of one revision, summed over all watchers, that are queued. Above it, all watchers read
     /// the revision from the history. Many changes for many watchers would need too much memory.
@@ -39,6 +42,15 @@ impl HubConfig {
             #[cfg(feature = "failpoints")]
             failpoints: Failpoints::default(),
         }
+    }
+
+    pub(super) fn step_changes(&self) -> usize {
+        self.changes_per_step.max(1) as usize
+    }
+
+    /// The bytes that one step encodes.
+    pub(super) fn step_bytes(&self) -> usize {
+        self.step_changes() * BYTES_PER_CHANGE
     }
 
     /// The maximum size of the queued responses of each of so many streams, in bytes. An empty queue always has room.

@@ -39,7 +39,7 @@ impl Event<'_> {
         }
     }
 
-    fn entry_len(self) -> usize {
+    pub(super) fn entry_len(self) -> usize {
         let len = self.len();
         key_len(TAG_EVENTS) + encoded_len_varint(len as u64) + len
     }

@@ -1,5 +1,7 @@
 //! Hub: all watchers of one connection thread, and the responses for each stream.
 
+mod dispatch;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -8,16 +10,16 @@ use slab::Slab;
 
 use super::catch_up::{self, CatchUp};
 use super::config::HubConfig;
-use super::event::{EncodedEvent, Event, previous_of};
 use super::index::Index;
 use super::intervals::split_mix;
-use super::response::{Content, Events, Parts, Response};
+use super::large_revision::LargeRevisions;
+use super::response::{Content, Events, Response};
 use super::stream::Stream;
 use super::watcher::{WatchOptions, Watcher, range_of};
 use crate::api::error::AuthError;
 use crate::api::key::KeyRange;
 use crate::failpoint::Failpoint;
-use crate::mvcc::{Record, View};
+use crate::mvcc::View;
 
 /// Serves watch streams from published views.
 ///
@@ -27,7 +29,7 @@ use crate::mvcc::{Record, View};
 ///    events before the compact revision. If it is skipped, a synced watcher may be cancelled as compacted.
 /// 2. Call [`Hub::next`] for a stream when its reader has room, until it returns [`Next::Idle`]. When there is
 ///    something to send again, [`Hub::take_ready`] returns the stream once.
-/// 3. Call [`Hub::handle_timeout`] at [`Hub::poll_timeout`].
+/// 3. Call [`Hub::handle_timeout`] at [`Hub::poll_timeout`], and after new views.
 ///
 /// The hub queues the events of a revision for all synced watchers as soon as it gets the view. If a stream has no
 /// room, its watchers read the events from the history later. So a slow reader uses a limited number of bytes, misses
@@ -40,6 +42,7 @@ pub struct Hub {
     streams: Slab<Stream>,
     watchers: Slab<Watcher>,
     index: Index,
+    large: LargeRevisions,
     /// The newest revision that was sent to synced watchers.
     tail: i64,
     ready: Vec<StreamKey>,
@@ -60,7 +63,7 @@ pub struct StreamKey(usize);
 pub enum Next {
     /// A response to send.
     Response(Response),
-    /// Nothing yet. Call again after serving other streams, because there is more history to read.
+    /// Nothing yet. Call again after serving other streams, because there is more to read or to measure.
     Again,
     /// Nothing until the stream is ready again.
     Idle,
@@ -81,6 +84,7 @@ impl Hub {
             streams: Slab::new(),
             watchers: Slab::new(),
             index: Index::new(),
+            large: LargeRevisions::default(),
             tail: view.revision(),
             ready: Vec::new(),
             progress: BTreeSet::new(),
@@ -237,7 +241,7 @@ impl Hub {
         assert!(self.tail == view.revision(), "the view is the newest one");
         loop {
             if let Some(response) = self.streams[stream.0].take() {
-                return Next::Response(self.cut_to_fit(stream, response));
+                return self.prepare(stream, response);
             }
             let Some(unsynced) = self.streams[stream.0].next_unsynced() else {
                 self.streams[stream.0].notified = false;
@@ -266,6 +270,7 @@ impl Hub {
     /// Sends the progress notifications that are due.
     pub fn handle_timeout(&mut self, view: &View, now: Duration) {
         self.advance(view);
+        self.large.step();
         while let Some(&(at, key)) = self.progress.first()
             && at <= now
         {
@@ -384,70 +389,6 @@ impl Hub {
         }
     }
 
-    /// Queues the events of a revision with a single change. This is the usual case. It needs no sorting and encodes
-    /// the event at most twice.
-    fn dispatch_one(&mut self, view: &View, record: &Record) {
-        let mut found = std::mem::take(&mut self.found);
-        self.index.watchers_of(record.key(), &mut found);
-        let mut encoded = LazyEvent::new(view, record);
-        for watcher in found.drain(..) {
-            let matches = self.watchers[watcher as usize].matches(record);
-            if matches {
-                let event = encoded.get(self.watchers[watcher as usize].options.previous);
-                self.queue_events(watcher, record.mod_revision(), Parts::One(event));
-            }
-        }
-        self.found = found;
-    }
-
-    fn dispatch_many(&mut self, view: &View, records: &[Record]) {
-        let mut matched: Vec<(u32, usize)> = Vec::new();
-        let mut found = std::mem::take(&mut self.found);
-        for (index, record) in records.iter().enumerate() {
-            self.index.watchers_of(record.key(), &mut found);
-            let matches = |watcher: &u32| self.watchers[*watcher as usize].matches(record);
-            matched.extend(found.drain(..).filter(matches).map(|it| (it, index)));
-            if matched.len() > self.settings.events_per_revision_max {
-                self.found = found;
-                let revision = record.mod_revision();
-                return self.mark_unsynced(revision, revision);
-            }
-        }
-        self.found = found;
-        matched.sort_unstable();
-        let mut encoded: Vec<LazyEvent> = records
-            .iter()
-            .map(|record| LazyEvent::new(view, record))
-            .collect();
-        for events_of_watcher in matched.chunk_by(|a, b| a.0 == b.0) {
-            let watcher = events_of_watcher[0].0;
-            let previous = self.watchers[watcher as usize].options.previous;
-            let events = events_of_watcher
-                .iter()
-                .map(|&(_, index)| encoded[index].get(previous));
-            let parts = Parts::Many(events.collect());
-            self.queue_events(watcher, records[0].mod_revision(), parts);
-        }
-    }
-
-    /// Queues the events of one revision for a synced watcher. If the stream has no room, the watcher becomes unsynced.
-    fn queue_events(&mut self, key: u32, revision: i64, parts: Parts) {
-        let watcher = &mut self.watchers[key as usize];
-        watcher.quiet = false;
-        let stream = watcher.stream;
-        let share = self.settings.stream_share(self.streams.len());
-        let open = &mut self.streams[stream.0];
-        if open.has_room(share) {
-            let events = Events::new(parts, watcher.options.fragments);
-            open.put(Response::new(watcher.id, revision, Content::Events(events)));
-        } else {
-            watcher.unsynced = true;
-            watcher.next = revision;
-            open.add_unsynced(key, watcher.serial);
-        }
-        self.notify(stream);
-    }
-
     /// Handles a view whose log does not reach back to the tail. The watchers read what is left of the history.
     fn handle_missing_log(&mut self, view: &View) {
         let compact_revision = view.compact_revision();
@@ -505,8 +446,13 @@ impl Hub {
             let content = Content::Compacted { compact_revision };
             return Some(Next::Response(Response::new(id, 0, content)));
         }
-        let CatchUp { events, next } =
-            catch_up::read(view, watcher, &self.settings, self.streams.len());
+        let CatchUp { events, next } = catch_up::read(
+            view,
+            watcher,
+            &self.settings,
+            self.streams.len(),
+            &mut self.large,
+        );
         watcher.next = next;
         watcher.unsynced = next <= self.tail;
         let open = &mut self.streams[stream.0];
@@ -521,18 +467,23 @@ impl Hub {
         watcher.quiet = false;
         let events = Events::new(parts, watcher.options.fragments);
         let response = Response::new(id, self.tail, Content::Events(events));
-        Some(Next::Response(self.cut_to_fit(stream, response)))
+        Some(self.prepare(stream, response))
     }
 
-    /// Splits a response that is too large for one message, and puts the rest back into the queue.
-    fn cut_to_fit(&mut self, stream: StreamKey, mut response: Response) -> Response {
+    /// Returns what can be sent of a response now, and puts the rest back into the queue.
+    fn prepare(&mut self, stream: StreamKey, mut response: Response) -> Next {
+        if !response.measure() {
+            self.large.step();
+            self.streams[stream.0].put_back(response);
+            return Next::Again;
+        }
         if let Content::Events(events) = &mut response.content
             && let Some(rest) = events.cut(self.settings.fragment_bytes)
         {
             let rest = Response::new(response.watch_id, response.revision, Content::Events(rest));
             self.streams[stream.0].put_back(rest);
         }
-        response
+        Next::Response(response)
     }
 
     /// The progress interval of a stream. It varies, so that not all streams send at the same time.
@@ -544,40 +495,6 @@ impl Hub {
 
 fn key_of(index: usize) -> u32 {
     u32::try_from(index).expect("memory holds fewer than 2^32 watchers")
-}
-
-/// An event with and without its previous value. Each form is encoded on first use.
-struct LazyEvent<'a> {
-    view: &'a View,
-    record: &'a Record,
-    plain: Option<EncodedEvent>,
-    with_previous: Option<EncodedEvent>,
-}
-
-impl<'a> LazyEvent<'a> {
-    fn new(view: &'a View, record: &'a Record) -> Self {
-        Self {
-            view,
-            record,
-            plain: None,
-            with_previous: None,
-        }
-    }
-
-    fn get(&mut self, previous: bool) -> EncodedEvent {
-        let (view, record) = (self.view, self.record);
-        let encoded = if previous {
-            self.with_previous.get_or_insert_with(|| {
-                let previous = previous_of(view, record);
-                Event { record, previous }.to_shared()
-            })
-        } else {
-            let previous = None;
-            self.plain
-                .get_or_insert_with(|| Event { record, previous }.to_shared())
-        };
-        EncodedEvent::clone(encoded)
-    }
 }
 
 /// The watch id in responses that belong to no watcher.

@@ -6,6 +6,9 @@ use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use prost::Message as _;
 
 use super::event::EncodedEvent;
+use super::large_revision::LargeEvents;
+
+const PIECE_BYTES: usize = 64 << 10;
 
 /// A response of a watch stream.
 #[derive(Clone, Debug)]
@@ -60,6 +63,7 @@ pub(super) enum Parts {
         bytes: Vec<u8>,
         ends: Vec<usize>,
     },
+    Large(Box<LargeEvents>),
 }
 
 /// The `cancel_reason` of a watcher without the right. etcd sends a status, as Go prints it.
@@ -100,6 +104,32 @@ impl Response {
             _ => 0,
         };
         self.envelope(stamp).encoded_len() + events
+    }
+
+    /// The same bytes in pieces of 64 KiB or of one event, if encoding them at once might take long.
+    pub fn pieces(&self, stamp: &ResponseHeader) -> Option<impl Iterator<Item = Vec<u8>> + use<>> {
+        let Content::Events(Events {
+            parts: Parts::Large(large),
+            ..
+        }) = &self.content
+        else {
+            return None;
+        };
+        Some(
+            std::iter::once(self.envelope(stamp).encode_to_vec())
+                .chain(large.clone().pieces(PIECE_BYTES)),
+        )
+    }
+
+    /// Measures the events of a large revision for one step. Returns whether the response can be sent.
+    pub(super) fn measure(&mut self) -> bool {
+        match &mut self.content {
+            Content::Events(Events {
+                parts: Parts::Large(large),
+                ..
+            }) => large.measure(),
+            _ => true,
+        }
     }
 
     /// The message without its events. They are encoded last.
@@ -149,6 +179,10 @@ impl Response {
     /// The maximum size in memory, in bytes. Shared events count in full.
     pub(super) fn memory_bytes(&self) -> usize {
         let events = match &self.content {
+            Content::Events(Events {
+                parts: Parts::Large(large),
+                ..
+            }) => large.queued_bytes,
             Content::Events(events) => events.bytes(),
             _ => 0,
         };
@@ -170,6 +204,7 @@ impl Events {
             Parts::One(event) => event.len(),
             Parts::Many(events) => events.iter().map(|event| event.len()).sum(),
             Parts::Packed { bytes, .. } => bytes.len(),
+            Parts::Large(large) => large.bytes,
         }
     }
 
@@ -181,6 +216,7 @@ impl Events {
         }
         let rest = match &mut self.parts {
             Parts::One(_) => return None,
+            Parts::Large(large) => Parts::Large(large.cut(bytes_max)?.into()),
             Parts::Many(events) => {
                 let mut bytes = 0;
                 let fit = events
@@ -221,6 +257,10 @@ impl Events {
             Parts::One(event) => bytes.put_slice(event),
             Parts::Many(events) => events.iter().for_each(|event| bytes.put_slice(event)),
             Parts::Packed { bytes: packed, .. } => bytes.put_slice(packed),
+            Parts::Large(large) => large
+                .clone()
+                .pieces(PIECE_BYTES)
+                .for_each(|it| bytes.put_slice(&it)),
         }
     }
 }

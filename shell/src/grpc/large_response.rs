@@ -54,10 +54,14 @@ pub(super) async fn of_write<T: Message + Default + 'static>(
     beside_empty(encoded.map_err(|_| status::server_stopped())?.into())
 }
 
-fn beside_empty<T: Default>(mut message: LazyMessage) -> Result<Response<T>, Status> {
-    let bytes = message.remaining();
+/// What comes before a message of so many bytes.
+pub(super) fn prefix(bytes: usize) -> Result<Vec<u8>, Status> {
     let length = i32::try_from(bytes).map_err(|_| status::message_too_large(bytes))?;
-    message.prepend([&[UNCOMPRESSED][..], &length.to_be_bytes()].concat());
+    Ok([&[UNCOMPRESSED][..], &length.to_be_bytes()].concat())
+}
+
+fn beside_empty<T: Default>(mut message: LazyMessage) -> Result<Response<T>, Status> {
+    message.prepend(prefix(message.remaining())?);
     let mut response = Response::new(T::default());
     response.extensions_mut().insert(message);
     Ok(response)

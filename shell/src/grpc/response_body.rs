@@ -15,6 +15,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::PREFIX_BYTES;
+use super::large_message::{LargeMessage, Pieces};
 use super::status_encoding::encode_status;
 use crate::metrics::Rpc;
 use crate::overload::{Call, CallKind, Unsent};
@@ -32,6 +33,9 @@ pub(crate) struct ResponseBody {
     call: Option<Arc<Call>>,
     /// Replaces the one message of the body.
     lazy: Option<LazyMessage>,
+    large: Option<LargeMessage>,
+    /// The rest of the large message that is being sent. It counts in full, because it keeps its records alive.
+    pieces: Option<(Pieces, Unsent)>,
     /// Whether the body produces messages that nothing is reserved for.
     is_stream: bool,
     is_grpc: bool,
@@ -58,6 +62,7 @@ impl ResponseBody {
     ) -> Response<Self> {
         encode_status(response.headers_mut());
         let lazy = response.extensions_mut().remove();
+        let large = response.extensions_mut().remove();
         let is_stream =
             lazy.is_none() && call.as_ref().is_some_and(|it| it.kind != CallKind::Unary);
         let response = response.map(|body| Self {
@@ -65,6 +70,8 @@ impl ResponseBody {
             body,
             call,
             lazy,
+            large,
+            pieces: None,
             is_stream,
             has_waited: false,
             pause: None,
@@ -81,17 +88,45 @@ impl ResponseBody {
     }
 
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        ready!(self.poll_room(cx));
+        if self.pieces.is_none() {
+            ready!(self.poll_room(cx));
+        }
         let is_sliced = |call: &&Arc<Call>| self.is_stream && call.kind != CallKind::KeepAlive;
-        let Some(call) = self.call.as_ref().filter(is_sliced) else {
+        let Some(call) = self.call.as_ref().filter(is_sliced).cloned() else {
             return Pin::new(&mut self.body).poll_frame(cx);
         };
         let slice = &call.connection.time_slice;
         ready!(slice.poll_turn(cx, &mut self.has_waited));
         let start = Instant::now();
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let polled = self.poll_messages(&call, cx);
         slice.spend(start.elapsed());
         polled
+    }
+
+    fn poll_messages(
+        &mut self,
+        call: &Arc<Call>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        loop {
+            if let Some(piece) = self.pieces.as_mut().and_then(|(pieces, _)| pieces.next()) {
+                return Poll::Ready(Some(Ok(Frame::data(piece.into()))));
+            }
+            if self.pieces.take().is_some() {
+                ready!(self.poll_room(cx));
+            }
+            let polled = Pin::new(&mut self.body).poll_frame(cx);
+            let Some((bytes, pieces)) = self
+                .large
+                .as_ref()
+                .filter(|_| polled.is_pending())
+                .and_then(|it| it.slot().take())
+            else {
+                return polled;
+            };
+            self.rpc().inspect(|it| it.sent(bytes));
+            self.pieces = Some((pieces, Unsent::new(Arc::clone(call), bytes)));
+        }
     }
 
     /// Holds a stream back while the unsent responses of its connection exceed their share.
@@ -113,7 +148,7 @@ impl ResponseBody {
             Some(message) => (message.memory_bytes(), Content::Lazy(Box::new(message))),
             None => (data.len(), Content::Encoded(data)),
         };
-        match (self.rpc(), &content) {
+        match (self.rpc().filter(|_| self.pieces.is_none()), &content) {
             (Some(rpc), Content::Lazy(message)) => rpc.sent(message.remaining() - PREFIX_BYTES),
             (Some(rpc), Content::Encoded(data)) => {
                 messages(data).for_each(|it| rpc.sent(it.len() - PREFIX_BYTES))

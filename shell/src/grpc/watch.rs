@@ -21,10 +21,11 @@ use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::authorization::caller;
+use super::large_message::LargeMessage;
 use super::request_body::RequestBody;
 use super::watch_streams::WatchStream;
 use super::yielding_stream::YieldingStream;
-use super::{Context, status};
+use super::{Context, large_response, status};
 use crate::overload::{Call, Overloaded};
 
 /// The service. It is not the generated one, because its responses are encoded before they get here.
@@ -42,7 +43,11 @@ impl WatchService {
         }
     }
 
-    pub(crate) async fn call(&self, request: HttpRequest<RequestBody>) -> http::Response<Body> {
+    pub(crate) async fn call(&self, mut request: HttpRequest<RequestBody>) -> http::Response<Body> {
+        // The JSON gateway needs whole messages.
+        if request.version() == http::Version::HTTP_2 {
+            request.extensions_mut().insert(LargeMessage::default());
+        }
         let mut gzip = EnabledCompressionEncodings::default();
         gzip.enable(Gzip);
         Grpc::new(WatchCodec)
@@ -59,7 +64,9 @@ impl StreamingService<WatchRequest> for WatchService {
     type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
+        let large = request.extensions().get::<LargeMessage>().cloned();
         let call = WatchCall {
+            large: large.clone(),
             call: Call::current(),
             context: self.context.clone(),
             requests: Some(request.into_inner()),
@@ -68,8 +75,11 @@ impl StreamingService<WatchRequest> for WatchService {
             denied: None,
             responses_in_a_row: 0,
         };
-        let responses = YieldingStream::new(call, response_bytes);
-        std::future::ready(Ok(Response::new(responses)))
+        let mut response = Response::new(YieldingStream::new(call, response_bytes));
+        if let Some(large) = large {
+            response.extensions_mut().insert(large);
+        }
+        std::future::ready(Ok(response))
     }
 }
 
@@ -81,6 +91,7 @@ pub(crate) struct WatchCall {
     /// `None` after the client has ended its requests. It may still take responses.
     requests: Option<Streaming<WatchRequest>>,
     stream: WatchStream,
+    large: Option<LargeMessage>,
     caller: Caller,
     /// A request that this member would deny, while it catches up. Later ones wait: clients rely on the order.
     denied: Option<BoxFuture<'static, Result<WatchRequest, Status>>>,
@@ -154,6 +165,20 @@ impl WatchCall {
         }
     }
 
+    /// Pending for a large response, which takes another way.
+    fn send(&self, encoded: EncodedResponse) -> Poll<Result<EncodedResponse, Status>> {
+        let EncodedResponse { response, header } = &encoded;
+        let (Some(large), Some(pieces)) = (&self.large, response.pieces(header)) else {
+            return Poll::Ready(Ok(encoded));
+        };
+        let bytes = response.encoded_len(header);
+        *large.slot() = Some((
+            bytes,
+            Box::new(std::iter::once(large_response::prefix(bytes)?).chain(pieces)),
+        ));
+        Poll::Pending
+    }
+
     /// The next request. It is pending also when there will be none.
     fn poll_client(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<WatchRequest, Status>> {
         let Some(requests) = &mut self.requests else {
@@ -173,13 +198,16 @@ impl Stream for WatchCall {
     type Item = Result<EncodedResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
+        if self.large.as_ref().is_some_and(|it| it.slot().is_some()) {
+            return Poll::Pending;
+        }
         for _ in 0..REQUESTS_PER_POLL {
             let request_first = self.responses_in_a_row >= RESPONSES_PER_REQUEST;
             if !request_first {
                 match self.stream.poll_next(cx) {
                     Poll::Ready(Ok((response, term))) => {
                         self.responses_in_a_row += 1;
-                        return Poll::Ready(Some(self.with_header(response, term)));
+                        return self.send(self.with_header(response, term)?).map(Some);
                     }
                     Poll::Ready(Err(StreamsEnded)) => {
                         return Poll::Ready(Some(Err(status::server_stopped())));
@@ -272,6 +300,7 @@ mod tests {
         let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
         watch_streams::start(context.member.clone(), ViewFeed::default(), settings);
         let mut call = WatchCall {
+            large: None,
             call: Call::alone(),
             context,
             requests: Some(empty_requests(100)),

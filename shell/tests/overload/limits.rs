@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, future::join_all, stream};
 use metastore_proto::etcdserverpb::{
-    WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
+    WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
 use metastore_test_support::cluster::{Cluster, status_text};
 use metastore_test_support::watch_stream::create;
@@ -303,4 +303,41 @@ fn endless_pings_and_settings_close_the_connection_and_eager_pings_do_not() {
         eager.ping();
         std::thread::sleep(Duration::from_millis(1));
     }
+}
+
+#[test]
+fn a_large_delete_is_encoded_as_its_watchers_read() {
+    let server = server(&[], 30_000);
+    let before = peak_memory(&server);
+    let _unread =
+        [(); 4].map(|()| unread(&server, &RawCall::grpc("Watch/Watch", &watch_all(303)), 20));
+    single_threaded_runtime().block_on(async {
+        let mut client = server.connect().await.watch;
+        let mut watch = async || {
+            client
+                .watch(stream::iter([watch_all(303)]))
+                .await
+                .unwrap()
+                .into_inner()
+        };
+        let mut synced = watch().await;
+        assert!(synced.message().await.unwrap().unwrap().created);
+        delete_all(&server);
+        server.connect().await.kv.put(put("k", 1)).await.unwrap();
+        let events = |responses: tonic::Streaming<WatchResponse>, count| {
+            responses
+                .take(count)
+                .map(|it| it.unwrap().events.len())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(events(synced, 2).await, [30_000, 1]);
+        assert_eq!(events(watch().await, 3).await, [0, 30_000, 1]);
+    });
+    assert_serves_another_client(&server);
+    // Each of the 80 unread responses has 4 MB.
+    assert!(
+        peak_memory(&server) < before + 64,
+        "{} MiB after {before}",
+        peak_memory(&server)
+    );
 }

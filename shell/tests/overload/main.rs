@@ -7,9 +7,13 @@ mod measure;
 mod raw_client;
 
 use metastore_proto::etcdserverpb::request_op::Request;
-use metastore_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use metastore_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest,
+};
 use metastore_test_support::connection::single_threaded_runtime;
 use metastore_test_support::server_process::ServerProcess;
+use metastore_test_support::watch_stream::create;
 
 use raw_client::{RawCall, RawClient};
 
@@ -56,6 +60,31 @@ fn fill(server: &ServerProcess, keys: usize) {
                 .expect("puts");
         }
     });
+}
+
+/// Deletes all keys of [`fill`] in one revision.
+fn delete_all(server: &ServerProcess) {
+    let mut client = reader(server);
+    client.start(&RawCall::grpc(
+        "KV/DeleteRange",
+        &DeleteRangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            prev_kv: false,
+        },
+    ));
+    client.run_until(|it| it.open_calls() == 0);
+}
+
+/// Watches them with their previous values.
+fn watch_all(start_revision: i64) -> WatchRequest {
+    create(WatchCreateRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: true,
+        start_revision,
+        ..WatchCreateRequest::default()
+    })
 }
 
 /// A client that reads its responses.

@@ -4,9 +4,6 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use metastore_proto::etcdserverpb::WatchCreateRequest;
-use metastore_test_support::watch_stream::create;
-
 use super::raw_client::PING;
 use super::*;
 
@@ -40,15 +37,8 @@ fn beside_greedy_clients() {
     let puts = (0..128).map(|it| Request::RequestPut(put(&it.to_string(), 0)));
     let batch = &RawCall::grpc("KV/Txn", &txn(puts));
     let page = &vec![RawCall::grpc("KV/Range", &range("k00", "k01"))];
-    let watch = &RawCall::grpc(
-        "Watch/Watch",
-        &create(WatchCreateRequest {
-            key: "k".into(),
-            range_end: "l".into(),
-            start_revision: 1,
-            ..WatchCreateRequest::default()
-        }),
-    );
+    let watch = &RawCall::grpc("Watch/Watch", &watch_all(1));
+    let deletes = &RawCall::grpc("Watch/Watch", &watch_all(5003));
     let usual = &put_and_get();
     println!(
         "| load | other client: p99, ms | its errors | peak memory, MiB | served /s | their p99, ms | rejected /s |"
@@ -68,6 +58,7 @@ fn beside_greedy_clients() {
         ("the same; the other lists 10,000", 300_000, 8, all, Outstanding(1), page),
         ("40,000 watches of the history, no window", 20_000, 4, watch, NoWindow(10_000), usual),
         ("10,000 watches of the history, read", 20_000, 1, watch, Outstanding(10_000), usual),
+        ("20 watches of a delete of 500,000 keys", 500_000, 2, deletes, Outstanding(10), usual),
         ("pings", 0, 1, small, Pings, usual),
         ("transactions of 128 puts, 8,000 /s", 0, 4, batch, Rate(2000), usual),
         ("transactions of 128 puts, 12,000 /s", 0, 4, batch, Rate(3000), usual),
@@ -78,6 +69,9 @@ fn beside_greedy_clients() {
             let mut server = ServerProcess::metastore(&[]);
             server.start();
             fill(&server, keys);
+            if std::ptr::eq(call, deletes) {
+                delete_all(&server);
+            }
             println!(
                 "| {name} | {} |",
                 row(&server, connections, call, behaviour, innocent)

@@ -147,3 +147,55 @@ fn many_streams_share_the_memory_of_the_hub_and_miss_nothing() {
     let events = scenario.responses.iter().map(|it| it.events.len());
     assert_eq!(events.sum::<usize>(), 500);
 }
+
+#[test]
+fn a_large_revision_is_sent_in_steps_and_outlasts_its_compaction() {
+    // Many deletes, a few with long previous values, and a transaction.
+    for (keys, value_bytes, write) in [
+        (1000, 1, "del from a"),
+        (10, 20_000, "del from a"),
+        (1000, 1, "del from a + put zz 1"),
+    ] {
+        let mut scenario = Scenario::new();
+        (0..keys).for_each(|n| scenario.write(&format!("put k{n} {}", "v".repeat(value_bytes))));
+        let mut scenario = scenario.run("watch a..z prev");
+        scenario.run_without_reading(&format!(
+            "{write}; advance; put zz 2; compact {}; advance; finish",
+            keys + 3
+        ));
+        let (view, mut steps) = (scenario.store.view(), 0);
+        let response = loop {
+            match scenario.hub.next(&view, scenario.stream) {
+                Next::Response(response) => break response,
+                Next::Again => steps += 1,
+                Next::Idle => panic!("no events"),
+            }
+        };
+        assert!(steps >= keys / SETTINGS.step_changes());
+        let pieces: Vec<_> = response
+            .pieces(&ResponseHeader::default())
+            .expect("it is large")
+            .collect();
+        assert!(pieces.iter().all(|it| it.len() <= 64 << 10));
+        let events = WatchResponse::decode(&pieces.concat()[..])
+            .expect("a message")
+            .events;
+        assert_eq!(
+            events.iter().filter(|it| it.prev_kv.is_some()).count(),
+            keys
+        );
+    }
+}
+
+#[test]
+fn a_large_response_does_not_make_those_of_other_watchers_large() {
+    let value = "v".repeat(SETTINGS.step_bytes());
+    let mut scenario = Scenario::new().run(&format!(
+        "put a {value} + put b 1; watch a..z prev; watch b prev"
+    ));
+    scenario.run_without_reading("del from a; advance");
+    assert_eq!(
+        scenario.hub.waiting_bytes(scenario.stream) / SETTINGS.step_bytes(),
+        1
+    );
+}

@@ -1,0 +1,221 @@
+//! Events of one revision that are too many, or too long, to encode in one step.
+//!
+//! One request can delete a million keys, and a response has a whole revision. Such a response only points to the
+//! records, which all watchers share. It is measured in steps when it is next on its stream, and encoded as it is read.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::{Arc, OnceLock, Weak};
+
+use super::config::HubConfig;
+use super::event::{Event, previous_of};
+use super::watcher::Watcher;
+use crate::mvcc::event_log::ManyRecords;
+use crate::mvcc::{Record, View};
+
+/// Some records of a revision, by their indexes.
+#[derive(Clone, Debug)]
+pub(super) struct Selection {
+    /// Indexes of `listed` if there is a list, else of the records.
+    span: Range<usize>,
+    listed: Option<Arc<[usize]>>,
+}
+
+impl Selection {
+    /// The records that a watcher gets. Only transactions are searched one by one, and their work is limited.
+    pub(super) fn of(view: &View, revision: i64, watcher: &Watcher) -> Self {
+        let (records, range) = (view.log.records(revision), &watcher.range);
+        let matches = |it: &Record| range.contains(it.key()) && watcher.options.matches(it);
+        if records.len() > 1 && !view.log.is_sorted_delete(revision) {
+            return (0..records.len())
+                .filter(|index| matches(&records[*index]))
+                .collect();
+        }
+        let start = records.partition_point(|it| it.key() < range.start.as_bytes());
+        Self {
+            span: start..start + records[start..].partition_point(matches),
+            listed: None,
+        }
+    }
+}
+
+impl FromIterator<usize> for Selection {
+    fn from_iter<I: IntoIterator<Item = usize>>(indexes: I) -> Self {
+        let listed: Arc<[usize]> = indexes.into_iter().collect();
+        Self {
+            span: 0..listed.len(),
+            listed: Some(listed),
+        }
+    }
+}
+
+impl Iterator for Selection {
+    type Item = usize;
+
+    fn next(&mut self) -> Option<usize> {
+        self.span
+            .next()
+            .map(|index| self.listed.as_ref().map_or(index, |it| it[index]))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.span.size_hint()
+    }
+}
+
+impl ExactSizeIterator for Selection {}
+
+#[derive(Debug)]
+struct LargeRevision {
+    records: Arc<ManyRecords>,
+    /// The previous values, a block for each step. Empty if they are not wanted.
+    previous: Vec<OnceLock<Vec<Option<Record>>>>,
+    records_per_step: usize,
+}
+
+impl LargeRevision {
+    /// `None` until its previous value is looked up.
+    fn event(&self, index: usize) -> Option<Event<'_>> {
+        let previous = match self.previous.get(index / self.records_per_step) {
+            Some(block) => block.get()?[index % self.records_per_step].as_ref(),
+            None => None,
+        };
+        Some(Event {
+            record: &self.records[index],
+            previous,
+        })
+    }
+}
+
+/// The large revisions that responses of a hub point to.
+#[derive(Debug, Default)]
+pub(super) struct LargeRevisions {
+    /// By revision, and by whether they have previous values.
+    shared: BTreeMap<(i64, bool), Weak<LargeRevision>>,
+    /// Those that lack previous values, with the view that has them, and the next block.
+    unfinished: VecDeque<(Weak<LargeRevision>, View, usize)>,
+}
+
+impl LargeRevisions {
+    /// `selection` is not empty.
+    pub(super) fn events(
+        &mut self,
+        view: &View,
+        revision: i64,
+        selection: Selection,
+        previous: bool,
+        settings: &HubConfig,
+    ) -> LargeEvents {
+        let previous = previous && revision > view.compact_revision();
+        let shared = self
+            .shared
+            .get(&(revision, previous))
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                let (records, records_per_step) =
+                    (view.log.share(revision), settings.step_changes());
+                let blocks = if previous {
+                    records.len().div_ceil(records_per_step)
+                } else {
+                    0
+                };
+                let new = Arc::new(LargeRevision {
+                    records,
+                    previous: vec![OnceLock::new(); blocks],
+                    records_per_step,
+                });
+                self.shared.retain(|_, it| it.strong_count() > 0);
+                self.shared
+                    .insert((revision, previous), Arc::downgrade(&new));
+                self.unfinished
+                    .extend(previous.then(|| (Arc::downgrade(&new), view.clone(), 0)));
+                new
+            });
+        LargeEvents {
+            revision: shared,
+            unmeasured: selection.clone(),
+            selection,
+            bytes: 0,
+            queued_bytes: settings.step_bytes(),
+        }
+    }
+
+    /// Looks up one block of previous values. New views cause a step too, so a client that does not read keeps an old
+    /// view only for a limited number of writes.
+    pub(super) fn step(&mut self) {
+        let Some((weak, view, block)) = self.unfinished.pop_front() else {
+            return;
+        };
+        if let Some(revision) = weak.upgrade()
+            && let Some(records) = revision
+                .records
+                .chunks(revision.records_per_step)
+                .nth(block)
+        {
+            revision.previous[block].get_or_init(|| {
+                records
+                    .iter()
+                    .map(|it| previous_of(&view, it).cloned())
+                    .collect()
+            });
+            self.unfinished.push_front((weak, view, block + 1));
+        }
+    }
+}
+
+/// The events of one watcher in a large revision.
+#[derive(Clone, Debug)]
+pub(super) struct LargeEvents {
+    revision: Arc<LargeRevision>,
+    selection: Selection,
+    unmeasured: Selection,
+    /// The encoded size of the measured ones.
+    pub(super) bytes: usize,
+    /// What they count for in a queue, because they keep their records alive.
+    pub(super) queued_bytes: usize,
+}
+
+impl LargeEvents {
+    /// Measures for one step. Returns whether all are measured, which the other methods need.
+    pub(super) fn measure(&mut self) -> bool {
+        let step = self.unmeasured.clone().take(self.revision.records_per_step);
+        for event in step.map_while(|index| self.revision.event(index)) {
+            self.bytes += event.entry_len();
+            self.unmeasured.next();
+        }
+        self.unmeasured.len() == 0
+    }
+
+    /// Keeps less than `bytes_max`, but at least one event. Returns the rest.
+    pub(super) fn cut(&mut self, bytes_max: usize) -> Option<Self> {
+        let (mut rest, mut bytes) = (self.clone(), 0);
+        for length in self.events().map(Event::entry_len) {
+            if bytes > 0 && bytes + length >= bytes_max {
+                break;
+            }
+            bytes += length;
+            rest.selection.next();
+        }
+        rest.bytes -= bytes;
+        (self.bytes, self.selection.span.end) = (bytes, rest.selection.span.start);
+        (rest.bytes > 0).then_some(rest)
+    }
+
+    /// The encoded events, in pieces of less than `bytes_max` or of one event.
+    pub(super) fn pieces(self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> {
+        let mut rest = Some(self);
+        std::iter::from_fn(move || {
+            let mut piece = rest.take()?;
+            rest = piece.cut(bytes_max);
+            let mut bytes = Vec::with_capacity(piece.bytes);
+            piece.events().for_each(|it| it.encode(&mut bytes));
+            Some(bytes)
+        })
+    }
+
+    fn events(&self) -> impl Iterator<Item = Event<'_>> {
+        self.selection
+            .clone()
+            .map(|index| self.revision.event(index).expect("it is measured"))
+    }
+}
