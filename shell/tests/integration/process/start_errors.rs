@@ -164,6 +164,10 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
         differing.collect::<Vec<_>>(),
         [
             "auto-promote-learners",
+            "backup-changes-interval",
+            "backup-interval",
+            "backup-retention",
+            "backup-url",
             "check-config",
             "client-cert-allowed-cn",
             "generate",
