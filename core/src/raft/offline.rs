@@ -8,7 +8,7 @@ use openraft::{EntryPayload, Membership};
 use prost::Message;
 
 use super::RecoveredLog;
-use super::state_machine::StateMachineData;
+use super::state_machine::{StateMachineData, decode_metadata};
 use super::types::{LogId, Peer, SnapshotMeta, StoredMembership, Vote};
 use crate::api::lease::LeaseTerms;
 use crate::auth::AuthStore;
@@ -71,7 +71,7 @@ pub fn restored_members(log: &RecoveredLog, metadata: &[u8]) -> Option<BTreeMap<
     if log.purged != Some(restored_position()) || !log.entries.is_empty() {
         return None;
     }
-    let meta: SnapshotMeta = codec::decode(&EncodedMetadata::decode(metadata).ok()?.meta).ok()?;
+    let (_, meta) = decode_metadata(metadata).ok()?;
     let members = meta.last_membership.membership().nodes();
     Some(members.map(|(id, peer)| (*id, peer.urls.clone())).collect())
 }

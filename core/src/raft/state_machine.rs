@@ -84,10 +84,7 @@ impl StateMachineData {
 
     /// The state machine data from a checkpoint.
     pub(crate) fn restore(store: Store, description: &[u8]) -> Result<Self, BadMetadata> {
-        let description =
-            EncodedMetadata::decode(description).map_err(|e| BadMetadata(e.to_string()))?;
-        let meta: SnapshotMeta =
-            codec::decode(&description.meta).map_err(|e| BadMetadata(e.to_string()))?;
+        let (description, meta) = decode_metadata(description)?;
         let applied = meta.last_log_id.as_ref().map(LogId::index);
         let metadata = StateMetadata {
             members: description.members,
@@ -202,11 +199,17 @@ impl StateMachineData {
 }
 
 pub(crate) fn position_of(description: &[u8]) -> Result<Option<LogId>, BadMetadata> {
-    let description =
-        EncodedMetadata::decode(description).map_err(|e| BadMetadata(e.to_string()))?;
-    let meta: SnapshotMeta =
-        codec::decode(&description.meta).map_err(|e| BadMetadata(e.to_string()))?;
+    let (_, meta) = decode_metadata(description)?;
     Ok(meta.last_log_id)
+}
+
+/// The metadata of a checkpoint, and raft's part of them.
+pub(super) fn decode_metadata(
+    bytes: &[u8],
+) -> Result<(EncodedMetadata, SnapshotMeta), BadMetadata> {
+    let metadata = EncodedMetadata::decode(bytes).map_err(|e| BadMetadata(e.to_string()))?;
+    let meta = codec::decode(&metadata.meta).map_err(|e| BadMetadata(e.to_string()))?;
+    Ok((metadata, meta))
 }
 
 /// The snapshot from a checkpoint.

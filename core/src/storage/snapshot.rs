@@ -144,11 +144,11 @@ impl Encoder {
         if self.stage == Stage::Records {
             if self.pending.len() >= self.frame_bytes || self.fill() {
                 // The next frame is probably as long, so reserve its capacity now.
-                let rest = &self.pending[self.frame_bytes..];
-                let rest = begin_frame(KIND_RECORDS, rest, self.frame_bytes);
-                let mut full = std::mem::replace(&mut self.pending, rest);
-                full.truncate(self.frame_bytes);
-                return Some(end_frame(full));
+                return Some(cut_frame(
+                    &mut self.pending,
+                    self.frame_bytes,
+                    self.frame_bytes,
+                ));
             }
             self.stage = Stage::Close;
             let rest = std::mem::take(&mut self.pending);
@@ -221,6 +221,14 @@ fn append_record(record: &Record, frame: &mut Vec<u8>) {
     let length = u32::try_from(bytes.len()).expect("a record is shorter than 4 GiB");
     frame.extend_from_slice(&length.to_le_bytes());
     frame.extend_from_slice(bytes);
+}
+
+/// Ends a frame of records after `bytes`. The rest begins the next one, which reserves `capacity` bytes.
+fn cut_frame(pending: &mut Vec<u8>, bytes: usize, capacity: usize) -> Vec<u8> {
+    let rest = begin_frame(KIND_RECORDS, &pending[bytes..], capacity);
+    let mut full = std::mem::replace(pending, rest);
+    full.truncate(bytes);
+    end_frame(full)
 }
 
 fn close_frame(records: u64, hash: u32) -> Vec<u8> {

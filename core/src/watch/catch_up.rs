@@ -34,16 +34,15 @@ pub(super) fn read(
         forgets_previous: settings.failpoints().is(Failpoint::OmitsPrevious),
         ..Batch::default()
     };
-    let changes_max = i64::from(settings.changes_per_step.max(1));
     let next = match &watcher.range.end {
-        None => read_key(view, watcher, &mut batch, changes_max),
+        None => read_key(view, watcher, &mut batch, settings.step_changes()),
         Some(_) => read_range(view, watcher, &mut batch, settings),
     };
     if next == watcher.next {
         let events = large.events(
             view,
             next,
-            Selection::of(view, next, watcher),
+            Selection::of(view, view.log.records(next), watcher),
             watcher.options.previous,
             settings,
         );
@@ -59,7 +58,7 @@ pub(super) fn read(
 }
 
 /// Reads the history of a single key. The cost does not depend on changes of other keys.
-fn read_key(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: i64) -> i64 {
+fn read_key(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: usize) -> i64 {
     let history = view.keyspace.get(watcher.range.start.as_bytes());
     let records = history.into_iter().flat_map(|it| it.since(watcher.next));
     let mut last = 0;
@@ -91,7 +90,7 @@ fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, settings: &HubC
         );
         looked_at += records.len();
         let (before, bytes_before) = (batch.ends.len(), batch.bytes.len());
-        let selection = Selection::of(view, revision, watcher);
+        let selection = Selection::of(view, records, watcher);
         let are_too_many = selection.len() > settings.step_changes();
         for index in selection {
             if are_too_many || batch.bytes.len() - bytes_before > settings.step_bytes() {

@@ -22,11 +22,12 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// The records that a watcher gets. Only transactions are searched one by one, and their work is limited.
-    pub(super) fn of(view: &View, revision: i64, watcher: &Watcher) -> Self {
-        let (records, range) = (view.log.records(revision), &watcher.range);
+    /// Those of the records of one revision that a watcher gets. Only transactions are searched one by one,
+    /// and their work is limited.
+    pub(super) fn of(view: &View, records: &[Record], watcher: &Watcher) -> Self {
+        let range = &watcher.range;
         let matches = |it: &Record| range.contains(it.key()) && watcher.options.matches(it);
-        if records.len() > 1 && !view.log.is_sorted_delete(revision) {
+        if records.len() > 1 && !view.log.is_sorted_delete(records[0].mod_revision()) {
             return (0..records.len())
                 .filter(|index| matches(&records[*index]))
                 .collect();

@@ -50,6 +50,10 @@ impl Conversion {
 
     /// Reads a snapshot, or after that the next file of changes.
     pub(crate) fn add(&mut self, file: &SnapshotFile) -> Result<()> {
+        let name = &file.name;
+        if self.options.skip_hash_check {
+            return self.read(file).context(name.clone());
+        }
         let (read, hash) = thread::scope(|scope| {
             let hash = scope.spawn(|| file.hash());
             (
@@ -57,10 +61,8 @@ impl Conversion {
                 hash.join().expect("hashing does not panic"),
             )
         });
-        let name = &file.name;
         let hash = read.and_then(|()| Ok(hash?)).context(name.clone())?;
         match hash.finish() {
-            _ if self.options.skip_hash_check => Ok(()),
             _ if !file.has_hash() => bail!(
                 "{name} has no SHA-256 at its end; if it is from a data directory, add --skip-hash-check"
             ),

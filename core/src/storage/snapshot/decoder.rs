@@ -285,7 +285,8 @@ impl Contents {
 /// removed its deletes.
 fn place_events(events: Vec<Record>, header: &Header) -> Result<EventLog, Reason> {
     let is_compacted = |record: &Record| record.mod_revision() == header.compact_revision;
-    let first = match events.iter().any(is_compacted) {
+    let may_have_events = header.compact_revision > FIRST_REVISION;
+    let first = match may_have_events && events.iter().any(is_compacted) {
         true => header.compact_revision,
         false => header.compact_revision.max(FIRST_REVISION) + 1,
     };

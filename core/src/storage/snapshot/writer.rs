@@ -4,7 +4,7 @@ use std::io::{self, Seek, Write};
 
 use super::{
     FRAME_BYTES_MAX, FRAME_HEAD_BYTES, KIND_EXTRA, KIND_RECORDS, PAYLOAD_BYTES, append_record,
-    begin_frame, close_frame, end_frame, frame, header_frame,
+    begin_frame, close_frame, cut_frame, end_frame, frame, header_frame,
 };
 use crate::mvcc::Record;
 
@@ -33,14 +33,8 @@ impl<W: Write + Seek> Writer<W> {
         append_record(record, &mut self.pending);
         self.records += 1;
         while self.pending.len() > FRAME_BYTES_MAX {
-            let rest = begin_frame(
-                KIND_RECORDS,
-                &self.pending[FRAME_BYTES_MAX..],
-                2 * FRAME_BYTES_MAX,
-            );
-            let mut full = std::mem::replace(&mut self.pending, rest);
-            full.truncate(FRAME_BYTES_MAX);
-            self.write(&end_frame(full))?;
+            let full = cut_frame(&mut self.pending, FRAME_BYTES_MAX, 2 * FRAME_BYTES_MAX);
+            self.write(&full)?;
         }
         Ok(())
     }

@@ -60,12 +60,13 @@ impl Hub {
 
     /// The watchers with events. It costs a binary search for each watcher.
     fn select_by_watcher(&self, view: &View, revision: i64) -> Vec<(u32, Selection)> {
+        let records = view.log.records(revision);
         let synced = self
             .watchers
             .iter()
             .filter(|(_, it)| !it.unsynced && it.next <= revision);
         synced
-            .map(|(key, it)| (key_of(key), Selection::of(view, revision, it)))
+            .map(|(key, it)| (key_of(key), Selection::of(view, records, it)))
             .filter(|(_, it)| it.len() > 0)
             .collect()
     }
