@@ -1,7 +1,7 @@
 //! The command line: all subcommands, their options, and the plans and workloads they describe.
 
 use std::io;
-use std::net::ToSocketAddrs as _;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crate::workloads::driver::Plan;
 use crate::workloads::kv::{KeySpace, RequestKind, Workload};
 use crate::workloads::schedule::Until;
 
+pub(crate) mod kubernetes;
 pub(crate) mod streams;
 
 /// Load for servers that speak the etcd v3 API.
@@ -54,6 +55,13 @@ pub(crate) enum Command {
     LeaseExpiry(streams::LeaseExpiry),
     /// Contend for few keys with optimistic transactions
     Stm(streams::Stm),
+    /// Find the largest Kubernetes cluster that the server carries. WARNING: compacts the WHOLE store
+    ///
+    /// Writes and deletes keys only under /metastore-bench/kubernetes/. But compaction discards the history of all keys,
+    /// and a large cluster can exceed the quota, which stops the writes of all clients. Do not use a store in production.
+    ///
+    /// benches/RESULTS.md describes the model.
+    Kubernetes(kubernetes::Kubernetes),
     /// Start etcd and MetaStore and measure them side by side
     Compare(Compare),
 }
@@ -233,6 +241,8 @@ pub(crate) struct Compare {
     /// Parent of the data directories; its disk is measured too
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) kubernetes: kubernetes::ClusterArgs,
 }
 
 /// The two servers.
@@ -256,6 +266,8 @@ pub(crate) enum SuiteName {
     Streams,
     /// Clusters of three members: puts, reads, failover, transfer, catch-up, memory
     Cluster,
+    /// The largest Kubernetes cluster: one search per server, whatever --rounds, --quick and --row say
+    Kubernetes,
 }
 
 impl LoadArgs {
@@ -288,11 +300,8 @@ impl LoadArgs {
 
 impl ServerArgs {
     fn target(&self) -> io::Result<Target> {
-        let mut addresses = self.endpoint.to_socket_addrs()?;
         Ok(Target {
-            endpoint: addresses
-                .next()
-                .ok_or_else(|| invalid("the endpoint has no address"))?,
+            endpoint: resolve(&self.endpoint)?,
             server_pid: self.server_pid,
             timeout: self.timeout,
         })
@@ -387,6 +396,11 @@ impl Fill {
             true,
         )
     }
+}
+
+fn resolve(endpoint: &str) -> io::Result<SocketAddr> {
+    let address = endpoint.to_socket_addrs()?.next();
+    address.ok_or_else(|| invalid("the endpoint has no address"))
 }
 
 fn invalid(what: &str) -> io::Error {

@@ -20,6 +20,7 @@ use stream_suite::Scenario;
 
 pub(crate) mod cluster;
 mod cluster_suite;
+mod kubernetes_suite;
 pub(crate) mod kv_suite;
 pub(crate) mod server;
 mod stream_suite;
@@ -48,6 +49,9 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     comparison.scenarios(&streams)?;
     if options.suite == SuiteName::Cluster {
         comparison.cluster_suite(options, directory.path(), selected)?;
+    }
+    if options.suite == SuiteName::Kubernetes {
+        comparison.kubernetes_suite(&options.kubernetes)?;
     }
     print!("{}", comparison.results);
     Ok(comparison.results.failures.is_empty())

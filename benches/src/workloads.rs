@@ -1,6 +1,7 @@
 //! The requests for a server, and their schedule.
 
 pub(crate) mod driver;
+pub(crate) mod kubernetes;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod schedule;

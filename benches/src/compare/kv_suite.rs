@@ -30,7 +30,8 @@ pub(crate) fn rows(name: SuiteName) -> &'static [Row] {
         | SuiteName::Lease
         | SuiteName::Stm
         | SuiteName::Streams
-        | SuiteName::Cluster => &[],
+        | SuiteName::Cluster
+        | SuiteName::Kubernetes => &[],
     }
 }
 

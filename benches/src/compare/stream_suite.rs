@@ -56,7 +56,7 @@ enum Runs {
 
 pub(super) fn of(name: SuiteName) -> Vec<Scenario> {
     match name {
-        SuiteName::Kv | SuiteName::Cluster => Vec::new(),
+        SuiteName::Kv | SuiteName::Cluster | SuiteName::Kubernetes => Vec::new(),
         SuiteName::Watch => WATCH.to_vec(),
         SuiteName::Lease => LEASE.to_vec(),
         SuiteName::Stm => STM.to_vec(),
