@@ -1,9 +1,9 @@
 //! Record: one change of one key, packed into one allocation.
 
 use std::fmt;
-use std::sync::Arc;
 
 use metastore_proto::mvccpb::KeyValue;
+use triomphe::Arc;
 
 /// The revision of a command, and the index of the change within it (etcd: main and sub revision).
 pub type Position = (i64, u32);
@@ -74,9 +74,9 @@ impl Record {
         &self.0[self.key_start() + self.short(KEY_LENGTH) as usize..]
     }
 
-    /// The size of this record in memory, in bytes, without allocator overhead.
+    /// The bytes that this record counts for in sizes and costs. All members must agree on them.
     pub fn size(&self) -> u64 {
-        (self.0.len() + REFERENCE_COUNTS) as u64
+        (self.0.len() + OVERHEAD_BYTES) as u64
     }
 
     /// The record as an API message. A tombstone has only key and mod revision.
@@ -246,7 +246,8 @@ const HEADER: usize = 32;
 const TOMBSTONE: u8 = 1;
 const LEASED: u8 = 2;
 
-const REFERENCE_COUNTS: usize = 2 * size_of::<usize>();
+/// The reference count, and a word for the allocator: mimalloc may add the alignment to the size of a block.
+const OVERHEAD_BYTES: usize = 2 * size_of::<usize>();
 const BUFFER_BYTES_KEPT: usize = 64 * 1024;
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod growth;
 mod limits;
 mod measure;
 mod raw_client;
