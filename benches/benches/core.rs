@@ -3,10 +3,9 @@
 //! `cargo x bench core` measures times. `cargo x bench core -- memory <sequential|random>` stores a million keys of 16
 //! + 256 bytes in its own process and prints their memory.
 //!
-//! Expected memory of a key that was put once, in block sizes of mimalloc: 320 bytes for the record (16 reference
-//! counts, 32 header, 16 key, 256 value); 16 to 22 for its entry in a leaf that is filled to 12 to 16 of 16; 9 for its
-//! share of the leaf's own block and of the map of leaves; 18 for its event and its share of the log's map. Together
-//! 363 to 369 bytes are requested from the allocator, which this measures. 423 to 438 were resident.
+//! Expected memory of a key that was put once, in block sizes of mimalloc: 320 bytes for the record (8 reference count,
+//! 32 header, 16 key, 256 value, 8 unused); 20 to 30 for its share of a leaf; 6 for its share of the map of leaves; 18
+//! for its event and its share of the log's map. Together 364 to 374 bytes.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::hint::black_box;

@@ -154,8 +154,7 @@ impl EventLog {
         let tail = Arc::get_mut(&mut self.tail).expect("a new tail is not shared");
         tail.push(written);
         if tail.len() == BLOCK {
-            let full: Arc<[RevisionRecords]> = Arc::from(tail.as_slice());
-            tail.clear();
+            let full: Arc<[RevisionRecords]> = tail.drain(..).collect();
             self.full.insert(self.block_of(self.next), full);
         }
         self.next += 1;

@@ -1,32 +1,37 @@
 //! Keyspace: the histories of all keys in key order, as a persistent map of leaves.
 
+mod bound;
+
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::slice;
-use std::sync::Arc;
 
+use arrayvec::ArrayVec;
 use im::OrdMap;
+use triomphe::Arc;
 
+use self::bound::LeafBound;
 use super::history::History;
 use super::record::Record;
 use crate::api::key::{Key, KeyRange};
 
 /// All histories, ordered by key. Cloning is O(1) and shares everything.
 ///
-/// The persistent map orders leaves by a lower bound of their keys. A leaf is a sorted vector. This needs half the
+/// The persistent map orders leaves by a lower bound of their keys. A leaf is a sorted array. This needs half the
 /// memory of one map entry per key. A leaf also counts its live keys, so counting a large range reads no records.
 ///
 /// Invariants: a leaf at bound `b` has only keys at or after `b` and before the next bound. The first bound is the
 /// empty key. Only the first leaf may be empty.
 #[derive(Clone, Debug)]
 pub struct Keyspace {
-    leaves: OrdMap<Key, Arc<Leaf>>,
+    leaves: OrdMap<LeafBound, Arc<Leaf>>,
     keys: usize,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 struct Leaf {
-    histories: Vec<History>,
+    /// Inline, to save every lookup a cache miss.
+    histories: ArrayVec<History, LEAF_KEYS>,
     /// The tag of each history's key, in the same order. Entries after the last history are unused.
     tags: [u8; LEAF_KEYS],
     /// Number of histories whose newest record is not a tombstone.
@@ -47,7 +52,7 @@ impl Keyspace {
     /// An empty keyspace.
     pub fn new() -> Self {
         Keyspace {
-            leaves: OrdMap::unit(Key::from(&[][..]), Arc::new(Leaf::new(Vec::new()))),
+            leaves: OrdMap::unit(LeafBound::empty(), Arc::default()),
             keys: 0,
         }
     }
@@ -94,7 +99,7 @@ impl Keyspace {
             None => {
                 self.keys += 1;
                 if let Some(right) = leaf.insert_or_split(record.clone()) {
-                    let bound = Key::from(right.histories[0].key());
+                    let bound = leaf.bound_before(right.histories[0].key());
                     self.leaves.insert(bound, Arc::new(right));
                 }
             }
@@ -114,7 +119,7 @@ impl Keyspace {
         let (bound, leaf) = self.leaf_of(from);
         let after = (Bound::Excluded(bound.as_bytes()), Bound::Unbounded);
         let next = self.leaves.range::<_, [u8]>(after).next();
-        let next = next.map(|(bound, _)| bound.clone());
+        let next = next.map(|(bound, _)| Key::from(bound.as_bytes()));
         if leaf.live == 0 {
             return next;
         }
@@ -165,17 +170,19 @@ impl Keyspace {
 
     /// The histories in `range` in key order, grouped by leaf.
     pub fn runs<'a>(&'a self, range: KeyRange<'a>) -> Runs<'a> {
-        let (first, _) = self.leaf_of(range.start());
-        let from = Bound::Included(first.as_bytes());
-        let to = match range {
-            // The end of the range must not be before `first`.
-            KeyRange::One(key) => Bound::Included(key),
-            KeyRange::Between(start, end) => Bound::Excluded(end.max(start)),
-            KeyRange::From(_) => Bound::Unbounded,
+        let leaves_until = |to| {
+            let from = Bound::Included(self.leaf_of(range.start()).0.as_bytes());
+            Some(self.leaves.range::<_, [u8]>((from, to)).peekable())
         };
-        let empty = matches!(range, KeyRange::Between(start, end) if end <= start);
-        let leaves = (!empty).then(|| self.leaves.range::<_, [u8]>((from, to)).peekable());
+        let (one, leaves) = match range {
+            // One key needs one search of the map instead of three, and no binary search of its leaf.
+            KeyRange::One(key) => (self.get(key), None),
+            KeyRange::Between(start, end) if end <= start => (None, None),
+            KeyRange::Between(_, end) => (None, leaves_until(Bound::Excluded(end))),
+            KeyRange::From(_) => (None, leaves_until(Bound::Unbounded)),
+        };
         Runs {
+            one,
             leaves,
             range,
             at_first: true,
@@ -190,25 +197,6 @@ impl Keyspace {
     /// Number of keys in `range` that exist at revision `at`.
     pub fn count(&self, range: KeyRange<'_>, at: i64) -> usize {
         self.runs(range).map(|run| run.live_at(at)).sum()
-    }
-
-    /// Builds a keyspace from histories in strictly ascending key order.
-    pub fn from_sorted(histories: impl Iterator<Item = History>) -> Self {
-        let mut keyspace = Keyspace::new();
-        let mut leaf = Vec::with_capacity(LEAF_KEYS);
-        let mut bound = Key::from(&[][..]);
-        for history in histories {
-            if leaf.len() == LEAF_KEYS {
-                let full = std::mem::replace(&mut leaf, Vec::with_capacity(LEAF_KEYS));
-                keyspace.leaves.insert(bound, Arc::new(Leaf::new(full)));
-                bound = Key::from(history.key());
-            }
-            leaf.push(history);
-            keyspace.keys += 1;
-        }
-        leaf.shrink_to_fit();
-        keyspace.leaves.insert(bound, Arc::new(Leaf::new(leaf)));
-        keyspace
     }
 
     /// Panics if an invariant of the structure is broken.
@@ -254,16 +242,18 @@ impl Keyspace {
         assert_eq!(keys, self.keys, "the number of keys is correct");
     }
 
-    fn leaf_of(&self, key: &[u8]) -> (&Key, &Leaf) {
-        let (bound, leaf) = self
-            .leaves
-            .get_prev(key)
-            .expect("the first bound is before every key");
+    fn leaf_of(&self, key: &[u8]) -> (&LeafBound, &Leaf) {
+        let found = match LeafBound::inline(key) {
+            // Two inline bounds compare faster than slices.
+            Some(short) => self.leaves.get_prev(&short),
+            None => self.leaves.get_prev(key),
+        };
+        let (bound, leaf) = found.expect("the first bound is before every key");
         (bound, leaf)
     }
 
     /// Merges a small leaf with a neighbour if the result leaves room for more keys.
-    fn join(&mut self, bound: &Key) {
+    fn join(&mut self, bound: &LeafBound) {
         let from = (Bound::Included(bound.as_bytes()), Bound::Unbounded);
         let before = (Bound::Unbounded, Bound::Excluded(bound.as_bytes()));
         let mut here = self.leaves.range::<_, [u8]>(from);
@@ -300,27 +290,51 @@ impl Default for Keyspace {
     }
 }
 
+/// Builds a keyspace from histories in strictly ascending key order.
+#[derive(Debug)]
+pub(crate) struct KeyspaceBuilder {
+    keyspace: Keyspace,
+    /// The last leaf, which is not in the keyspace yet.
+    leaf: Leaf,
+    bound: LeafBound,
+}
+
+impl KeyspaceBuilder {
+    pub(crate) fn push(&mut self, history: History) {
+        if self.leaf.histories.is_full() {
+            let next = self.leaf.bound_before(history.key());
+            let bound = std::mem::replace(&mut self.bound, next);
+            let full = Arc::new(std::mem::take(&mut self.leaf));
+            self.keyspace.leaves.insert(bound, full);
+        }
+        self.leaf.insert_at(self.leaf.histories.len(), history);
+        self.keyspace.keys += 1;
+    }
+
+    pub(crate) fn finish(mut self) -> Keyspace {
+        self.keyspace.leaves.insert(self.bound, Arc::new(self.leaf));
+        self.keyspace
+    }
+}
+
+impl Default for KeyspaceBuilder {
+    fn default() -> Self {
+        KeyspaceBuilder {
+            keyspace: Keyspace::new(),
+            leaf: Leaf::default(),
+            bound: LeafBound::empty(),
+        }
+    }
+}
+
 impl Leaf {
-    fn new(histories: Vec<History>) -> Self {
-        let live = histories
-            .iter()
-            .filter(|history| !history.newest().is_tombstone())
-            .count();
-        let mod_revision_max = histories
-            .iter()
-            .map(|history| history.newest().mod_revision())
-            .max()
-            .unwrap_or(0);
-        let mut tags = [0; LEAF_KEYS];
-        for (tag, history) in tags.iter_mut().zip(&histories) {
-            *tag = tag_of(history.key());
-        }
-        Leaf {
-            histories,
-            tags,
-            live,
-            mod_revision_max,
-        }
+    /// The bound of the next leaf, whose first key is `key`.
+    fn bound_before(&self, key: &[u8]) -> LeafBound {
+        let last = self
+            .histories
+            .last()
+            .expect("a split leaves keys on the left");
+        LeafBound::between(last.key(), key)
     }
 
     /// The index of `key`, if it has a history.
@@ -344,7 +358,7 @@ impl Leaf {
             self.histories.len(),
             self.histories.len() + right.histories.len(),
         );
-        self.histories.extend_from_slice(&right.histories);
+        self.histories.extend(right.histories.iter().cloned());
         self.tags[middle..end].copy_from_slice(&right.tags[..end - middle]);
         self.live += right.live;
         self.mod_revision_max = self.mod_revision_max.max(right.mod_revision_max);
@@ -360,31 +374,32 @@ impl Leaf {
 
     /// Inserts the first record of a key. Returns the right half if the leaf had to be split.
     fn insert_or_split(&mut self, record: Record) -> Option<Leaf> {
-        let index = self
-            .histories
-            .partition_point(|history| history.key() < record.key());
+        let is_before = |history: &History| history.key() < record.key();
+        // Keys often arrive in order. Then one comparison is enough.
+        let index = match self.histories.last().is_some_and(is_before) {
+            true => self.histories.len(),
+            false => self.histories.partition_point(is_before),
+        };
         if self.histories.len() < LEAF_KEYS {
-            self.insert_at(index, record);
+            self.insert_at(index, History::One(record));
             return None;
         }
         let mut right = self.split_for(index);
         match index.checked_sub(self.histories.len()) {
-            Some(index) => right.insert_at(index, record),
-            None => self.insert_at(index, record),
+            Some(index) => right.insert_at(index, History::One(record)),
+            None => self.insert_at(index, History::One(record)),
         }
         Some(right)
     }
 
-    fn insert_at(&mut self, index: usize, record: Record) {
-        if self.histories.len() == self.histories.capacity() {
-            self.histories.reserve_exact(LEAF_KEYS_STEP);
-        }
+    fn insert_at(&mut self, index: usize, history: History) {
+        let record = history.newest();
         self.live += usize::from(!record.is_tombstone());
         self.mod_revision_max = self.mod_revision_max.max(record.mod_revision());
         self.tags
             .copy_within(index..self.histories.len(), index + 1);
         self.tags[index] = tag_of(record.key());
-        self.histories.insert(index, History::One(record));
+        self.histories.insert(index, history);
     }
 
     /// Splits a full leaf before a key is inserted at `index`. Returns the right half.
@@ -396,27 +411,15 @@ impl Leaf {
         } else {
             self.histories.len() / 2
         };
-        let mut right = Vec::with_capacity(
-            LEAF_KEYS_STEP * (1 + (self.histories.len() - middle) / LEAF_KEYS_STEP),
-        );
-        right.extend(self.histories.drain(middle..));
-        let right = Leaf {
+        let mut right = Leaf {
             mod_revision_max: self.mod_revision_max,
-            ..Leaf::new(right)
+            ..Leaf::default()
         };
+        for (index, history) in self.histories.drain(middle..).enumerate() {
+            right.insert_at(index, history);
+        }
         self.live -= right.live;
-        self.histories.shrink_to(self.histories.len() + 1);
         right
-    }
-}
-
-impl Clone for Leaf {
-    /// Reserves capacity for one more key: an insert may cause this copy.
-    fn clone(&self) -> Self {
-        let steps = 1 + self.histories.len() / LEAF_KEYS_STEP;
-        let mut histories = Vec::with_capacity((steps * LEAF_KEYS_STEP).min(LEAF_KEYS));
-        histories.extend_from_slice(&self.histories);
-        Leaf { histories, ..*self }
     }
 }
 
@@ -460,8 +463,12 @@ impl<'a> Run<'a> {
 
 /// The iterator of [`Keyspace::runs`].
 pub struct Runs<'a> {
+    /// The history of a single key. Then there are no leaves.
+    one: Option<&'a History>,
     leaves: Option<
-        Peekable<im::ordmap::RangedIter<'a, Key, Arc<Leaf>, im::shared_ptr::DefaultSharedPtr>>,
+        Peekable<
+            im::ordmap::RangedIter<'a, LeafBound, Arc<Leaf>, im::shared_ptr::DefaultSharedPtr>,
+        >,
     >,
     range: KeyRange<'a>,
     at_first: bool,
@@ -471,6 +478,12 @@ impl<'a> Iterator for Runs<'a> {
     type Item = Run<'a>;
 
     fn next(&mut self) -> Option<Run<'a>> {
+        if let Some(history) = self.one.take() {
+            return Some(Run {
+                histories: slice::from_ref(history),
+                whole: None,
+            });
+        }
         let leaves = self.leaves.as_mut()?;
         let (_, leaf) = leaves.next()?;
         let histories = leaf.histories.as_slice();
@@ -482,17 +495,10 @@ impl<'a> Iterator for Runs<'a> {
         };
         self.at_first = false;
         let to = match (self.range, leaves.peek()) {
-            (KeyRange::From(_), _) | (KeyRange::Between(..), Some(_)) => histories.len(),
             (KeyRange::Between(_, end), None) => {
                 histories.partition_point(|history| history.key() < end)
             }
-            (KeyRange::One(key), _) => {
-                from + usize::from(
-                    histories
-                        .get(from)
-                        .is_some_and(|history| history.key() == key),
-                )
-            }
+            _ => histories.len(),
         };
         let whole = (from == 0 && to == histories.len()).then_some(&**leaf);
         Some(Run {
@@ -509,16 +515,22 @@ impl<'a> Run<'a> {
     }
 }
 
-/// A hash that differs for most keys of a leaf.
+/// A hash that differs for most keys of a leaf. For short keys it is faster than a CRC.
 fn tag_of(key: &[u8]) -> u8 {
-    crc32c::crc32c(key).to_le_bytes()[0]
+    /// 2^64 divided by the golden ratio.
+    const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
+    let mix = |hash: u64, word: u64| (hash.rotate_left(32) ^ word).wrapping_mul(FACTOR);
+    let (words, rest) = key.as_chunks();
+    let rest = rest
+        .iter()
+        .fold(0, |word, &byte| word << 8 | u64::from(byte));
+    let hash = words.iter().copied().map(u64::from_be_bytes).fold(0, mix);
+    mix(hash, rest).to_be_bytes()[0]
 }
 
 /// Maximum number of keys in a leaf. Most puts copy a leaf and increment a reference count for each key, each in its
 /// own cache line. Smaller leaves make puts faster, larger ones need less memory.
 const LEAF_KEYS: usize = 16;
-/// The capacity of a leaf grows in steps of this many keys.
-const LEAF_KEYS_STEP: usize = 4;
 
 #[cfg(test)]
 mod tests;

@@ -23,13 +23,9 @@ impl View {
         range: KeyRange<'a>,
     ) -> impl Iterator<Item = &'a Record> {
         let compact = self.compact_revision;
-        let (one, many) = match range {
-            KeyRange::One(key) => (self.keyspace.get(key), None),
-            _ => (None, Some(self.keyspace.runs(range))),
-        };
-        let runs = many.into_iter().flatten();
+        let runs = self.keyspace.runs(range);
         let runs = runs.filter(move |run| !run.is_compacted(compact));
-        let histories = one.into_iter().chain(runs.flat_map(|run| run.histories));
+        let histories = runs.flat_map(|run| run.histories);
         let newest = histories.map(History::newest);
         newest.filter(move |record| record.is_retained(compact))
     }

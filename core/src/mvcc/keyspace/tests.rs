@@ -1,6 +1,6 @@
 //! Compares the keyspace with a `BTreeMap`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
@@ -39,7 +39,10 @@ proptest! {
     fn a_keyspace_agrees_with_a_plain_map(
         steps in prop::collection::vec((0u16..600, 0u8..4), 1..1500),
         ranges in prop::collection::vec((0u16..700, 0u16..700, 0u8..3), 8),
+        // Bounds are inline, shared, or some of each.
+        prefix in prop::sample::select(vec![0, 12, 18, 40]),
     ) {
+        let key_of = |number| [vec![b'/'; prefix], key_of(number)].concat();
         let mut keyspace = Keyspace::new();
         let mut model: BTreeMap<Vec<u8>, bool> = BTreeMap::new();
         let mut past = (keyspace.clone(), model.clone());
@@ -82,9 +85,17 @@ proptest! {
                 let live = model.iter().filter(|(key, live)| range.contains(key) && **live).count();
                 prop_assert_eq!(keyspace.count(range, i64::MAX - 1), live);
             }
-            let rebuilt = Keyspace::from_sorted(keyspace.histories(KeyRange::ALL).cloned());
+            let mut builder = KeyspaceBuilder::default();
+            keyspace.histories(KeyRange::ALL).for_each(|history| builder.push(history.clone()));
+            let rebuilt = builder.finish();
             rebuilt.validate();
             prop_assert_eq!(rebuilt.len(), model.len());
+            for key in (0..700).map(key_of) {
+                for keyspace in [keyspace, &rebuilt] {
+                    let live = keyspace.get(&key).map(|history| !history.newest().is_tombstone());
+                    prop_assert_eq!(live, model.get(&key).copied());
+                }
+            }
         }
     }
 }
@@ -101,6 +112,21 @@ fn keys_pushed_in_order_fill_their_leaves() {
         keyspace.leaves.len()
     );
     keyspace.validate();
+}
+
+#[test]
+fn leaves_take_at_most_48_bytes_a_key_in_common_orders() {
+    const KEYS: usize = 20_000;
+    let descending = |it| if it < LEAF_KEYS { it } else { 2 * KEYS - it };
+    let scattered = |it: usize| crc32c::crc32c(&it.to_le_bytes()) as usize;
+    for order in [descending as fn(usize) -> usize, scattered] {
+        let mut keyspace = Keyspace::new();
+        for number in (0..KEYS).map(order) {
+            keyspace.push(record(format!("{number:016x}").as_bytes(), 2, false));
+        }
+        let bytes = keyspace.leaves.len() * size_of::<Leaf>() / KEYS;
+        assert!(bytes <= 48, "{bytes} bytes a key");
+    }
 }
 
 #[test]
@@ -139,5 +165,17 @@ fn keys_with_the_same_tag_in_one_leaf_are_distinguished() {
             .get(key)
             .map(|history| history.newest().mod_revision());
         assert_eq!(newest, Some(2 + revision as i64));
+    }
+}
+
+#[test]
+fn keys_that_differ_in_one_digit_mostly_have_different_tags() {
+    for (len, at) in (1..40).flat_map(|len| (0..len).map(move |at| (len, at))) {
+        let mut key = vec![b'0'; len];
+        let tags = BTreeSet::from(b"0123456789abcdef".map(|digit| {
+            key[at] = digit;
+            tag_of(&key)
+        }));
+        assert!(tags.len() >= 8, "byte {at} of {len}: {tags:?}");
     }
 }

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::mvcc::event_log::EventLog;
 use crate::mvcc::history::History;
-use crate::mvcc::keyspace::Keyspace;
+use crate::mvcc::keyspace::KeyspaceBuilder;
 use crate::mvcc::leases::Leases;
 use crate::mvcc::view::{FIRST_REVISION, NEVER_COMPACTED};
 use crate::mvcc::{Record, Store, View};
@@ -47,7 +47,8 @@ impl Header {
 struct Contents {
     /// The received part of an incomplete record.
     partial: Vec<u8>,
-    histories: Vec<History>,
+    /// Gets each history at once, while its records are in the cache.
+    keyspace: KeyspaceBuilder,
     /// The records of the current key.
     current: Vec<Record>,
     /// Records that are also events, in the order read.
@@ -262,13 +263,13 @@ impl Contents {
         if newest.lease() != 0 {
             self.leases.attach_restored(newest.lease(), newest.key());
         }
-        self.histories.push(history);
+        self.keyspace.push(history);
         Ok(())
     }
 
     fn into_store(self, header: Header) -> Result<Store, Reason> {
         let view = View {
-            keyspace: Keyspace::from_sorted(self.histories.into_iter()),
+            keyspace: self.keyspace.finish(),
             log: place_events(self.events, &header)?,
             revision: header.revision,
             compact_revision: header.compact_revision,
