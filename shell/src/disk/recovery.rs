@@ -1,9 +1,9 @@
 //! Recovers a member from its data directory: the newest checkpoint, then the log after it.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::{io, panic, thread};
 
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
@@ -108,24 +108,22 @@ pub(crate) fn open(
             checkpoints,
         });
     }
-    let (wal, contents) = Wal::open(
-        files,
-        &paths.wal,
-        identity,
-        newest.as_ref().map(|file| file.index),
-        options,
-    )?;
-    if let Some(torn) = &contents.torn {
-        tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
-            "cut a torn tail off the log: a write that was never acknowledged");
-    }
-    let checkpoint = newest.as_ref().map(load_checkpoint).transpose()?;
-    let log =
-        decode_log(contents.replayed, newest.as_ref(), checkpoint.as_ref()).map_err(|what| {
-            RecoveryError::Malformed {
-                path: paths.wal.clone(),
-                what,
-            }
+    let (opened, checkpoint) = load_checkpoint_beside(newest.as_ref(), || {
+        let index = newest.as_ref().map(|file| file.index);
+        let (wal, contents) = Wal::open(files, &paths.wal, identity, index, options)?;
+        if let Some(torn) = &contents.torn {
+            tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
+                "cut a torn tail off the log: a write that was never acknowledged");
+        }
+        Ok::<_, WalError>((wal, decode_records(contents.replayed)))
+    });
+    let (wal, log) = opened?;
+    let checkpoint = checkpoint.transpose()?;
+    let log = log
+        .and_then(|log| after_checkpoint(log, newest.as_ref(), checkpoint.as_ref()))
+        .map_err(|what| RecoveryError::Malformed {
+            path: paths.wal.clone(),
+            what,
         })?;
     Ok(OpenedData {
         recovered: Recovered { checkpoint, log },
@@ -134,7 +132,30 @@ pub(crate) fn open(
     })
 }
 
-pub(crate) fn load_checkpoint(file: &CheckpointFile) -> Result<(Store, Vec<u8>), RecoveryError> {
+/// The store of a checkpoint and its description.
+type LoadResult = Result<(Store, Vec<u8>), RecoveryError>;
+
+/// Loads the checkpoint on another thread while `work` runs. Reading the log can take just as long.
+fn load_checkpoint_beside<T>(
+    file: Option<&CheckpointFile>,
+    work: impl FnOnce() -> T,
+) -> (T, Option<LoadResult>) {
+    let Some(file) = file else {
+        return (work(), None);
+    };
+    thread::scope(|scope| {
+        let builder = thread::Builder::new().name("recovery".into());
+        let loader = builder.spawn_scoped(scope, || load_checkpoint(file));
+        let result = work();
+        let loaded = match loader {
+            Ok(loader) => loader.join().unwrap_or_else(|it| panic::resume_unwind(it)),
+            Err(_) => load_checkpoint(file),
+        };
+        (result, Some(loaded))
+    })
+}
+
+pub(crate) fn load_checkpoint(file: &CheckpointFile) -> LoadResult {
     let damaged = |source| RecoveryError::Damaged {
         path: file.path.clone(),
         source,
@@ -155,6 +176,10 @@ pub(crate) fn decode_log(
     file: Option<&CheckpointFile>,
     checkpoint: Option<&(Store, Vec<u8>)>,
 ) -> Result<RecoveredLog, String> {
+    after_checkpoint(decode_records(replayed)?, file, checkpoint)
+}
+
+fn decode_records(replayed: Replayed) -> Result<RecoveredLog, String> {
     let mut log = RecoveredLog::default();
     if let Some(vote) = replayed.vote {
         log.vote = Some(codec::decode(&vote).map_err(|e| e.to_string())?);
@@ -162,6 +187,20 @@ pub(crate) fn decode_log(
     if let Some(committed) = replayed.committed {
         log.committed = Some(codec::decode(&committed).map_err(|e| e.to_string())?);
     }
+    log.entries.reserve_exact(replayed.entries.len());
+    for (index, payload) in replayed.entries {
+        let entry = codec::decode(&payload).map_err(|e| format!("entry {index}: {e}"))?;
+        log.entries.push(entry);
+    }
+    Ok(log)
+}
+
+/// Makes the log begin after the checkpoint, if there is one.
+fn after_checkpoint(
+    mut log: RecoveredLog,
+    file: Option<&CheckpointFile>,
+    checkpoint: Option<&(Store, Vec<u8>)>,
+) -> Result<RecoveredLog, String> {
     if let (Some(file), Some((_, description))) = (file, checkpoint) {
         let position = raft::position_of(description).map_err(|e| e.to_string())?;
         if position.map(|at| at.index()) != Some(file.index) {
@@ -172,18 +211,16 @@ pub(crate) fn decode_log(
         }
         log.purged = position;
     }
-    for (index, payload) in replayed.entries {
-        let entry = codec::decode(&payload).map_err(|e| format!("entry {index}: {e}"))?;
-        log.entries.push(entry);
-    }
     Ok(log)
 }
 
 #[cfg(test)]
 mod tests {
+    use metastore_core::storage::snapshot::Encoder;
     use tempfile::TempDir;
 
     use super::*;
+    use crate::disk::checkpoint_file::Pace;
 
     const IDENTITY: LogIdentity = LogIdentity {
         cluster_id: 1,
@@ -229,5 +266,22 @@ mod tests {
             let without_log = open_without_log(false, checkpoint);
             assert!(without_log.contains("the log is missing"), "{without_log}");
         }
+    }
+
+    #[test]
+    fn a_damaged_checkpoint_is_reported_from_its_thread() {
+        let root = TempDir::new().expect("a folder");
+        let checkpoints = Checkpoints::at(Arc::new(RealFiles), root.path());
+        let frames: Vec<_> = Encoder::new(Store::new().view(), b"extra").collect();
+        let load = |frames: &[Vec<u8>]| {
+            let file = checkpoints.write(7, Pace::Unsynced, frames.to_vec());
+            let ((), loaded) = load_checkpoint_beside(Some(&file.expect("a file")), || ());
+            loaded.expect("there is a checkpoint")
+        };
+        assert_eq!(load(&frames).expect("a whole checkpoint").1, b"extra");
+        assert!(matches!(
+            load(&frames[..2]),
+            Err(RecoveryError::Damaged { .. })
+        ));
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the log back from its directory, segment by segment.
 
-use std::fs;
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use metastore_core::storage::wal::{
@@ -77,6 +78,7 @@ pub(crate) fn read_chain(
         chain: wal::Chain::new(identity),
         replay: Replay::new(checkpoint),
         next_index: 0,
+        buffer: Vec::new(),
     };
     let mut sealed = Vec::new();
     for &segment in older {
@@ -114,6 +116,8 @@ struct SegmentReader<'a> {
     chain: wal::Chain,
     replay: Replay,
     next_index: u64,
+    /// One for all segments, because fresh memory costs more than the read.
+    buffer: Vec<u8>,
 }
 
 impl SegmentReader<'_> {
@@ -126,8 +130,12 @@ impl SegmentReader<'_> {
         keep: impl FnOnce(&[u8], &SegmentContents<'_>, Option<u64>) -> T,
     ) -> Result<T, WalError> {
         let path = segment_path(self.dir, segment);
-        let bytes = fs::read(&path).map_err(WalError::io("read", &path))?;
-        let contents = self.chain.read(segment, &bytes, last);
+        self.buffer.clear();
+        File::open(&path)
+            .and_then(|mut file| file.read_to_end(&mut self.buffer))
+            .map_err(WalError::io("read", &path))?;
+        let bytes = self.buffer.as_slice();
+        let contents = self.chain.read(segment, bytes, last);
         let contents = contents.map_err(|error| chain_error(self.dir, error))?;
         let mut last_index = None;
         for record in contents.batches.iter().flat_map(|batch| batch.records()) {
@@ -146,7 +154,7 @@ impl SegmentReader<'_> {
         }
         // The last possible index is an error, so this cannot overflow.
         self.next_index = self.next_index.max(last_index.map_or(0, |last| last + 1));
-        Ok(keep(&bytes, &contents, last_index))
+        Ok(keep(bytes, &contents, last_index))
     }
 }
 

@@ -2,6 +2,7 @@
 //! they are.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::sync::Arc;
 
 use metastore_core::storage::wal::Record;
