@@ -38,14 +38,14 @@ def record(row, figures):
 
 
 @contextlib.contextmanager
-def server(name):
+def server(name, program=None, more_flags=""):
     url = f"http://{ENDPOINTS[name]}"
     flags = f"--data-dir {name} --log-level fatal --listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls http://127.0.0.1:0"
-    with subprocess.Popen([name, *flags.split()]) as process:
+    with subprocess.Popen([program or name, *flags.split(), *more_flags.split()]) as process:
         try:
             while subprocess.run(["curl", "-fs", f"{url}/health"], capture_output=True).returncode:
                 assert process.poll() is None, f"{name} does not start"
-                time.sleep(0.05)
+                time.sleep(0.02)
             yield Path(f"/proc/{process.pid}")
         finally:
             process.kill()
@@ -72,29 +72,38 @@ def puts_beside(name, work):
     return {f"ms {it}": latency[it] / 1000 for it in ["p99", "max"]}
 
 
-with tempfile.TemporaryDirectory(dir=TARGET) as folder, tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
-    os.chdir(folder)
-    with server("metastore") as ours, server("etcd") as theirs:
-        # Keys in random order, one revision each.
-        for endpoint in ENDPOINTS.values():
-            run(f"metastore-bench put --endpoint {endpoint} --total 1000000 --key-space-size 1000000000000 --clients 1000")
-        for history in ["with history", "compacted"]:
-            for endpoint in ENDPOINTS.values() if history == "compacted" else []:
-                run(f"etcdctl --endpoints {endpoint} --command-timeout 5m compaction --physical 1000001")
-            for _ in range(ROUNDS):
-                for tool, name, proc in [("etcdctl", "etcd", theirs), ("etcdctl", "metastore", ours), ("metastore", "metastore", ours)]:
-                    record(f"{tool} saves {name}, {history}", save(tool, name, proc))
-        for name in [*ENDPOINTS] * ROUNDS:
-            record(f"puts to {name}", puts_beside(name, "sleep 0.5"))
-            record(f"puts to {name} beside snapshots", puts_beside(name, f"nice metastore snapshot save {elsewhere}/db --endpoints {ENDPOINTS[name]}"))
-    for tool, name in [("etcdutl", "etcd"), ("metastore", "metastore")] * ROUNDS:
-        shutil.rmtree(name)
-        os.sync()
-        began = time.monotonic()
-        record(f"{tool} restores", run(f"{tool} snapshot restore etcd.db --data-dir {name}"))
-        with server(name):
-            record(f"{tool} restores", {"s until the first read": time.monotonic() - began})
-        record("a copy of the file, synced", run("dd if=etcd.db of=copy bs=1M conv=fsync"))
-        os.remove("copy")
-for row, units in rows.items():
-    print(f"{row}: " + ", ".join(f"{median(it):.2f} ({min(it):.2f} to {max(it):.2f}) {unit}" for unit, it in units.items()))
+def print_rows():
+    for row, units in rows.items():
+        print(f"{row}: " + ", ".join(f"{median(it):.2f} ({min(it):.2f} to {max(it):.2f}) {unit}" for unit, it in units.items()))
+
+
+def main():
+    with tempfile.TemporaryDirectory(dir=TARGET) as folder, tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
+        os.chdir(folder)
+        with server("metastore") as ours, server("etcd") as theirs:
+            # Keys in random order, one revision each.
+            for endpoint in ENDPOINTS.values():
+                run(f"metastore-bench put --endpoint {endpoint} --total 1000000 --key-space-size 1000000000000 --clients 1000")
+            for history in ["with history", "compacted"]:
+                for endpoint in ENDPOINTS.values() if history == "compacted" else []:
+                    run(f"etcdctl --endpoints {endpoint} --command-timeout 5m compaction --physical 1000001")
+                for _ in range(ROUNDS):
+                    for tool, name, proc in [("etcdctl", "etcd", theirs), ("etcdctl", "metastore", ours), ("metastore", "metastore", ours)]:
+                        record(f"{tool} saves {name}, {history}", save(tool, name, proc))
+            for name in [*ENDPOINTS] * ROUNDS:
+                record(f"puts to {name}", puts_beside(name, "sleep 0.5"))
+                record(f"puts to {name} beside snapshots", puts_beside(name, f"nice metastore snapshot save {elsewhere}/db --endpoints {ENDPOINTS[name]}"))
+        for tool, name in [("etcdutl", "etcd"), ("metastore", "metastore")] * ROUNDS:
+            shutil.rmtree(name)
+            os.sync()
+            began = time.monotonic()
+            record(f"{tool} restores", run(f"{tool} snapshot restore etcd.db --data-dir {name}"))
+            with server(name):
+                record(f"{tool} restores", {"s until the first read": time.monotonic() - began})
+            record("a copy of the file, synced", run("dd if=etcd.db of=copy bs=1M conv=fsync"))
+            os.remove("copy")
+    print_rows()
+
+
+if __name__ == "__main__":
+    main()
