@@ -55,7 +55,13 @@ pub fn is_command(argument: &OsStr) -> bool {
 /// What is wrong and what to do. `{:#}` prints it as one line.
 pub fn run() -> Result<()> {
     let command = Command::parse();
-    progress::catch_signals()?;
+    // These two write nothing, so a signal may end them at once.
+    if !matches!(
+        command,
+        Command::Check(_) | Command::Snapshot(Snapshot::Status(_))
+    ) {
+        progress::catch_signals()?;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

@@ -15,11 +15,14 @@ use crate::raft;
 use crate::storage::snapshot::{self, Writer};
 
 const WITHOUT_HISTORY: &str = "if there is no better file, --bump-revision 1 --mark-compacted restores what is left, without history";
+const BEFORE_THE_GAP: &str =
+    "use the backups of another member, or a --to-revision that earlier files reach";
 
 /// The first pass, in order of position: no change above the compact revision is missing.
 pub struct RevisionCheck {
     compact_revision: i64,
     last: Position,
+    advice: &'static str,
 }
 
 impl RevisionCheck {
@@ -28,6 +31,15 @@ impl RevisionCheck {
         Self {
             compact_revision,
             last: (FIRST_REVISION, 0),
+            advice: WITHOUT_HISTORY,
+        }
+    }
+
+    /// Before the first record of a file with the changes after this revision.
+    pub fn of_changes(revision: i64) -> Self {
+        Self {
+            advice: BEFORE_THE_GAP,
+            ..Self::new(revision)
         }
     }
 
@@ -43,7 +55,8 @@ impl RevisionCheck {
         }
         if main > self.compact_revision && !follows {
             return Err(invalid(format!(
-                "changes are missing before change {sub} of revision {main}; {WITHOUT_HISTORY}"
+                "changes are missing before change {sub} of revision {main}; {}",
+                self.advice
             )));
         }
         self.last = (main, sub);

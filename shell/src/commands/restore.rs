@@ -287,13 +287,25 @@ impl Destination {
             "another process has just filled {}",
             data_dir.display()
         );
+        let mut own_directories = vec![data_dir];
         let fill = || {
+            if let Some(dir) = wal_dir {
+                data.set_wal_dir(dir)?;
+                let has_log = contents(dir)?
+                    .iter()
+                    .any(|it| it.extension() == Some("wal".as_ref()));
+                ensure!(
+                    !has_log,
+                    "another process has just filled {}",
+                    dir.display()
+                );
+                own_directories.push(dir);
+            }
             let files = Arc::new(RealFiles);
             checkpoint.persist(
                 Checkpoints::at(Arc::clone(&files), &data.snap_dir()).path(RESTORED_INDEX),
             )?;
             files.sync_dir(&data.snap_dir())?;
-            wal_dir.iter().try_for_each(|it| data.set_wal_dir(it))?;
             Wal::create(
                 files,
                 &data.wal_dir(),
@@ -307,7 +319,10 @@ impl Destination {
         };
         fill().inspect_err(|_| {
             // The first error is the one to report.
-            for path in directories(&self.config).flat_map(|it| contents(it).unwrap_or_default()) {
+            for path in own_directories
+                .iter()
+                .flat_map(|it| contents(it).unwrap_or_default())
+            {
                 let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
             }
             let _ = is_new.then(|| fs::remove_dir(data_dir));

@@ -107,11 +107,13 @@ impl Conversion {
             .as_ref()
             .map_or(Contents::Snapshot, |_| Contents::Changes);
         let (database, metadata) = Database::open(file, contents)?;
-        let mut check = RevisionCheck::new(match contents {
-            Contents::Changes => self.revision,
-            Contents::Snapshot if self.options.bump_revision.is_some() => REVISION_MAX,
-            Contents::Snapshot => metadata.compact_revision,
-        });
+        let mut check = match contents {
+            Contents::Changes => RevisionCheck::of_changes(self.revision),
+            Contents::Snapshot if self.options.bump_revision.is_some() => {
+                RevisionCheck::new(REVISION_MAX)
+            }
+            Contents::Snapshot => RevisionCheck::new(metadata.compact_revision),
+        };
         let (mut progress, to_revision) = (
             Progress::new("reading", file.size()),
             self.options.to_revision.unwrap_or(i64::MAX),

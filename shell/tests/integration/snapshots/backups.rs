@@ -74,7 +74,11 @@ async fn changes_lead_to_any_revision_across_compactions_and_restarts() {
     folder
         .run("find".as_ref(), "b -name *Z-202-* -delete")
         .await;
-    folder.fails("snapshot restore b", "changes are missing");
+    folder.fails(
+        "snapshot restore b",
+        "a --to-revision that earlier files reach",
+    );
+    folder.restored("b --to-revision 100").await;
     folder.fails("snapshot list b --verify", "changes are missing");
 
     fs::remove_dir_all(folder.path("b")).unwrap();
