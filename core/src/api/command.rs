@@ -124,6 +124,8 @@ pub struct Command {
 struct Body {
     request: Request,
     caller: Caller,
+    /// Of both, in bytes. Admission, the log and every peer ask for it.
+    encoded_len: usize,
 }
 
 /// The member whose client sent the request, if another member proposed it. It gets the result by applying the entry
@@ -139,8 +141,13 @@ pub struct Origin {
 impl Command {
     /// A request of this caller, whose rights are checked when the entry is applied.
     pub fn new(request: Request, caller: Caller) -> Self {
+        let encoded_len = caller_len(&caller) + request.encoded_len();
         Self {
-            body: Arc::new(Body { request, caller }),
+            body: Arc::new(Body {
+                request,
+                caller,
+                encoded_len,
+            }),
             origin: None,
         }
     }
@@ -171,7 +178,7 @@ impl Command {
     /// Size of the encoded command in bytes. The log, the peers and the request limit use it.
     pub fn encoded_len(&self) -> usize {
         let origin = self.origin.map_or(0, |_| ORIGIN_HEAD.len() + 16);
-        origin + caller_len(self.caller()) + self.request().encoded_len()
+        origin + self.body.encoded_len
     }
 
     /// Encodes the command as protobuf.

@@ -335,7 +335,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         I::IntoIter: OptionalSend,
     {
         let mut log = self.log.borrow_mut();
-        let mut records = Vec::new();
+        let entries = entries.into_iter();
+        let mut records = Vec::with_capacity(entries.size_hint().0);
         for entry in entries {
             if let Some(last) = log.last_log_id() {
                 assert_eq!(
@@ -344,7 +345,8 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                     "entries are appended without gaps"
                 );
             }
-            let payload = codec::encode(&entry);
+            let mut payload = Vec::with_capacity(entry_bytes(&entry));
+            codec::encode_into(&entry, &mut payload);
             let bytes = payload.len();
             records.push(Record::Entry {
                 index: entry.index(),

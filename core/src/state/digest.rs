@@ -44,8 +44,8 @@ impl Digest {
         store: &Store,
         result: &Result<CommandResponse, ApplyError>,
     ) {
-        self.update(&store.revision().to_le_bytes());
-        self.update(&store.compact_revision().to_le_bytes());
+        let revisions = [store.revision(), store.compact_revision()];
+        self.update(revisions.map(i64::to_le_bytes).as_flattened());
         match result {
             Ok(CommandResponse::LeaseGranted(response)) => {
                 self.update(&response.id.to_le_bytes());

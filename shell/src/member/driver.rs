@@ -22,12 +22,12 @@ use metastore_core::state::published::Published;
 use self::call_batch::CallBatch;
 use super::compaction_hashes::CompactionHasher;
 use super::group_commit::GroupCommit;
+use super::log_queue::LogQueue;
 use super::outbound_queue::{OutboundMessage, OutboundQueue};
 use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
 use super::view_feed::ViewFeed;
 use crate::auth::Tokens;
-use crate::disk::log_thread::LogOp;
 use crate::metrics;
 
 /// The tokens of the driver's own requests; no connection thread has them.
@@ -38,7 +38,7 @@ const STEP_DOWN_TOKEN: u64 = u64::MAX - 1;
 pub(crate) struct Driver {
     pub(crate) member: Member,
     pub(crate) calls: CallReceiver,
-    pub(crate) log: SyncSender<LogOp>,
+    pub(crate) log: LogQueue,
     pub(crate) checkpoints: SyncSender<Checkpoint>,
     pub(crate) published: Arc<ArcSwap<Published>>,
     /// Drops replaced views on another thread: freeing a large tree would delay the next write.
@@ -196,10 +196,13 @@ impl Driver {
 
     /// Waits for calls, or for the member's next timeout.
     fn receive(&mut self) -> CallBatch {
-        let timeout = self
-            .member
-            .poll_timeout()
-            .map(|at| at.saturating_sub(self.origin.elapsed()));
+        let now = self.origin.elapsed();
+        let deadlines = [self.member.poll_timeout(), self.log.handle_timeout(now)];
+        let timeout = deadlines
+            .into_iter()
+            .flatten()
+            .min()
+            .map(|at| at.saturating_sub(now));
         let leads = self.member.published().leader == Some(self.member.id());
         let mode = self.group_commit.proposal_mode(leads, Instant::now());
         let mut batch = CallBatch::default();
@@ -331,9 +334,7 @@ impl Driver {
     }
 
     fn perform_disk(&mut self, op: DiskOp) {
-        // A send fails only after the receiving thread has failed. That thread has reported its failure in a call,
-        // which ends this loop.
-        let sent = match op {
+        match op {
             DiskOp::Write {
                 ticket,
                 records,
@@ -342,18 +343,14 @@ impl Driver {
                 if sync {
                     self.group_commit.sync_started(ticket, Instant::now());
                 }
-                let write = LogOp::Write {
-                    ticket,
-                    records,
-                    sync,
-                };
-                self.log.send(write).is_ok()
+                self.log.write(self.origin.elapsed(), ticket, records, sync);
             }
-            DiskOp::DropCovered { index } => self.log.send(LogOp::DropCovered { index }).is_ok(),
-            DiskOp::Checkpoint(checkpoint) => self.checkpoints.send(checkpoint).is_ok(),
-        };
-        if !sent {
-            tracing::debug!("a disk thread has ended");
+            DiskOp::DropCovered { index } => self.log.drop_covered(index),
+            DiskOp::Checkpoint(checkpoint) => {
+                if self.checkpoints.send(checkpoint).is_err() {
+                    tracing::debug!("the checkpoint thread has ended");
+                }
+            }
         }
     }
 }

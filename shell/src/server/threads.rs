@@ -28,6 +28,7 @@ use crate::member::compaction_hashes::CompactionHasher;
 use crate::member::driver::{Driver, DriverExit, PublishAttributes, Readiness};
 use crate::member::group_commit::GroupCommit;
 use crate::member::handle::MemberCall;
+use crate::member::log_queue::LogQueue;
 use crate::member::outbound_queue::OutboundQueue;
 use crate::member::queue::{CallQueue, CallReceiver};
 use crate::signals;
@@ -123,7 +124,7 @@ impl MemberThread {
         let driver = Driver {
             member,
             calls: self.calls,
-            log: self.log,
+            log: LogQueue::new(self.log),
             checkpoints: self.checkpoints,
             published,
             replaced: self.replaced,
