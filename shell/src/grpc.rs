@@ -11,6 +11,7 @@ mod cluster;
 mod concurrency;
 mod context;
 pub(crate) mod deadline;
+mod direct;
 mod election;
 mod health;
 mod key_cleanup;
@@ -20,6 +21,7 @@ mod large_response;
 mod lease;
 mod lock;
 mod maintenance;
+mod metadata;
 pub mod methods;
 mod quota;
 mod range_chunks;
@@ -54,10 +56,13 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tower_service::Service;
 
 pub(crate) use context::{Context, HeaderIds, RequestLimits};
+pub(crate) use direct::DirectCall;
 pub(crate) use key_cleanup::KeyCleanup;
+pub(crate) use large_message::{LargeMessage, Pieces};
 pub(crate) use maintenance::allocated;
 pub(crate) use request_body::{Messages, PREFIX_BYTES};
-pub(crate) use response_body::{ResponseBody, messages};
+pub(crate) use response_body::{Chunk, ResponseBody, messages};
+pub(crate) use status_encoding::error_headers;
 
 use self::request_body::RequestBody;
 use crate::auth::ConnectionAuth;
@@ -82,6 +87,7 @@ struct ServiceTable {
     auth: AuthServer<auth::AuthService>,
     batch: BatchServer<batch::BatchService>,
     kv: KvServer<kv::KvService>,
+    direct_kv: kv::KvService,
     lease: LeaseServer<lease::LeaseService>,
     cluster: ClusterServer<cluster::ClusterService>,
     maintenance: MaintenanceServer<maintenance::MaintenanceService>,
@@ -163,6 +169,7 @@ impl Services {
             auth: configure!(AuthServer, auth::AuthService::new(own())),
             batch: configure!(BatchServer, batch::BatchService::new(own())),
             kv: configure!(KvServer, kv::KvService::new(own())),
+            direct_kv: kv::KvService::new(own()),
             lease: configure!(LeaseServer, lease::LeaseService::new(own())),
             cluster: configure!(ClusterServer, cluster::ClusterService::new(own())),
             maintenance: configure!(
@@ -210,21 +217,17 @@ impl Services {
     ) -> Result<Response<Body>, Status> {
         let (path, headers, context) = (request.uri().path(), request.headers(), &self.0.context);
         let method = methods::find(path).ok_or_else(|| methods::unknown(path))?;
-        let requires_leader = require_leader::is_required(headers);
-        context.admit_call(path, headers, requires_leader)?;
-        let caller = context
-            .authenticate(method.right, headers, connection)
-            .await?;
+        let ends_without_leader =
+            ENDLESS_STREAMS.contains(&path) && require_leader::is_required(headers);
+        let caller = context.check_call(method, headers, connection).await?;
         let handler = std::pin::pin!(authorization::scope(
             caller,
             self.route(method.path, request)
         ));
-        Ok(
-            match requires_leader && ENDLESS_STREAMS.contains(&method.path) {
-                true => Box::pin(require_leader::end_without_leader(handler, context)).await,
-                false => handler.await,
-            },
-        )
+        Ok(match ends_without_leader {
+            true => Box::pin(require_leader::end_without_leader(handler, context)).await,
+            false => handler.await,
+        })
     }
 
     /// Gives the call to its service.

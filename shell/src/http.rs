@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
 use tonic::body::Body;
 
 pub(crate) use self::access::HttpAccess;
@@ -20,6 +19,7 @@ use crate::auth::ConnectionAuth;
 use crate::config;
 use crate::grpc::{Context, Services};
 use crate::overload::Call;
+use crate::transport::incoming::Incoming;
 
 /// What the requests of one connection share.
 pub(crate) struct Client {

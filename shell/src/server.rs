@@ -5,6 +5,7 @@
 //! | thread | what it does |
 //! |---|---|
 //! | main | waits for a signal, or for a thread that cannot go on |
+//! | `recovery` | loads the checkpoint at a start, see `disk/recovery.rs` |
 //! | `member` | runs the core, see `member/driver.rs` |
 //! | `wal` | writes the log, see [`crate::disk::log_thread`] |
 //! | `wal-segments` | prepares and removes files of the log |
@@ -24,7 +25,10 @@
 
 mod client_connection;
 mod connections;
+mod http2;
+mod http2_response;
 mod options;
+mod router;
 mod threads;
 
 use std::io;

@@ -2,6 +2,7 @@
 
 pub mod connection_limits;
 mod frames;
+pub(crate) mod incoming;
 pub mod listeners;
 pub(crate) mod preface;
 pub(crate) mod socket;

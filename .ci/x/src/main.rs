@@ -85,6 +85,7 @@ const VERBS: &[Verb] = &[
     verb("tidy", "", "the rules of the house, and the tests of those rules", verbs::tidy),
     verb("etcd", "", "build etcd and its tools under target/, for tests that compare; print their paths", verbs::etcd),
     verb("s3", "", "build an S3 server under target/, for the test of backups", verbs::s3),
+    verb("h2spec", "", "build the conformance tests of HTTP/2 under target/", verbs::h2spec),
     verb("prometheus", "", "put a Prometheus under target/, for the test of the metrics", verbs::prometheus),
     verb("package", "[--dev] [kind…]", "archive, deb, image and wheel with a static binary, under target/dist", verbs::package),
     verb("tools", "", "install the pinned cargo tools under target/", verbs::tools),

@@ -170,9 +170,19 @@ pub(crate) fn prometheus(arguments: &[String]) -> Outcome {
 
 pub(crate) fn s3(arguments: &[String]) -> Outcome {
     none(arguments)?;
+    go_tool("s3")
+}
+
+pub(crate) fn h2spec(arguments: &[String]) -> Outcome {
+    none(arguments)?;
+    go_tool("h2spec")
+}
+
+/// Builds the tool that the module in `.ci/NAME` pins, into `target/NAME`.
+fn go_tool(name: &str) -> Outcome {
     Child::new(
         "go",
-        "build -C .ci/s3 -mod=readonly -o ../../target/s3/ tool",
+        &format!("build -C .ci/{name} -mod=readonly -o ../../target/{name}/ tool"),
     )
     .run()
 }

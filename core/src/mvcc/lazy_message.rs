@@ -15,7 +15,7 @@ use super::record::Record;
 const PIECE_BYTES: usize = 4 << 10;
 
 /// The field number of `kvs` in `RangeResponse`.
-const TAG_KVS: u32 = 2;
+pub(super) const TAG_KVS: u32 = 2;
 
 /// The bytes of a message, to be read through [`Buf`].
 #[derive(Clone, Debug, Default)]

@@ -10,6 +10,7 @@ use metastore_proto::etcdserverpb::{
 use prost::Message;
 
 use super::encoding::{Fields, field_len};
+use super::lazy_message::TAG_KVS;
 use super::work::Work;
 use super::{LazyMessage, Record, View, header, range};
 use crate::api::error::KvError;
@@ -146,8 +147,35 @@ impl RangeSelection {
         }
     }
 
-    /// The bytes of the same response.
+    /// The size of the same response, in bytes.
+    pub fn encoded_len(&self) -> usize {
+        let (before, after) = self.around_records();
+        before.encoded_len() + self.kvs_bytes + after.encoded_len()
+    }
+
+    /// Appends its bytes.
+    pub fn encode(&self, bytes: &mut Vec<u8>) {
+        let (before, after) = self.around_records();
+        before.encode_raw(bytes);
+        for record in &self.records {
+            self.fields.encode(TAG_KVS, record, bytes, |it, bytes| {
+                bytes.extend_from_slice(it)
+            });
+        }
+        after.encode_raw(bytes);
+    }
+
+    /// The same bytes, encoded while they are read.
     pub fn into_message(self) -> LazyMessage {
+        let (before, after) = self.around_records();
+        let mut message = LazyMessage::from(before.encode_to_vec());
+        message.append_records(self.records, self.fields, self.kvs_bytes);
+        message.append(after.encode_to_vec().into());
+        message
+    }
+
+    /// The fields of the response before its records, and those after them.
+    fn around_records(&self) -> (RangeResponse, RangeResponse) {
         let before = RangeResponse {
             header: self.header,
             ..RangeResponse::default()
@@ -157,10 +185,7 @@ impl RangeSelection {
             count: self.count,
             ..RangeResponse::default()
         };
-        let mut message = LazyMessage::from(before.encode_to_vec());
-        message.append_records(self.records, self.fields, self.kvs_bytes);
-        message.append(after.encode_to_vec().into());
-        message
+        (before, after)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Admission of calls: which gRPC methods this member serves now, and the core's decision about a request as a status.
 
 use http::HeaderMap;
+use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::member::admission::{Admission, AdmissionError, Operation};
 use metastore_core::state::quota::QuotaError;
@@ -8,8 +9,10 @@ use metastore_proto::etcdserverpb::TxnRequest;
 use tonic::Status;
 
 use super::context::Context;
+use super::methods::Method;
 use super::quota::QuotaReservation;
-use super::status;
+use super::{metadata, require_leader, status};
+use crate::auth::ConnectionAuth;
 
 /// The calls that a learner serves; of ranges only the serializable ones.
 const SERVED_BY_LEARNERS: [&str; 3] = [
@@ -35,31 +38,39 @@ const SERVED_BEFORE_JOINING: [&str; 3] = [
 ];
 
 impl Context {
-    /// Rejects a call that this member does not serve now, whatever its request says.
-    pub(super) fn admit_call(
+    /// The rules for every call, by whichever way it comes, before its request is decoded. Returns its caller.
+    pub(super) async fn check_call(
         &self,
-        path: &str,
+        method: &Method,
         headers: &HeaderMap,
-        requires_leader: bool,
-    ) -> Result<(), Status> {
-        if self.is_learner() && !SERVED_BY_LEARNERS.contains(&path) {
+        connection: &ConnectionAuth,
+    ) -> Result<Caller, Status> {
+        self.check_served(method.path, headers)?;
+        self.authenticate(method.right, headers, connection).await
+    }
+
+    /// Rejects a call that this member does not serve now, whatever its request says.
+    fn check_served(&self, path: &str, headers: &HeaderMap) -> Result<(), Status> {
+        let published = self.published();
+        if self.is_learner(&published) && !SERVED_BY_LEARNERS.contains(&path) {
             return Err(status::not_supported_for_learner());
         }
-        let mut versions = headers.get_all("client-api-version").iter();
+        let mut versions = metadata::get_all(headers, "client-api-version");
         if versions.any(|version| std::str::from_utf8(version.as_bytes()).is_err()) {
             return Err(status::invalid_client_api_version());
         }
-        let published = self.published();
         if let Some(error) = &published.rejection
             && !SERVED_WITHOUT_DATA.iter().any(|it| path.starts_with(it))
         {
             return Err(status::from_request_error(error));
         }
         // The first entries that a new member gets are from before auth was enabled.
-        if !self.has_joined() && !SERVED_BEFORE_JOINING.iter().any(|it| path.starts_with(it)) {
+        if !self.has_joined(&published)
+            && !SERVED_BEFORE_JOINING.iter().any(|it| path.starts_with(it))
+        {
             return Err(status::no_leader());
         }
-        if requires_leader && published.leader.is_none() {
+        if published.leader.is_none() && require_leader::is_required(headers) {
             return Err(status::no_leader());
         }
         Ok(())
@@ -93,7 +104,7 @@ impl Context {
     /// Admits a read, and waits until the published view may answer it.
     pub(crate) async fn admit_read(&self, operation: Operation<'_>) -> Result<(), Status> {
         if matches!(operation, Operation::Range(range, _) if !range.serializable)
-            && self.is_learner()
+            && self.is_learner(&self.published())
         {
             return Err(status::not_supported_for_learner());
         }

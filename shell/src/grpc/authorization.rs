@@ -4,7 +4,7 @@
 //! and in the view that answers a read. A right that it does not see yet is why every denial is confirmed after a read
 //! index. So the first request after a change finds that change, on any member.
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderValue};
 use metastore_core::api::auth::Caller;
 use metastore_core::api::error::RequestError;
 use metastore_core::auth::Access;
@@ -13,10 +13,8 @@ use tokio::task::futures::TaskLocalFuture;
 use tonic::Status;
 
 use super::methods::Right;
-use super::{Context, status};
+use super::{Context, metadata, status};
 use crate::auth::ConnectionAuth;
-
-const TOKEN: HeaderName = HeaderName::from_static("token");
 
 tokio::task_local! {
     static CALLER: Caller;
@@ -65,8 +63,8 @@ impl Context {
         headers: &HeaderMap,
         connection: &ConnectionAuth,
     ) -> Result<Caller, Status> {
-        let value = |name| headers.get(name).map(HeaderValue::as_bytes);
-        let Some(token) = token::from_metadata(value(TOKEN), value(header::AUTHORIZATION)) else {
+        let value = |name| metadata::get(headers, name).map(HeaderValue::as_bytes);
+        let Some(token) = token::from_metadata(value("token"), value("authorization")) else {
             return Ok(connection.by_certificate.clone());
         };
         let caller = self.auth.identify(token, connection).await;

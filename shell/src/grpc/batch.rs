@@ -71,6 +71,7 @@ impl BatchService {
             count,
         )
         .await
+        .map(large_response::Reply::into_response)
     }
 }
 

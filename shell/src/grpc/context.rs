@@ -124,14 +124,13 @@ impl Context {
     }
 
     /// Whether this member has applied the entry with its own name, and so everything before its first start.
-    pub(crate) fn has_joined(&self) -> bool {
+    pub(crate) fn has_joined(&self, published: &Published) -> bool {
         let is_named = |it: &MemberInfo| it.id == self.ids.member_id && !it.name.is_empty();
-        self.published().committed_members.iter().any(is_named)
+        published.committed_members.iter().any(is_named)
     }
 
     /// Whether this member is a learner.
-    pub(crate) fn is_learner(&self) -> bool {
-        let published = self.published();
+    pub(crate) fn is_learner(&self, published: &Published) -> bool {
         let listed = |members: &[MemberInfo]| {
             let own = members.iter().find(|it| it.id == self.ids.member_id);
             own.map(|own| own.is_learner)
@@ -221,7 +220,10 @@ mod tests {
             assert_eq!(context.ids.member_id, own);
             for joins_as_learner in [false, true] {
                 context.joins_as_learner = joins_as_learner;
-                assert_eq!(context.is_learner(), expected.unwrap_or(joins_as_learner));
+                assert_eq!(
+                    context.is_learner(&context.published()),
+                    expected.unwrap_or(joins_as_learner)
+                );
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::HeaderMap;
 use tonic::Status;
 
-use super::status;
+use super::{metadata, status};
 
 /// Calls whose response depends on what other clients do.
 const BLOCKING_CALLS: [&str; 3] = [
@@ -27,7 +27,7 @@ pub(super) fn requested_timeout(path: &str, headers: &HeaderMap) -> Option<Durat
 
 /// The `grpc-timeout` of any call.
 pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let text = metadata::get(headers, "grpc-timeout")?.to_str().ok()?;
     parse(text)
 }
 

@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status};
 
 use super::admission::txn_of;
 use super::authorization::caller;
+use super::large_response::Reply;
 use super::range_chunks::RangeChunks;
 use super::yielding_stream::YieldingStream;
 use super::{Context, blocking_read, is_response_compressed, large_response, status};
@@ -43,8 +44,79 @@ impl KvService {
         Self { context }
     }
 
-    async fn write(&self, request: ReplicatedRequest) -> Result<CommandResponse, Status> {
-        let command = Command::new(request, caller());
+    pub(super) async fn serve_range(
+        &self,
+        request: RangeRequest,
+        caller: Caller,
+        compressed: bool,
+    ) -> Result<Reply<RangeSelection>, Status> {
+        self.context
+            .admit_read(Operation::Range(&request, &caller))
+            .await?;
+        let selection = self.select(request, caller).await?;
+        match large_response::is_small(selection.kvs_bytes(), compressed) {
+            true => Ok(Reply::Small(selection)),
+            false => large_response::of_read(selection.into_message()),
+        }
+    }
+
+    pub(super) async fn serve_put(
+        &self,
+        request: PutRequest,
+        caller: Caller,
+    ) -> Result<Reply<PutResponse>, Status> {
+        let command = Command::new(ReplicatedRequest::Put(request), caller);
+        match self.write(command).await? {
+            CommandResponse::Put(mut response) => {
+                self.context.complete(&mut response.header);
+                large_response::of_write(response, 1).await
+            }
+            _ => Err(status::unexpected_response("a put")),
+        }
+    }
+
+    pub(super) async fn serve_delete_range(
+        &self,
+        request: DeleteRangeRequest,
+        caller: Caller,
+    ) -> Result<Reply<DeleteRangeResponse>, Status> {
+        let command = Command::new(ReplicatedRequest::DeleteRange(request), caller);
+        match self.write(command).await? {
+            CommandResponse::DeleteRange(mut response) => {
+                self.context.complete(&mut response.header);
+                let entries = response.prev_kvs.len();
+                large_response::of_write(response, entries).await
+            }
+            _ => Err(status::unexpected_response("a delete")),
+        }
+    }
+
+    pub(super) async fn serve_txn(
+        &self,
+        request: TxnRequest,
+        caller: Caller,
+        compressed: bool,
+    ) -> Result<Reply<TxnResponse>, Status> {
+        let command = Command::new(ReplicatedRequest::Txn(request), caller);
+        let (admission, _reservation) = self.context.admit(Operation::Command(&command)).await?;
+        Call::current().request_decoded(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
+        if admission != Admission::Propose {
+            self.context.prepare_read(admission).await?;
+            return self.read_txn(command, compressed).await;
+        }
+        self.context.wait_for_write_turn(&command).await?;
+        match self.context.propose_admitted(command).await? {
+            CommandResponse::Txn(mut response) => {
+                self.context.complete(&mut response.header);
+                let entries = entries(&response);
+                large_response::of_write(response, entries).await
+            }
+            CommandResponse::TxnWithoutResponse { .. } => Err(status::response_too_large()),
+            _ => Err(status::unexpected_response("a transaction")),
+        }
+    }
+
+    async fn write(&self, command: Command) -> Result<CommandResponse, Status> {
         let _reservation = self.context.admit(Operation::Command(&command)).await?;
         Call::current().request_decoded(command.encoded_len())?;
         self.context.wait_for_write_turn(&command).await?;
@@ -69,7 +141,7 @@ impl KvService {
         &self,
         command: Command,
         compressed: bool,
-    ) -> Result<Response<TxnResponse>, Status> {
+    ) -> Result<Reply<TxnResponse>, Status> {
         let memory_max = Call::current().response_bytes_max();
         let select = move |published: &Published, work: &mut Work| {
             Operation::Command(&command).authorize(published)?;
@@ -82,7 +154,7 @@ impl KvService {
             selection.ok_or_else(|| status::from_kv(&KvError::TooManyOperations))?;
         self.context.complete(&mut selection.header);
         match large_response::is_small(selection.kvs_bytes(), compressed) {
-            true => Ok(Response::new(selection.into_response())),
+            true => Ok(Reply::Small(selection.into_response())),
             false => large_response::of_read(selection.into_message()),
         }
     }
@@ -95,15 +167,10 @@ impl Kv for KvService {
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
         let compressed = is_response_compressed(&request);
-        let (request, caller) = (request.into_inner(), caller());
-        self.context
-            .admit_read(Operation::Range(&request, &caller))
+        let reply = self
+            .serve_range(request.into_inner(), caller(), compressed)
             .await?;
-        let selection = self.select(request, caller).await?;
-        match large_response::is_small(selection.kvs_bytes(), compressed) {
-            true => Ok(Response::new(selection.into_response())),
-            false => large_response::of_read(selection.into_message()),
-        }
+        Ok(reply.map(RangeSelection::into_response).into_response())
     }
 
     type RangeStreamStream =
@@ -121,7 +188,8 @@ impl Kv for KvService {
             // Such a stream has one chunk.
             let message = self.select(request, caller).await?.into_message();
             Call::current().end_read_turn();
-            let response = large_response::of_read(message.nested(TAG_RANGE_RESPONSE))?;
+            let response =
+                large_response::of_read(message.nested(TAG_RANGE_RESPONSE))?.into_response();
             return Ok(response.map(|empty| stream::iter([Ok(empty)]).boxed()));
         }
         let open = move |published: &Published, work: &mut Work| {
@@ -140,50 +208,26 @@ impl Kv for KvService {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let request = request.into_inner();
-        match self.write(ReplicatedRequest::Put(request)).await? {
-            CommandResponse::Put(mut response) => {
-                self.context.complete(&mut response.header);
-                large_response::of_write(response, 1).await
-            }
-            _ => Err(status::unexpected_response("a put")),
-        }
+        let reply = self.serve_put(request.into_inner(), caller()).await?;
+        Ok(reply.into_response())
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let request = request.into_inner();
-        match self.write(ReplicatedRequest::DeleteRange(request)).await? {
-            CommandResponse::DeleteRange(mut response) => {
-                self.context.complete(&mut response.header);
-                let entries = response.prev_kvs.len();
-                large_response::of_write(response, entries).await
-            }
-            _ => Err(status::unexpected_response("a delete")),
-        }
+        let reply = self
+            .serve_delete_range(request.into_inner(), caller())
+            .await?;
+        Ok(reply.into_response())
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let compressed = is_response_compressed(&request);
-        let command = Command::new(ReplicatedRequest::Txn(request.into_inner()), caller());
-        let (admission, _reservation) = self.context.admit(Operation::Command(&command)).await?;
-        Call::current().request_decoded(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
-        if admission != Admission::Propose {
-            self.context.prepare_read(admission).await?;
-            return self.read_txn(command, compressed).await;
-        }
-        self.context.wait_for_write_turn(&command).await?;
-        match self.context.propose_admitted(command).await? {
-            CommandResponse::Txn(mut response) => {
-                self.context.complete(&mut response.header);
-                let entries = entries(&response);
-                large_response::of_write(response, entries).await
-            }
-            CommandResponse::TxnWithoutResponse { .. } => Err(status::response_too_large()),
-            _ => Err(status::unexpected_response("a transaction")),
-        }
+        let reply = self
+            .serve_txn(request.into_inner(), caller(), compressed)
+            .await?;
+        Ok(reply.into_response())
     }
 
     async fn compact(

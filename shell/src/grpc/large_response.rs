@@ -7,7 +7,7 @@ use metastore_core::mvcc::LazyMessage;
 use prost::Message;
 use tonic::{Response, Status};
 
-use super::status;
+use super::{PREFIX_BYTES, status};
 use crate::overload::Call;
 
 /// Up to so many bytes, copying the records costs less than pointing to them.
@@ -22,6 +22,37 @@ const MEASURED_HERE_MAX: usize = 4096;
 /// The flag of a gRPC message that is not compressed.
 const UNCOMPRESSED: u8 = 0;
 
+/// The one message of a response.
+pub(super) enum Reply<T> {
+    /// It may be encoded at once.
+    Small(T),
+    /// It begins with its prefix.
+    Large(Box<LazyMessage>),
+}
+
+impl<T> Reply<T> {
+    pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Reply<U> {
+        match self {
+            Self::Small(message) => Reply::Small(convert(message)),
+            Self::Large(message) => Reply::Large(message),
+        }
+    }
+}
+
+impl<T: Default> Reply<T> {
+    /// The response for the gRPC library.
+    pub(super) fn into_response(self) -> Response<T> {
+        match self {
+            Self::Small(message) => Response::new(message),
+            Self::Large(message) => {
+                let mut response = Response::new(T::default());
+                response.extensions_mut().insert(*message);
+                response
+            }
+        }
+    }
+}
+
 /// Whether the gRPC library may encode the response to a read of so many bytes.
 pub(super) fn is_small(bytes: usize, compressed: bool) -> bool {
     bytes <= COPIED_BYTES_MAX
@@ -32,9 +63,9 @@ pub(super) fn is_small(bytes: usize, compressed: bool) -> bool {
 ///
 /// # Errors
 /// If there is no memory for it now, or if it is longer than a gRPC message may be.
-pub(super) fn of_read<T: Default>(message: LazyMessage) -> Result<Response<T>, Status> {
+pub(super) fn of_read<T>(message: LazyMessage) -> Result<Reply<T>, Status> {
     let memory_bytes = message.memory_bytes();
-    let response = beside_empty(message)?;
+    let response = large(message)?;
     Call::current().reserve_response(memory_bytes)?;
     Ok(response)
 }
@@ -43,26 +74,26 @@ pub(super) fn of_read<T: Default>(message: LazyMessage) -> Result<Response<T>, S
 ///
 /// # Errors
 /// If it is longer than a gRPC message may be.
-pub(super) async fn of_write<T: Message + Default + 'static>(
+pub(super) async fn of_write<T: Message + 'static>(
     message: T,
     entries: usize,
-) -> Result<Response<T>, Status> {
+) -> Result<Reply<T>, Status> {
     if entries <= MEASURED_HERE_MAX && message.encoded_len() <= ENCODED_HERE_BYTES_MAX {
-        return Ok(Response::new(message));
+        return Ok(Reply::Small(message));
     }
     let encoded = tokio::task::spawn_blocking(move || message.encode_to_vec()).await;
-    beside_empty(encoded.map_err(|_| status::server_stopped())?.into())
+    large(encoded.map_err(|_| status::server_stopped())?.into())
 }
 
 /// What comes before a message of so many bytes.
-pub(super) fn prefix(bytes: usize) -> Result<Vec<u8>, Status> {
+pub(super) fn prefix(bytes: usize) -> Result<[u8; PREFIX_BYTES], Status> {
     let length = i32::try_from(bytes).map_err(|_| status::message_too_large(bytes))?;
-    Ok([&[UNCOMPRESSED][..], &length.to_be_bytes()].concat())
+    let mut prefix = [UNCOMPRESSED; PREFIX_BYTES];
+    prefix[1..].copy_from_slice(&length.to_be_bytes());
+    Ok(prefix)
 }
 
-fn beside_empty<T: Default>(mut message: LazyMessage) -> Result<Response<T>, Status> {
-    message.prepend(prefix(message.remaining())?);
-    let mut response = Response::new(T::default());
-    response.extensions_mut().insert(message);
-    Ok(response)
+fn large<T>(mut message: LazyMessage) -> Result<Reply<T>, Status> {
+    message.prepend(prefix(message.remaining())?.into());
+    Ok(Reply::Large(Box::new(message)))
 }

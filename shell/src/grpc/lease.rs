@@ -123,7 +123,7 @@ impl Lease for LeaseService {
             let keys = status.keys.iter().map(<[u8]>::to_vec).collect();
             Ok(LeaseTimeToLiveResponse { keys, ..response }.encode_to_vec())
         });
-        large_response::of_read(encoded.await?.into())
+        Ok(large_response::of_read(encoded.await?.into())?.into_response())
     }
 
     async fn lease_leases(
@@ -152,7 +152,7 @@ impl Lease for LeaseService {
             let leases = ids.iter().map(|id| LeaseStatus { id: *id }).collect();
             Ok(LeaseLeasesResponse { header, leases }.encode_to_vec())
         });
-        large_response::of_read(encoded.await?.into())
+        Ok(large_response::of_read(encoded.await?.into())?.into_response())
     }
 }
 

@@ -84,7 +84,7 @@ impl Maintenance for MaintenanceService {
             raft_applied_index: published.applied,
             errors: errors.into_iter().chain(alarm).collect(),
             db_size_in_use: in_use,
-            is_learner: self.context.is_learner(),
+            is_learner: self.context.is_learner(&self.context.published()),
             storage_version: config::ETCD_VERSION.to_owned(),
             db_size_quota: self.context.quota_in_force(),
             downgrade_info: Some(DowngradeInfo::default()),

@@ -7,12 +7,13 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use hyper::body::{Body, Bytes, Frame, Incoming};
+use hyper::body::{Body, Bytes, Frame};
 use tokio::time::{Sleep, sleep_until};
 use tonic::Status;
 
 use super::status;
 use crate::overload::Call;
+use crate::transport::incoming::Incoming;
 
 /// A message begins with a flag for compression, and its length in four bytes.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -30,9 +31,7 @@ pub(crate) enum Messages {
 impl Messages {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match self {
-            Self::Grpc(body) => Pin::new(body)
-                .poll_frame(cx)
-                .map_err(|error| Status::from_error(error.into())),
+            Self::Grpc(body) => Pin::new(body).poll_frame(cx).map_err(Status::from_error),
             Self::Transcoded(messages) => messages.poll_next_unpin(cx).map_ok(Frame::data),
         }
     }

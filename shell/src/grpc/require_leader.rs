@@ -12,13 +12,12 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::metadata;
 use super::{Context, status};
 
 /// Whether the call requires a leader.
 pub(super) fn is_required(headers: &HeaderMap) -> bool {
-    headers
-        .get("hasleader")
-        .is_some_and(|value| value.as_bytes() == b"true")
+    metadata::get(headers, "hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
 /// Ends the call when this member has known no leader for three election timeouts, before its response or in the middle

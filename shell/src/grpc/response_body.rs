@@ -49,7 +49,7 @@ pub(crate) struct Chunk {
     unsent: Option<Unsent>,
 }
 
-enum Content {
+pub(super) enum Content {
     Encoded(Bytes),
     Lazy(Box<LazyMessage>),
 }
@@ -80,6 +80,10 @@ impl ResponseBody {
             rpc.finish_by(response.headers());
         }
         response
+    }
+
+    pub(crate) fn is_grpc(&self) -> bool {
+        self.is_grpc
     }
 
     /// The gateway counts its own responses.
@@ -144,9 +148,9 @@ impl ResponseBody {
     }
 
     fn chunk(&mut self, data: Bytes) -> Chunk {
-        let (bytes, content) = match self.lazy.take() {
-            Some(message) => (message.memory_bytes(), Content::Lazy(Box::new(message))),
-            None => (data.len(), Content::Encoded(data)),
+        let content = match self.lazy.take() {
+            Some(message) => Content::Lazy(Box::new(message)),
+            None => Content::Encoded(data),
         };
         match (self.rpc().filter(|_| self.pieces.is_none()), &content) {
             (Some(rpc), Content::Lazy(message)) => rpc.sent(message.remaining() - PREFIX_BYTES),
@@ -155,8 +159,22 @@ impl ResponseBody {
             }
             (None, _) => {}
         }
-        let unsent = self.call.clone().map(|call| Unsent::new(call, bytes));
-        Chunk { content, unsent }
+        Chunk::new(content, self.call.clone())
+    }
+}
+
+impl Chunk {
+    pub(crate) fn empty() -> Self {
+        Self::new(Content::Encoded(Bytes::new()), None)
+    }
+
+    pub(super) fn new(content: Content, call: Option<Arc<Call>>) -> Self {
+        let bytes = match &content {
+            Content::Encoded(data) => data.len(),
+            Content::Lazy(message) => message.memory_bytes(),
+        };
+        let unsent = call.map(|call| Unsent::new(call, bytes));
+        Self { content, unsent }
     }
 }
 

@@ -3,9 +3,17 @@
 //! clients compare the text without decoding it, or wait for both headers.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
+use tonic::Status;
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+
+/// The headers of a response that is only this error.
+pub(crate) fn error_headers(status: Status) -> HeaderMap {
+    let mut headers = status.into_http::<()>().into_parts().0.headers;
+    encode_status(&mut headers);
+    headers
+}
 
 /// Encodes the status in these headers, if there is one.
 pub(super) fn encode_status(headers: &mut HeaderMap) {

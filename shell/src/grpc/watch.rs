@@ -43,11 +43,7 @@ impl WatchService {
         }
     }
 
-    pub(crate) async fn call(&self, mut request: HttpRequest<RequestBody>) -> http::Response<Body> {
-        // The JSON gateway needs whole messages.
-        if request.version() == http::Version::HTTP_2 {
-            request.extensions_mut().insert(LargeMessage::default());
-        }
+    pub(crate) async fn call(&self, request: HttpRequest<RequestBody>) -> http::Response<Body> {
         let mut gzip = EnabledCompressionEncodings::default();
         gzip.enable(Gzip);
         Grpc::new(WatchCodec)
@@ -64,7 +60,7 @@ impl StreamingService<WatchRequest> for WatchService {
     type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        let large = request.extensions().get::<LargeMessage>().cloned();
+        let large = LargeMessage::default();
         let call = WatchCall {
             large: large.clone(),
             call: Call::current(),
@@ -76,9 +72,7 @@ impl StreamingService<WatchRequest> for WatchService {
             responses_in_a_row: 0,
         };
         let mut response = Response::new(YieldingStream::new(call, response_bytes));
-        if let Some(large) = large {
-            response.extensions_mut().insert(large);
-        }
+        response.extensions_mut().insert(large);
         std::future::ready(Ok(response))
     }
 }
@@ -91,7 +85,7 @@ pub(crate) struct WatchCall {
     /// `None` after the client has ended its requests. It may still take responses.
     requests: Option<Streaming<WatchRequest>>,
     stream: WatchStream,
-    large: Option<LargeMessage>,
+    large: LargeMessage,
     caller: Caller,
     /// A request that this member would deny, while it catches up. Later ones wait: clients rely on the order.
     denied: Option<BoxFuture<'static, Result<WatchRequest, Status>>>,
@@ -168,13 +162,13 @@ impl WatchCall {
     /// Pending for a large response, which takes another way.
     fn send(&self, encoded: EncodedResponse) -> Poll<Result<EncodedResponse, Status>> {
         let EncodedResponse { response, header } = &encoded;
-        let (Some(large), Some(pieces)) = (&self.large, response.pieces(header)) else {
+        let Some(pieces) = response.pieces(header) else {
             return Poll::Ready(Ok(encoded));
         };
         let bytes = response.encoded_len(header);
-        *large.slot() = Some((
+        *self.large.slot() = Some((
             bytes,
-            Box::new(std::iter::once(large_response::prefix(bytes)?).chain(pieces)),
+            Box::new(std::iter::once(large_response::prefix(bytes)?.into()).chain(pieces)),
         ));
         Poll::Pending
     }
@@ -198,7 +192,7 @@ impl Stream for WatchCall {
     type Item = Result<EncodedResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
-        if self.large.as_ref().is_some_and(|it| it.slot().is_some()) {
+        if self.large.slot().is_some() {
             return Poll::Pending;
         }
         for _ in 0..REQUESTS_PER_POLL {
@@ -300,7 +294,7 @@ mod tests {
         let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
         watch_streams::start(context.member.clone(), ViewFeed::default(), settings);
         let mut call = WatchCall {
-            large: None,
+            large: LargeMessage::default(),
             call: Call::alone(),
             context,
             requests: Some(empty_requests(100)),

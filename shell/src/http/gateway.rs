@@ -1,13 +1,15 @@
 //! The JSON gateway under `/v3/`. It calls the gRPC services in this process, so rights, limits and metrics are theirs.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use metastore_core::mvcc::LazyMessage;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -16,12 +18,15 @@ use super::json_input::{ByteStream, JsonRequests};
 use super::json_output::JsonWriter;
 use super::{Client, respond, websocket};
 use crate::grpc::methods::{self, Method};
-use crate::grpc::{Messages, PREFIX_BYTES, deadline, messages, status};
-use crate::overload::Call;
+use crate::grpc::{LargeMessage, Messages, PREFIX_BYTES, Pieces, deadline, messages, status};
+use crate::overload::{Call, Unsent};
 use crate::peers::unary::check_status;
+use crate::transport::incoming::Incoming;
 
 /// A longer unary response is sent in pieces of about this size, as the client reads them.
 const PIECE_BYTES: usize = 32 << 10;
+/// The memory of a message and its JSON, for each byte of the message.
+const JSON_MEMORY_FACTOR: usize = 4;
 const JSON: &str = "application/json";
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
@@ -124,6 +129,7 @@ pub(super) struct Responses {
     method: &'static Method,
     body: Body,
     lazy: Option<LazyMessage>,
+    large: Option<LargeMessage>,
     /// Whole messages that were taken from the body.
     taken: Bytes,
 }
@@ -169,6 +175,7 @@ impl Responses {
             method,
             body,
             lazy: head.extensions.remove(),
+            large: head.extensions.remove(),
             taken: Bytes::new(),
         })
     }
@@ -197,16 +204,50 @@ impl Responses {
         )))
     }
 
+    async fn next_line(&mut self) -> Result<Option<String>, Status> {
+        let large = self.large.clone();
+        // Only a poll of the body fills the slot, so this needs no waker.
+        let large = poll_fn(|_| {
+            large
+                .as_ref()
+                .and_then(|it| it.slot().take())
+                .map_or(Poll::Pending, Poll::Ready)
+        });
+        tokio::select! {
+            biased;
+            message = self.next() => Ok(message?.map(result_line)),
+            (bytes, pieces) = large => self.large_line(bytes, pieces).await.map(Some),
+        }
+    }
+
+    /// A line is made at once. So a large one waits for its memory, and is made on another thread.
+    async fn large_line(&mut self, bytes: usize, pieces: Pieces) -> Result<String, Status> {
+        let memory = Unsent::wait_for_room(&self.call, bytes * JSON_MEMORY_FACTOR).await?;
+        let descriptor = self.method.details().descriptor.output();
+        let encoding = tokio::task::spawn_blocking(move || {
+            let mut message = BytesMut::with_capacity(PREFIX_BYTES + bytes);
+            pieces.for_each(|piece| message.extend_from_slice(&piece));
+            message.advance(PREFIX_BYTES);
+            (
+                result_line(JsonWriter::new(Box::new(message), descriptor)),
+                memory,
+            )
+        });
+        let (line, _memory) = encoding.await.map_err(|_| status::server_stopped())?;
+        self.call.rpc.get().inspect(|it| it.sent(bytes));
+        Ok(line)
+    }
+
     /// One line for each response, and one for an error at the end.
     pub(super) fn lines(self) -> impl Stream<Item = String> + Send {
         stream::unfold(Some(self), async |responses| {
             let mut responses = responses?;
-            let (deadline, next) = (responses.call.client_deadline(), responses.next());
+            let (deadline, next) = (responses.call.client_deadline(), responses.next_line());
             match deadline::with_timeout(deadline.map(|at| at - tokio::time::Instant::now()), next)
                 .await
                 .flatten()
             {
-                Ok(Some(message)) => Some((result_line(message), Some(responses))),
+                Ok(Some(line)) => Some((line, Some(responses))),
                 end => {
                     let error = end.err();
                     finish(
@@ -243,7 +284,9 @@ fn chunked(pieces: impl Stream<Item = String> + Send + 'static) -> Body {
 
 /// In one piece: some clients take each chunk of HTTP for one message.
 fn result_line(mut message: JsonWriter) -> String {
-    format!("{{\"result\":{}}}", message.piece(usize::MAX))
+    let mut line = message.piece(usize::MAX);
+    line.insert_str(0, "{\"result\":");
+    line + "}"
 }
 
 pub(super) fn error_line(status: &Status) -> String {

@@ -123,7 +123,9 @@ async fn check(context: &Context, name: &str) -> Result<(), String> {
         // Also on a member that serves no data: a restart would not help it.
         "serializable_read" => read_view(context),
         "linearizable_read" => read_a_key(context, false).await,
-        "non_learner" if context.is_learner() => Err("not supported for learner".into()),
+        "non_learner" if context.is_learner(&context.published()) => {
+            Err("not supported for learner".into())
+        }
         "data_corruption"
             if context
                 .alarms()
@@ -145,7 +147,7 @@ async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String>
         .await
         .map_err(|it| it.message().to_owned())?;
     // Until then its clients get this error.
-    if !serializable && !context.has_joined() {
+    if !serializable && !context.has_joined(&context.published()) {
         return Err(status::no_leader().message().into());
     }
     read_view(context)

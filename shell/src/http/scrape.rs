@@ -48,7 +48,7 @@ fn read_state(context: &Context) {
     let published = context.published();
     metrics::HAS_LEADER.set(published.leader.is_some().into());
     metrics::IS_LEADER.set((published.leader == Some(context.ids.member_id)).into());
-    metrics::IS_LEARNER.set(context.is_learner().into());
+    metrics::IS_LEARNER.set(context.is_learner(&context.published()).into());
     metrics::COMMITTED.set(published.committed.cast_signed());
     metrics::APPLIED.set(published.applied.cast_signed());
     metrics::QUOTA.set(context.quota_in_force());

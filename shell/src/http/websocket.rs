@@ -6,7 +6,6 @@ use std::sync::{Arc, PoisonError, Weak};
 use base64::Engine;
 use futures_util::{SinkExt, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
-use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use sha1::{Digest, Sha1};
@@ -19,6 +18,7 @@ use super::gateway::{self, Responses};
 use super::{Client, text};
 use crate::grpc::methods::Method;
 use crate::overload::{Call, Unsent};
+use crate::transport::incoming::Incoming;
 
 /// The longest message of a client. Requests of streams are short, and no budget counts an incomplete one.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;

@@ -107,19 +107,26 @@ impl Share {
 
     /// Takes so much, if the connection then holds no more than remains free.
     pub(super) fn take(&self, amount: usize) -> Result<(), Overloaded> {
-        let held = self.held() + amount;
-        let fits = |used| Some(used + amount).filter(|used| self.budget.allows(*used, held));
-        if self
-            .budget
-            .used
-            .fetch_update(Relaxed, Relaxed, fits)
-            .is_err()
-        {
+        if !self.try_take(amount) {
             self.budget.log_rejection();
             return Err(Overloaded);
         }
-        self.held.fetch_add(amount, Relaxed);
         Ok(())
+    }
+
+    /// The same for a caller that waits, and so rejects nothing.
+    pub(super) fn try_take(&self, amount: usize) -> bool {
+        let held = self.held() + amount;
+        let fits = |used| Some(used + amount).filter(|used| self.budget.allows(*used, held));
+        let is_taken = self
+            .budget
+            .used
+            .fetch_update(Relaxed, Relaxed, fits)
+            .is_ok();
+        if is_taken {
+            self.held.fetch_add(amount, Relaxed);
+        }
+        is_taken
     }
 
     /// Counts what exists already, also beyond the share.

@@ -29,6 +29,10 @@ const ENCODED_BYTES_MAX: usize = 1 << 20;
 /// A call that reaches the member so soon needs no timer: the member's own deadline is close enough.
 const DEADLINE_SLACK: Duration = Duration::from_millis(250);
 
+/// A stream that waits for memory looks again after this pause, for so many request timeouts.
+const ROOM_PAUSE: Duration = Duration::from_millis(20);
+const ROOM_TIMEOUTS: u32 = 8;
+
 tokio::task_local! {
     static CURRENT: Arc<Call>;
 }
@@ -283,6 +287,25 @@ impl Unsent {
         }
     }
 
+    /// A chunk of a stream that has yet to be made. Others have several request timeouts to read theirs.
+    pub(crate) async fn wait_for_room(call: &Arc<Call>, bytes: usize) -> Result<Self, Overloaded> {
+        let (connection, bytes) = (&call.connection, bytes.min(call.response_bytes_max()));
+        let deadline = Instant::now() + connection.limits.request_timeout * ROOM_TIMEOUTS;
+        while !connection.response_bytes.try_take(bytes) {
+            if Instant::now() >= deadline {
+                connection.response_bytes.take(bytes)?;
+                break;
+            }
+            tokio::time::sleep(ROOM_PAUSE).await;
+        }
+        call.held().chunks += 1;
+        Ok(Self {
+            call: Arc::clone(call),
+            bytes,
+            period: None,
+        })
+    }
+
     /// Some of its bytes were written.
     pub(crate) fn advanced(&mut self) {
         let connection = &self.call.connection;
@@ -373,6 +396,19 @@ mod tests {
             &connection.response_bytes,
         ];
         assert_eq!(shares.map(Share::held), [0; 3]);
+    }
+
+    #[tokio::test]
+    async fn a_chunk_waits_for_its_memory_but_not_forever() {
+        let call = Call::admit(&connection(), CallKind::Watch, 0, None).expect("room");
+        let largest = || Unsent::wait_for_room(&call, usize::MAX);
+        let held = [largest().await, largest().await].map(|it| it.expect("half of the budget"));
+        assert!(largest().await.is_err());
+        let mut waiting = pin!(largest());
+        assert!(poll!(&mut waiting).is_pending());
+        drop(held);
+        assert!(waiting.await.is_ok());
+        assert_eq!(call.connection.response_bytes.held(), 0);
     }
 
     #[test]

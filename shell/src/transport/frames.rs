@@ -1,6 +1,7 @@
 //! Counts the HTTP/2 frames that a client sends. The HTTP/2 library answers PING and SETTINGS by itself and does not show
 //! them, so they are counted in the bytes below it.
 
+use std::io::Read;
 use std::time::{Duration, Instant};
 
 use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE};
@@ -52,7 +53,7 @@ impl FrameCounter {
     }
 
     /// Reads the next bytes of the connection. Returns the number of HEADERS frames that begin in them.
-    pub(super) fn push(&mut self, bytes: &[u8], now: impl Fn() -> Instant) -> Result<usize, Flood> {
+    pub(super) fn push(&mut self, bytes: &[u8], now: Instant) -> Result<usize, Flood> {
         let expected = self.preface.map_or(0, <[u8]>::len);
         let (start, mut bytes) = bytes.split_at(expected.min(bytes.len()));
         self.preface = self.preface.and_then(|rest| rest.strip_prefix(start));
@@ -60,19 +61,20 @@ impl FrameCounter {
         while self.preface.is_some() {
             let skipped = self.payload_left.min(bytes.len());
             self.payload_left -= skipped;
-            let Some((byte, rest)) = bytes[skipped..].split_first() else {
+            bytes = &bytes[skipped..];
+            if bytes.is_empty() {
                 break;
-            };
-            bytes = rest;
-            self.header[self.header_read] = *byte;
-            self.header_read += 1;
+            }
+            self.header_read += bytes
+                .read(&mut self.header[self.header_read..])
+                .expect("a slice can be read");
             if self.header_read == FRAME_HEADER_BYTES {
                 let [high, middle, low, kind, ..] = self.header;
                 self.header_read = 0;
                 self.payload_left = u32::from_be_bytes([0, high, middle, low]) as usize;
                 match kind {
                     HEADERS => calls += 1,
-                    SETTINGS | PING => self.take_token(now())?,
+                    SETTINGS | PING => self.take_token(now)?,
                     _ => {}
                 }
             }
@@ -119,7 +121,7 @@ mod tests {
             let bytes = [&start[..], &frames].concat();
             for piece in 1..=bytes.len() {
                 let mut counter = FrameCounter::new(now);
-                let calls = bytes.chunks(piece).map(|it| counter.push(it, || now));
+                let calls = bytes.chunks(piece).map(|it| counter.push(it, now));
                 assert_eq!(calls.sum::<Result<usize, _>>(), Ok(expected));
                 assert_eq!((BURST - counter.tokens) as usize, expected);
             }
@@ -131,12 +133,12 @@ mod tests {
         let start = Instant::now();
         let is_flood = |micros: u64, answers_data: bool| {
             let mut counter = FrameCounter::new(start);
-            assert_eq!(counter.push(HTTP2_PREFACE, || start), Ok(0));
+            assert_eq!(counter.push(HTTP2_PREFACE, start), Ok(0));
             (0..20_000).any(|number| {
                 if answers_data {
                     counter.allow_pings(1);
                 }
-                let now = || start + Duration::from_micros(number * micros);
+                let now = start + Duration::from_micros(number * micros);
                 counter.push(&frame(PING, 8), now).is_err()
             })
         };

@@ -15,7 +15,6 @@ pub(super) const FRAME_HEADER_BYTES: usize = 9;
 #[derive(Debug)]
 pub(crate) struct PrefaceDetector {
     received: usize,
-    /// Whether everything so far fits HTTP/2.
     is_http2: bool,
     /// Whether the present line of HTTP/1 has any text.
     in_line: bool,
@@ -34,6 +33,11 @@ impl PrefaceDetector {
 
     pub(crate) fn is_complete(&self) -> bool {
         self.is_complete
+    }
+
+    /// Whether everything so far fits HTTP/2.
+    pub(super) fn is_http2(&self) -> bool {
+        self.is_http2
     }
 
     pub(crate) fn push(&mut self, bytes: &[u8]) {

@@ -13,10 +13,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::frames::{Flood, FrameCounter};
-use super::preface::PrefaceDetector;
+use super::preface::{HTTP2_PREFACE, PrefaceDetector};
 use super::socket::MaybeTlsStream;
 
 /// Bytes that are buffered at most; with more, writing waits for the socket.
@@ -30,6 +31,9 @@ struct SocketState {
     io: MaybeTlsStream,
     /// Sees what is read, until the preface is complete.
     preface: PrefaceDetector,
+    /// What was read to tell the protocol. It is read once more.
+    peeked: Bytes,
+    last_read: Instant,
     frames: FrameCounter,
     turn: Turn,
     /// Calls that were read since the socket last took bytes.
@@ -44,6 +48,8 @@ struct SocketState {
 struct Turn {
     read_bytes: usize,
     calls: usize,
+    /// The socket has no more, and will wake the task. h2 tries to read before each call that it hands out.
+    is_drained: bool,
     /// It could have done more.
     is_cut_short: bool,
     /// It has stopped reading until the client does.
@@ -65,6 +71,8 @@ impl BufferedSocket {
         Self(Arc::new(Mutex::new(SocketState {
             io: stream,
             frames: FrameCounter::new(Instant::now()),
+            peeked: Bytes::new(),
+            last_read: Instant::now(),
             turn: Turn::default(),
             calls_while_blocked: 0,
             preface: PrefaceDetector::new(),
@@ -95,6 +103,24 @@ impl BufferedSocket {
             result
         })
         .await
+    }
+
+    /// Waits until the first bytes tell whether the client speaks HTTP/2.
+    pub(crate) async fn begins_with_http2(&mut self) -> io::Result<bool> {
+        let mut first = Vec::with_capacity(HTTP2_PREFACE.len());
+        while first.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&first) {
+            if self.read_buf(&mut first).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        let mut socket = self.lock();
+        socket.peeked = first.into();
+        Ok(socket.preface.is_http2())
+    }
+
+    /// When the client last sent anything.
+    pub(crate) fn last_read(&self) -> Instant {
+        self.lock().last_read
     }
 
     /// Whether the client has sent a whole preface.
@@ -174,6 +200,14 @@ impl AsyncRead for BufferedSocket {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut socket = self.lock();
+        if !socket.peeked.is_empty() {
+            let count = socket.peeked.len().min(buf.remaining());
+            buf.put_slice(&socket.peeked.split_to(count));
+            return Poll::Ready(Ok(()));
+        }
+        if socket.turn.is_drained {
+            return Poll::Pending;
+        }
         if socket.is_blocked() {
             socket.turn.waits_for_client = true;
             return Poll::Pending;
@@ -186,12 +220,16 @@ impl AsyncRead for BufferedSocket {
             .remaining()
             .min(socket.frames.payload_left() + READ_BYTES);
         let mut read = ReadBuf::new(buf.initialize_unfilled_to(room));
-        ready!(Pin::new(&mut socket.io).poll_read(cx, &mut read))?;
+        let polled = Pin::new(&mut socket.io).poll_read(cx, &mut read);
+        socket.turn.is_drained = polled.is_pending();
+        ready!(polled)?;
+        let now = Instant::now();
+        socket.last_read = now;
         let (bytes, count) = (read.filled(), read.filled().len());
         if !socket.preface.is_complete() {
             socket.preface.push(bytes);
         }
-        let calls = socket.frames.push(bytes, Instant::now).map_err(|Flood| {
+        let calls = socket.frames.push(bytes, now).map_err(|Flood| {
             io::Error::other("the client sends PING or SETTINGS frames without end")
         })?;
         socket.turn.calls += calls;
@@ -208,10 +246,7 @@ impl AsyncWrite for BufferedSocket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut socket = self.lock();
-        ready!(socket.poll_space(cx))?;
-        socket.buffer.extend_from_slice(bytes);
-        Poll::Ready(Ok(bytes.len()))
+        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -223,14 +258,17 @@ impl AsyncWrite for BufferedSocket {
         ready!(socket.poll_space(cx))?;
         let mut taken = 0;
         for part in parts {
+            // A chunk of HTTP/1 may have any length.
+            let part = &part[..part.len().min(BUFFER_BYTES_MAX - taken)];
             socket.buffer.extend_from_slice(part);
             taken += part.len();
         }
         Poll::Ready(Ok(taken))
     }
 
+    /// Without it, h2 gathers more frames for one write. HTTP/1 would copy whole bodies, which no call counts then.
     fn is_write_vectored(&self) -> bool {
-        true
+        !self.lock().preface.is_http2()
     }
 
     /// Does nothing: [`BufferedSocket::drive`] writes the buffer at the end of the poll.

@@ -7,6 +7,7 @@ mod errors;
 mod gateway;
 mod grpc_wire;
 mod http;
+mod http2;
 mod lease;
 mod locks_and_elections;
 mod range_stream;

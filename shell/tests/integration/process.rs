@@ -1,5 +1,6 @@
 //! One server process: its start and stop, its limits, and its connections.
 
+mod cost;
 mod determinism;
 mod idle_connections;
 mod memory_limit;

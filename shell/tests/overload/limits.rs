@@ -7,9 +7,10 @@ use metastore_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
 use metastore_test_support::cluster::{Cluster, status_text};
+use metastore_test_support::http_client;
+use metastore_test_support::raw_client::{PING, SETTINGS};
 use metastore_test_support::watch_stream::create;
 
-use super::raw_client::{PING, SETTINGS};
 use super::*;
 
 const TOO_MANY: &str = "Unknown: etcdserver: too many requests";
@@ -340,4 +341,26 @@ fn a_large_delete_is_encoded_as_its_watchers_read() {
         "{} MiB after {before}",
         peak_memory(&server)
     );
+}
+
+#[test]
+fn large_lines_of_the_gateway_all_arrive_although_only_three_have_memory_at_a_time() {
+    let server = server(&["--max-inflight-response-bytes=33554432"], 30_000);
+    single_threaded_runtime().block_on(async {
+        let create = r#"{"create_request":{"key":"aw==","range_end":"bA==","prev_kv":true}}"#;
+        let watch = async |_| {
+            let mut response =
+                http_client::send(server.client_address(), "POST /v3/watch", &[], create).await;
+            assert!(response.read(true).await.contains("created"));
+            response
+        };
+        let watches = join_all((0..6).map(watch)).await;
+        delete_all(&server);
+        assert_serves_another_client(&server);
+        join_all(watches.into_iter().map(async |mut watch| {
+            let line = http_client::reply(&watch.read(true).await).unwrap();
+            assert_eq!(line["events"].as_array().unwrap().len(), 30_000);
+        }))
+        .await;
+    });
 }

@@ -5,7 +5,6 @@
 mod growth;
 mod limits;
 mod measure;
-mod raw_client;
 
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
@@ -13,10 +12,9 @@ use metastore_proto::etcdserverpb::{
     WatchRequest,
 };
 use metastore_test_support::connection::single_threaded_runtime;
+use metastore_test_support::raw_client::{RawCall, RawClient};
 use metastore_test_support::server_process::ServerProcess;
 use metastore_test_support::watch_stream::create;
-
-use raw_client::{RawCall, RawClient};
 
 fn put(key: &str, bytes: usize) -> PutRequest {
     PutRequest {

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::raw_client::PING;
+use metastore_test_support::raw_client::PING;
+
 use super::*;
 
 const DURATION: Duration = Duration::from_secs(5);

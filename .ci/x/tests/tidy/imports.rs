@@ -50,7 +50,11 @@ const BANS: &[Ban] = &[
     },
     Ban {
         inside: &["shell/src/"],
-        except: &["shell/src/logging.rs", "shell/src/logging/"],
+        except: &[
+            "shell/src/server/http2_response.rs",
+            "shell/src/logging.rs",
+            "shell/src/logging/",
+        ],
         paths: &["std::time::SystemTime"],
         why: "a clock that is set must change nothing",
     },

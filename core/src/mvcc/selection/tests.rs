@@ -46,6 +46,19 @@ fn length() -> impl Strategy<Value = usize> {
 
 proptest! {
     #[test]
+    fn an_encoded_selection_has_the_bytes_of_the_response(
+        lengths in prop::collection::vec((length(), length()), 0..6),
+        keys_only: bool,
+        limit in 0..4_i64,
+    ) {
+        let (view, request) = (view(&lengths), RangeRequest { keys_only, limit, ..all() });
+        let (selection, mut bytes) = (view.select_range(&request, &mut Work::unbounded())?, Vec::new());
+        selection.encode(&mut bytes);
+        prop_assert_eq!(selection.encoded_len(), bytes.len());
+        prop_assert_eq!(bytes, view.range(&request)?.encode_to_vec());
+    }
+
+    #[test]
     fn a_lazy_message_has_the_bytes_of_the_response_however_it_is_read(
         lengths in prop::collection::vec((length(), length()), 0..12),
         keys_only: bool,

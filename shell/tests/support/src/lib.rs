@@ -18,5 +18,6 @@ pub mod operation;
 #[path = "../../../../benches/src/ports.rs"]
 mod ports;
 pub mod random;
+pub mod raw_client;
 pub mod server_process;
 pub mod watch_stream;

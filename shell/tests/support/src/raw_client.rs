@@ -10,8 +10,8 @@ use prost::Message;
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
-pub(crate) const SETTINGS: u8 = 4;
-pub(crate) const PING: u8 = 6;
+pub const SETTINGS: u8 = 4;
+pub const PING: u8 = 6;
 const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
@@ -20,14 +20,14 @@ const WIDE_WINDOW: u32 = 1 << 30;
 
 /// A prepared call.
 #[derive(Clone)]
-pub(crate) struct RawCall {
+pub struct RawCall {
     headers: Vec<u8>,
     /// `None` for one that never comes.
     body: Option<Vec<u8>>,
 }
 
 impl RawCall {
-    pub(crate) fn grpc(method: &str, message: &impl Message) -> Self {
+    pub fn grpc(method: &str, message: &impl Message) -> Self {
         let length = u32::try_from(message.encoded_len()).expect("a short message");
         let body = [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat();
         Self {
@@ -36,7 +36,7 @@ impl RawCall {
         }
     }
 
-    pub(crate) fn without_body(method: &str) -> Self {
+    pub fn without_body(method: &str) -> Self {
         let path = format!("/etcdserverpb.{method}");
         Self {
             headers: headers("POST", &path, "application/grpc"),
@@ -44,7 +44,7 @@ impl RawCall {
         }
     }
 
-    pub(crate) fn health() -> Self {
+    pub fn health() -> Self {
         Self {
             headers: headers("GET", "/health", "text/plain"),
             body: Some(Vec::new()),
@@ -71,26 +71,26 @@ fn headers(method: &str, path: &str, content_type: &str) -> Vec<u8> {
     block
 }
 
-pub(crate) struct RawClient {
+pub struct RawClient {
     socket: TcpStream,
     unsent: Vec<u8>,
     unparsed: Vec<u8>,
     next_stream: u32,
     send_window: usize,
     /// What the server allows; 0 until it has said so.
-    pub(crate) streams_max: usize,
+    pub streams_max: usize,
     /// When each open call began, and whether it has got data.
     open: BTreeMap<u32, (Instant, bool)>,
     /// How long the calls took that ended with data.
-    pub(crate) served: Vec<Duration>,
+    pub served: Vec<Duration>,
     /// Calls that ended without data.
-    pub(crate) rejected: usize,
-    pub(crate) pongs: usize,
+    pub rejected: usize,
+    pub pongs: usize,
 }
 
 impl RawClient {
     /// Connects. No response gets a window before [`RawClient::open_windows`].
-    pub(crate) fn connect(address: SocketAddr) -> Self {
+    pub fn connect(address: SocketAddr) -> Self {
         let socket = TcpStream::connect(address).expect("a ready server");
         let moment = Some(Duration::from_millis(5));
         socket.set_read_timeout(moment).expect("an option");
@@ -114,7 +114,7 @@ impl RawClient {
         client
     }
 
-    pub(crate) fn open_windows(&mut self) {
+    pub fn open_windows(&mut self) {
         self.frame(
             SETTINGS,
             0,
@@ -123,16 +123,16 @@ impl RawClient {
         );
     }
 
-    pub(crate) fn open_calls(&self) -> usize {
+    pub fn open_calls(&self) -> usize {
         self.open.len()
     }
 
-    pub(crate) fn can_start(&self, call: &RawCall) -> bool {
+    pub fn can_start(&self, call: &RawCall) -> bool {
         self.open.len() < self.streams_max
             && call.body.as_ref().map_or(0, Vec::len) <= self.send_window
     }
 
-    pub(crate) fn start(&mut self, call: &RawCall) {
+    pub fn start(&mut self, call: &RawCall) {
         let stream = self.next_stream;
         self.next_stream += 2;
         self.open.insert(stream, (Instant::now(), false));
@@ -144,7 +144,7 @@ impl RawClient {
     }
 
     /// Starts so many calls, and returns when the server has read them.
-    pub(crate) fn start_all(&mut self, call: &RawCall, count: usize) {
+    pub fn start_all(&mut self, call: &RawCall, count: usize) {
         for _ in 0..count {
             self.run_until(|it| it.can_start(call));
             self.start(call);
@@ -152,7 +152,7 @@ impl RawClient {
         self.ping();
     }
 
-    pub(crate) fn cancel_oldest(&mut self, count: usize) {
+    pub fn cancel_oldest(&mut self, count: usize) {
         for _ in 0..count {
             let (stream, _) = self.open.pop_first().expect("an open call");
             self.frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
@@ -160,13 +160,13 @@ impl RawClient {
         self.ping();
     }
 
-    pub(crate) fn ping(&mut self) {
+    pub fn ping(&mut self) {
         let before = self.pongs;
         self.frame(PING, 0, 0, &[0; 8]);
         self.run_until(|it| it.pongs > before);
     }
 
-    pub(crate) fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    pub fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let length = u16::try_from(payload.len()).expect("one frame");
         let [high, low] = length.to_be_bytes();
         self.unsent.extend([0, high, low, kind, flags]);
@@ -175,7 +175,7 @@ impl RawClient {
     }
 
     #[track_caller]
-    pub(crate) fn run_until(&mut self, done: impl Fn(&Self) -> bool) {
+    pub fn run_until(&mut self, done: impl Fn(&Self) -> bool) {
         let start = Instant::now();
         while !done(self) {
             let (open, served, rejected) = (self.open.len(), self.served.len(), self.rejected);
@@ -188,7 +188,7 @@ impl RawClient {
     }
 
     /// Writes and reads what is possible within a moment.
-    pub(crate) fn exchange(&mut self) -> io::Result<()> {
+    pub fn exchange(&mut self) -> io::Result<()> {
         self.write()?;
         let mut bytes = [0; 1 << 17];
         let count = unless_timed_out(self.socket.read(&mut bytes))?;
@@ -205,7 +205,7 @@ impl RawClient {
         Ok(())
     }
 
-    pub(crate) fn write(&mut self) -> io::Result<()> {
+    pub fn write(&mut self) -> io::Result<()> {
         if !self.unsent.is_empty() {
             let count = unless_timed_out(self.socket.write(&self.unsent))?;
             self.unsent.drain(..count);

@@ -1,0 +1,140 @@
+//! Drives one HTTP/2 connection. Direct calls run in its own task, so a batch of responses wakes it once. Any other
+//! request gets a task.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use anyhow::{Result, bail};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong};
+use http::{Method, Request};
+use tokio::sync::watch;
+use tokio::task::coop::unconstrained;
+use tokio::time::{sleep, timeout};
+
+use super::connections::{ConnectionOptions, stopped};
+use super::http2_response::{send_direct, send_response, unless_reset};
+use super::router::{Route, Router};
+use crate::grpc::Chunk;
+use crate::transport::incoming::{Http2Body, Incoming};
+use crate::transport::write_buffer::BufferedSocket;
+
+/// The flow-control window of a stream, in bytes. The largest request fits, so it never waits for an update.
+const WINDOW_BYTES: u32 = 2 << 20;
+
+/// The default of HTTP/2, in bytes. It is below any limit on the size of a message.
+const FRAME_BYTES_MAX: u32 = 16 << 10;
+/// A stream produces no more messages while so many bytes of it wait to be written.
+const STREAM_BUFFER_BYTES: usize = 128 << 10;
+
+/// The calls of a connection that a client may cancel before this process has seen any of them; with more, the
+/// connection is closed. After a pause, a process finds all calls that were cancelled meanwhile.
+const CANCELLED_CALLS_MAX: usize = 1024;
+
+/// The largest metadata of a request, in bytes, which leaves room for long tokens and traces.
+const METADATA_BYTES_MAX: u32 = 1 << 20;
+
+/// Serves requests until the connection ends. When the server stops, open requests may end first.
+pub(super) async fn serve(
+    socket: BufferedSocket,
+    router: &Arc<Router>,
+    options: &ConnectionOptions,
+    stopping: &mut watch::Receiver<bool>,
+) -> Result<()> {
+    let handshake = Builder::new()
+        .max_concurrent_streams(options.streams_max)
+        .initial_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES * 4)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
+        .max_send_buffer_size(STREAM_BUFFER_BYTES)
+        .max_header_list_size(METADATA_BYTES_MAX)
+        .handshake(socket.clone());
+    let mut connection = handshake.await?;
+    let pings = connection.ping_pong().expect("it is taken once");
+    let (client, mut direct_calls) = (&*router.client, FuturesUnordered::new());
+    let mut stop = pin!(stopped(stopping).fuse());
+    let requests = poll_fn(|cx| {
+        if stop.as_mut().poll(cx).is_ready() {
+            connection.graceful_shutdown();
+        }
+        loop {
+            while let Poll::Ready(accepted) = connection.poll_accept(cx)? {
+                let Some((request, mut sender)) = accepted else {
+                    return Poll::Ready(Ok(()));
+                };
+                let route = router.admit(&request);
+                let mut request = request.map(Http2Body::new);
+                match router.take_direct(&route, &mut request) {
+                    Ok(Some(mut call)) => direct_calls.push(async move {
+                        let serving = pin!(call.serve(&client.services, &client.grpc_auth));
+                        let served = unless_reset(&mut sender, serving).await?;
+                        send_direct(&mut sender, served)
+                    }),
+                    Ok(None) => spawn(Arc::clone(router), route, request, sender),
+                    Err(overloaded) => drop(send_direct(&mut sender, Err(overloaded.into()))),
+                }
+            }
+            // The next round writes the responses.
+            if run_ready(&mut direct_calls, cx) == 0 {
+                return Poll::Pending;
+            }
+        }
+    });
+    tokio::select! {
+        biased;
+        ended = requests => ended,
+        () = keepalive_timed_out(pings, &socket, options) => bail!("the client does not answer a ping"),
+    }
+}
+
+/// Runs the calls that can go on, and returns how many have ended. An error only says that a client has left.
+fn run_ready(calls: &mut FuturesUnordered<impl Future>, cx: &mut Context<'_>) -> usize {
+    let mut ended = 0;
+    // Otherwise they could use up the runtime's budget for this task, which the socket needs.
+    while let Poll::Ready(Some(_)) = unconstrained(calls.next()).poll_unpin(cx) {
+        ended += 1;
+    }
+    ended
+}
+
+fn spawn(
+    router: Arc<Router>,
+    route: Route,
+    request: Request<Http2Body>,
+    mut sender: SendResponse<Chunk>,
+) {
+    tokio::spawn(async move {
+        let is_head = request.method() == Method::HEAD;
+        let response = {
+            let responding = pin!(router.respond(route, request.map(Incoming::Http2)));
+            unless_reset(&mut sender, responding).await?
+        };
+        send_response(&mut sender, response, is_head).await
+    });
+}
+
+/// Pings a client that has been silent, and returns if it does not answer.
+async fn keepalive_timed_out(
+    mut pings: PingPong,
+    socket: &BufferedSocket,
+    options: &ConnectionOptions,
+) {
+    let Some(interval) = options.keepalive_interval else {
+        return pending().await;
+    };
+    loop {
+        if let Some(left) = interval.checked_sub(socket.last_read().elapsed()) {
+            sleep(left).await;
+        } else if !matches!(
+            timeout(options.keepalive_timeout, pings.ping(Ping::opaque())).await,
+            Ok(Ok(_))
+        ) {
+            return;
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The instructions and allocations of a get and a put in all threads, as callgrind counts them. Unlike a time, a count
+//! does not depend on what else the machine does.
+
+#![cfg(all(debug_assertions, target_os = "linux", target_arch = "x86_64"))]
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use metastore_proto::etcdserverpb::{PutRequest, RangeRequest};
+use metastore_test_support::raw_client::{RawCall, RawClient};
+use metastore_test_support::server_process::{ServerProcess, program_under_test, run_to_exit};
+
+/// Instructions and allocations of a put, and of a get. A change that is worth its cost records the new figures.
+/// They are those of the debug build, which the other tests need anyway.
+const RECORDED: [[f64; 2]; 2] = [[1_096_000.0, 82.2], [259_000.0, 15.1]];
+
+/// A count that falls fails, too: it could otherwise grow back unnoticed.
+const TOLERATED: std::ops::Range<f64> = 0.9..1.05;
+
+const KEYS: usize = 500;
+/// Gets that are sent together. Puts go one by one: their batches would depend on the order of threads.
+const BATCH: usize = 10;
+
+#[test]
+#[ignore = "needs valgrind"]
+fn a_get_and_a_put_cost_what_is_recorded() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (script, profile) = (folder.path().join("run"), folder.path().join("profile"));
+    // valgrind would take long to read the debug information.
+    let program = folder.path().join("metastore");
+    run(Command::new("strip")
+        .args(["--strip-debug", "-o"])
+        .args([&program, &program_under_test()]));
+    let options = "--tool=callgrind --instr-atstart=no --compress-strings=no";
+    let line = format!("valgrind {options} --callgrind-out-file={profile:?} {program:?}");
+    fs::write(&script, format!("#!/bin/sh\nexec {line} \"$@\"\n")).expect("a file");
+    fs::set_permissions(&script, Permissions::from_mode(0o700)).expect("a file");
+    // The work of timers grows with the time that the test takes, so they are slow.
+    let mut server = ServerProcess::of(
+        &script,
+        &["--heartbeat-interval=5000", "--election-timeout=50000"],
+    );
+    server.start();
+    let control =
+        |verb: &str| run(Command::new("callgrind_control").args([verb, &server.pid().to_string()]));
+    let mut client = RawClient::connect(server.client_address());
+    client.open_windows();
+    call_for_each_key(&mut client, put, BATCH);
+    control("--instr=on");
+    let measured = [(1, put as fn(_) -> _, 1), (2, get, BATCH)].map(|(dump, call, batch)| {
+        control("--zero");
+        call_for_each_key(&mut client, call, batch);
+        control("--dump");
+        let profile = fs::read_to_string(profile.with_extension(dump.to_string()));
+        totals(&profile.expect("a profile")).map(|it| it / KEYS as f64)
+    });
+    println!("instructions and allocations of a put, and of a get: {measured:.1?}");
+    let mut pairs = measured.as_flattened().iter().zip(RECORDED.as_flattened());
+    assert!(
+        pairs.all(|(now, then)| TOLERATED.contains(&(now / then))),
+        "{measured:.1?}, but {RECORDED:?} is recorded"
+    );
+}
+
+fn run(command: &mut Command) {
+    let output = run_to_exit(command);
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn put(key: Vec<u8>) -> RawCall {
+    RawCall::grpc(
+        "KV/Put",
+        &PutRequest {
+            key,
+            value: vec![b'v'; 256],
+            ..PutRequest::default()
+        },
+    )
+}
+
+fn get(key: Vec<u8>) -> RawCall {
+    RawCall::grpc(
+        "KV/Range",
+        &RangeRequest {
+            key,
+            ..RangeRequest::default()
+        },
+    )
+}
+
+fn call_for_each_key(client: &mut RawClient, call: fn(Vec<u8>) -> RawCall, batch: usize) {
+    for first in (0..KEYS).step_by(batch) {
+        for number in first..first + batch {
+            client.start(&call(format!("{:016}", number * 387 % KEYS).into()));
+        }
+        client.run_until(|it| it.open_calls() == 0);
+    }
+    assert_eq!(client.rejected, 0);
+}
+
+/// The instructions in a profile, and the calls that enter the allocator to get memory.
+fn totals(profile: &str) -> [f64; 2] {
+    let number = |text: &str| {
+        text.split_whitespace()
+            .next()
+            .and_then(|it| it.parse::<f64>().ok())
+            .expect("a number")
+    };
+    let (mut instructions, mut allocations, mut callee) = (0.0, 0.0, "");
+    for line in profile.lines() {
+        match line.split_once(['=', ':']) {
+            Some(("totals", total)) => instructions = number(total),
+            Some(("cfn", name)) => callee = name,
+            Some(("calls", count))
+                if [
+                    "mi_malloc_aligned",
+                    "mi_zalloc_aligned",
+                    "mi_realloc_aligned",
+                ]
+                .contains(&callee) =>
+            {
+                allocations += number(count)
+            }
+            _ => {}
+        }
+    }
+    [instructions, allocations]
+}
