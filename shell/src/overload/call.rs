@@ -76,6 +76,8 @@ struct Held {
     extra_streams: usize,
     /// Chunks of the response that are not written yet.
     chunks: usize,
+    /// Whether one of them has its memory, and is still being made.
+    is_producing: bool,
     write_turn: Option<OwnedSemaphorePermit>,
     read_turn: Option<OwnedSemaphorePermit>,
 }
@@ -189,9 +191,10 @@ impl Call {
             && self.reserve_response(bytes).is_ok()
     }
 
-    /// Whether a stream may produce its next message.
+    /// Whether a stream may produce its next message. One that has the memory for it must: it frees that only then.
     pub(crate) fn may_produce(&self) -> bool {
         self.connection.response_bytes.has_room()
+            || self.held().is_producing
             || self.kind == CallKind::KeepAlive && self.held().chunks == 0
     }
 
@@ -259,6 +262,7 @@ pub(crate) struct Unsent {
     bytes: usize,
     /// For a unary call, the period in which it last made progress.
     period: Option<usize>,
+    is_reservation: bool,
 }
 
 impl Unsent {
@@ -284,6 +288,7 @@ impl Unsent {
             call,
             bytes,
             period,
+            is_reservation: false,
         }
     }
 
@@ -298,11 +303,14 @@ impl Unsent {
             }
             tokio::time::sleep(ROOM_PAUSE).await;
         }
-        call.held().chunks += 1;
+        let mut held = call.held();
+        held.chunks += 1;
+        held.is_producing = true;
         Ok(Self {
             call: Arc::clone(call),
             bytes,
             period: None,
+            is_reservation: true,
         })
     }
 
@@ -321,7 +329,9 @@ impl Drop for Unsent {
         if let Some(period) = self.period {
             self.call.connection.leave_period(period);
         }
-        self.call.held().chunks -= 1;
+        let mut held = self.call.held();
+        held.chunks -= 1;
+        held.is_producing &= !self.is_reservation;
         self.call.connection.response_bytes.release(self.bytes);
     }
 }
@@ -409,6 +419,16 @@ mod tests {
         drop(held);
         assert!(waiting.await.is_ok());
         assert_eq!(call.connection.response_bytes.held(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_not_held_back_while_it_has_memory_for_its_next_chunk() {
+        let call = Call::admit(&connection(), CallKind::Watch, 0, None).expect("room");
+        let reservation = Unsent::wait_for_room(&call, usize::MAX).await;
+        let _unread = [(); 3].map(|()| Unsent::new(Arc::clone(&call), usize::MAX));
+        assert!(call.may_produce());
+        drop(reservation);
+        assert!(!call.may_produce());
     }
 
     #[test]

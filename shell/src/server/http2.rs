@@ -110,9 +110,11 @@ fn spawn(
 ) {
     tokio::spawn(async move {
         let is_head = request.method() == Method::HEAD;
-        let response = {
-            let responding = pin!(router.respond(route, request.map(Incoming::Http2)));
-            unless_reset(&mut sender, responding).await?
+        let response = tokio::select! {
+            // The reset comes first. The handler would fail to read its request, and count that as an error.
+            biased;
+            _ = poll_fn(|cx| sender.poll_reset(cx)) => return Ok(()),
+            response = router.respond(route, request.map(Incoming::Http2)) => response,
         };
         send_response(&mut sender, response, is_head).await
     });

@@ -15,7 +15,9 @@ use metastore_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use metastore_test_support::certificates::Authority;
-use metastore_test_support::raw_client::RawClient;
+use metastore_test_support::eventually::eventually;
+use metastore_test_support::http_client;
+use metastore_test_support::raw_client::{RawCall, RawClient};
 use metastore_test_support::server_process::{ServerProcess, spawn};
 use prost::Message;
 
@@ -160,6 +162,22 @@ async fn a_call_is_answered_and_counted_alike_however_its_request_is_framed() {
         assert_eq!(results[0], results[1], "{body:?}");
         assert_eq!(results[0], results[2], "{body:?}");
     }
+}
+
+#[tokio::test]
+async fn a_call_that_is_given_up_before_its_request_counts_as_cancelled() {
+    let server = started(&[]);
+    let mut client = RawClient::connect(server.client_address());
+    client.start_all(&RawCall::without_body("KV/Put"), 2);
+    client.cancel_oldest(1);
+    drop(client);
+    let line =
+        r#""Canceled",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"} 2"#;
+    eventually("both are counted", async || {
+        let (_, page) = http_client::get(server.client_address(), "/metrics").await;
+        page.contains(line).then_some(()).ok_or("no line".into())
+    })
+    .await;
 }
 
 #[tokio::test]
