@@ -45,7 +45,10 @@ async fn changes_lead_to_any_revision_across_compactions_and_restarts() {
     );
     wait_for_backup(list(), &server).await;
     grant(&server, 7, 600).await;
-    fill(&server, "a", 200, 10, 7).await;
+    fill(&server, "a", 120, 10, 7).await;
+    // A file ends here. Otherwise the one that is deleted below might be the first with revision 100.
+    wait_for_backup(list(), &server).await;
+    fill(&server, "aa", 80, 10, 7).await;
     let middle = hash(&server, 100).await;
     compact(&server, 201).await;
     fill(&server, "b", 1, 10, 0).await;
