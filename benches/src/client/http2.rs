@@ -31,6 +31,7 @@ pub(crate) struct Connection {
     /// An incomplete header block: its stream, whether the stream ends with it, and the bytes so far.
     partial_headers: Option<(u32, bool, Vec<u8>)>,
     status: StatusReader,
+    encoder: hpack::Encoder,
     /// Requests that wait for a free stream, since the server limits their number.
     queued: VecDeque<QueuedRequest>,
     /// Bodies that wait for flow control, ordered by stream.
@@ -150,6 +151,7 @@ impl Connection {
             next_stream: 1,
             partial_headers: None,
             status: StatusReader::new(),
+            encoder: hpack::Encoder::default(),
             queued: VecDeque::new(),
             unsent: VecDeque::new(),
             peer: PeerSettings {
@@ -175,7 +177,7 @@ impl Connection {
         !self.refuses_requests && self.next_stream < STREAM_MAX
     }
 
-    /// Starts a unary call. `headers` is the encoded header block, `body` the encoded message with its prefix.
+    /// Starts a unary call. `headers` is a block for [`hpack::Encoder::encode`], `body` the encoded message with its prefix.
     ///
     /// May only be called if [`accepts`](Self::accepts) returns true.
     pub(crate) fn request(&mut self, headers: &[u8], body: &[u8], tag: u64) {
@@ -249,6 +251,7 @@ impl Connection {
     fn open(&mut self, headers: &[u8], tag: u64, interest: Interest) -> u32 {
         let id = self.next_stream;
         self.next_stream += 2;
+        let headers = self.encoder.encode(headers);
         assert!(
             headers.len() <= 16 << 10,
             "a prepared header block fits one frame"

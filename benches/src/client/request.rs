@@ -222,7 +222,7 @@ pub(crate) fn watch(key: &[u8], end: &[u8]) -> Vec<u8> {
 
 /// The header block of calls of the method `path`. `authority` is the name of the server.
 pub(crate) fn headers(authority: &str, path: &str) -> Vec<u8> {
-    // POST and http are entries of the static table. The others are literals, which do not change the dynamic table.
+    // POST and http are entries of the static table. The connection indexes the others.
     let mut headers = vec![0x83, 0x86];
     hpack::literal(&mut headers, ":path", path);
     hpack::literal(&mut headers, ":authority", authority);

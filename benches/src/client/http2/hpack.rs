@@ -1,4 +1,4 @@
-//! HPACK header compression (RFC 7541): a decoder with a dynamic table, and an encoder of literals.
+//! HPACK header compression (RFC 7541): a decoder and an encoder, each with a dynamic table.
 
 use std::collections::VecDeque;
 
@@ -146,6 +146,61 @@ impl Decoder {
     }
 }
 
+/// Puts the literals of header blocks into the dynamic table, and sends their indices from then on, as gRPC clients do.
+///
+/// It never evicts. A field that does not fit into the table stays a literal.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    /// Each as [`literal`] has written it, oldest first.
+    entries: Vec<Vec<u8>>,
+    size_bytes: usize,
+    /// The last block that changed nothing in the table, and what it became.
+    last: (Vec<u8>, Vec<u8>),
+}
+
+impl Encoder {
+    /// Encodes a block of static indices and of fields from [`literal`]. Send the results in this order.
+    pub(crate) fn encode(&mut self, block: &[u8]) -> &[u8] {
+        if self.last.0 != block {
+            let (entries, mut rest, mut encoded) = (self.entries.len(), block, Vec::new());
+            while let Some(field) = split_field(&mut rest) {
+                self.encode_field(field, &mut encoded);
+            }
+            let is_repeatable = entries == self.entries.len();
+            self.last = (if is_repeatable { block } else { &[] }.to_vec(), encoded);
+        }
+        &self.last.1
+    }
+
+    fn encode_field(&mut self, field: &[u8], encoded: &mut Vec<u8>) {
+        let [0, strings @ ..] = field else {
+            return encoded.extend_from_slice(field);
+        };
+        // Without the lengths of name and value.
+        let size = strings.len() - 2 + ENTRY_OVERHEAD_BYTES;
+        if let Some(age) = self.entries.iter().rev().position(|it| it == field) {
+            let index = u8::try_from(STATIC_TABLE.len() + 1 + age).expect("there are few entries");
+            encoded.push(0b1000_0000 | index);
+        } else if self.entries.len() < ENTRIES_MAX && self.size_bytes + size <= TABLE_BYTES_MAX {
+            self.entries.push(field.to_vec());
+            self.size_bytes += size;
+            encoded.push(0b0100_0000);
+            encoded.extend_from_slice(strings);
+        } else {
+            encoded.extend_from_slice(field);
+        }
+    }
+}
+
+/// Removes the first field of a block for [`Encoder::encode`].
+fn split_field<'a>(block: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = match block {
+        [0, name, rest @ ..] => 3 + usize::from(*name) + usize::from(rest[usize::from(*name)]),
+        _ => 1,
+    };
+    block.split_off(..length)
+}
+
 /// Appends `name: value` as a literal that does not use the dynamic table.
 pub(crate) fn literal(block: &mut Vec<u8>, name: &str, value: &str) {
     block.push(0);
@@ -192,7 +247,10 @@ fn string(block: &mut &[u8], text: &mut Vec<u8>) -> Result<(), HeaderError> {
     }
 }
 
-const TABLE_BYTES_MAX: usize = 4096;
+/// The default size of a dynamic table.
+pub(super) const TABLE_BYTES_MAX: usize = 4096;
+/// With no more entries, each index takes one byte.
+const ENTRIES_MAX: usize = 64;
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 const STATIC_TABLE: [(&str, &str); 61] = [

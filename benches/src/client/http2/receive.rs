@@ -176,6 +176,9 @@ impl Connection {
         for [id_high, id_low, a, b, c, d] in settings {
             let value = u32::from_be_bytes([*a, *b, *c, *d]);
             match u16::from_be_bytes([*id_high, *id_low]) {
+                frame::HEADER_TABLE_SIZE if (value as usize) < super::hpack::TABLE_BYTES_MAX => {
+                    return Err(ProtocolError("the header table is below its default size"));
+                }
                 frame::MAX_CONCURRENT_STREAMS => self.peer.streams_max = value as usize,
                 frame::INITIAL_WINDOW_SIZE => {
                     let change = i64::from(value) - self.peer.stream_window;

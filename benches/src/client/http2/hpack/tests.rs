@@ -1,6 +1,6 @@
 //! The examples of RFC 7541, Appendix C, and invalid blocks.
 
-use super::{Decoder, HeaderError, Table, literal};
+use super::{Decoder, Encoder, HeaderError, Table, literal};
 
 type Fields = Vec<(String, String)>;
 
@@ -262,4 +262,25 @@ fn a_literal_does_not_change_the_dynamic_table() {
     });
     assert_eq!(table, Ok(Table::Unchanged));
     assert_eq!(fields, [(b"te".to_vec(), b"trailers".to_vec())]);
+}
+
+#[test]
+fn a_repeated_field_takes_one_byte_until_the_table_is_full() {
+    for padding in [0, 100] {
+        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::new());
+        let mut lengths = Vec::new();
+        for number in [0, 0, 0, 1, 0].into_iter().chain(0..100).chain([99, 0]) {
+            let path = format!("/{number:0padding$}");
+            let mut block = vec![0x83];
+            literal(&mut block, ":path", &path);
+            literal(&mut block, "te", "trailers");
+            let (encoded, mut values) = (encoder.encode(&block), Vec::new());
+            let decoded = decoder.decode(encoded, |_, value| values.push(value.to_vec()));
+            assert!(decoded.is_ok());
+            assert_eq!(values, ["POST", &path, "trailers"].map(str::as_bytes));
+            lengths.push(encoded.len());
+        }
+        let is_indexed = [0, 1, 2, 3, 4, 105, 106].map(|call| lengths[call] == 3);
+        assert_eq!(is_indexed, [false, true, true, false, true, false, true]);
+    }
 }
