@@ -137,8 +137,21 @@ impl Batch {
             Some(_) if self.forgets_previous => None,
             previous => previous,
         };
-        Event { record, previous }.encode(&mut self.bytes);
+        let event = Event { record, previous };
+        self.reserve(event.entry_len());
+        event.encode(&mut self.bytes);
         self.ends.push(self.bytes.len());
+    }
+
+    /// A batch that is not small will probably become full. Doubling would copy all its events a second time.
+    fn reserve(&mut self, bytes: usize) {
+        let needed = self.bytes.len() + bytes;
+        if needed > self.bytes.capacity() {
+            let is_small = needed <= self.bytes_max / 8;
+            let rest = self.bytes_max.saturating_sub(self.bytes.len());
+            self.bytes
+                .reserve(if is_small { bytes } else { rest + bytes });
+        }
     }
 
     fn into_parts(self) -> Option<Parts> {

@@ -23,6 +23,9 @@ use super::socket::MaybeTlsStream;
 /// Bytes that are buffered at most; with more, writing waits for the socket.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
 
+/// A buffer that outgrows so many bytes gets its full size at once. Doubling would copy each burst a second time.
+const SMALL_BUFFER_BYTES: usize = 32 << 10;
+
 /// A socket with a write buffer; cloning gives another handle on the same socket.
 #[derive(Clone)]
 pub(crate) struct BufferedSocket(Arc<Mutex<SocketState>>);
@@ -182,6 +185,16 @@ impl SocketState {
         }
     }
 
+    fn push(&mut self, bytes: &[u8]) {
+        let needed = self.buffer.len() + bytes.len();
+        if needed > self.buffer.capacity().max(SMALL_BUFFER_BYTES) {
+            // The write that fills the buffer is taken whole.
+            let full = needed.max(BUFFER_BYTES_MAX + SMALL_BUFFER_BYTES);
+            self.buffer.reserve(full - self.buffer.len());
+        }
+        self.buffer.extend_from_slice(bytes);
+    }
+
     /// Waits for the next turn or for the socket if the buffer is full.
     fn poll_space(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.unwritten() < BUFFER_BYTES_MAX {
@@ -260,7 +273,7 @@ impl AsyncWrite for BufferedSocket {
         for part in parts {
             // A chunk of HTTP/1 may have any length.
             let part = &part[..part.len().min(BUFFER_BYTES_MAX - taken)];
-            socket.buffer.extend_from_slice(part);
+            socket.push(part);
             taken += part.len();
         }
         Poll::Ready(Ok(taken))
