@@ -132,12 +132,14 @@ pub(crate) fn admit_call<B>(
         .map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
     let target = uri.path_and_query().map_or(0, |it| it.as_str().len());
     let rpc = method.map(|it| it.details().metrics.start());
-    let call = Call::admit(
-        connection,
-        kind,
-        target + fields.sum::<usize>(),
-        deadline::client_timeout(headers),
-    );
+    let room = match method.is_some_and(methods::Method::takes_write_turn) {
+        true => connection.admit_write(),
+        false => Ok(()),
+    };
+    let call = room.and_then(|()| {
+        let timeout = deadline::client_timeout(headers);
+        Call::admit(connection, kind, target + fields.sum::<usize>(), timeout)
+    });
     match (&call, rpc) {
         (Ok(call), Some(rpc)) => drop(call.rpc.set(rpc)),
         (Err(Overloaded), Some(rpc)) => rpc.finish(Status::from(Overloaded).code()),

@@ -7,6 +7,7 @@ mod budget;
 mod call;
 mod connection;
 mod time_slice;
+mod write_queue;
 
 pub(crate) use budget::{Budgets, LoadLimits, Overloaded};
 pub(crate) use call::{Call, CallKind, FREE_BYTES, Unsent};

@@ -129,6 +129,14 @@ pub(crate) struct Details {
 }
 
 impl Method {
+    /// Whether its calls may have to wait for the write window of their connection.
+    pub(crate) fn takes_write_turn(&self) -> bool {
+        matches!(
+            self.json_path,
+            "kv/put" | "kv/txn" | "kv/deleterange" | "batch/put" | "batch/delete"
+        )
+    }
+
     pub(crate) fn details(&'static self) -> &'static Details {
         static ALL: LazyLock<Vec<Details>> = LazyLock::new(|| {
             let pool = DescriptorPool::decode(metastore_proto::FILE_DESCRIPTOR_SET)

@@ -223,9 +223,8 @@ impl Call {
     /// Waits for that room, after [`Call::try_write_turn`] has found none.
     pub(crate) async fn wait_for_write_turn(&self, cost: usize) {
         let _wait = Wait::begin("write_turn");
-        let window = Arc::clone(&self.connection.write_window);
-        let turn = window.acquire_many_owned(window_part(cost)).await;
-        self.held().write_turn = Some(turn.expect("it is never closed"));
+        let turn = self.connection.wait_for_write_turn(window_part(cost)).await;
+        self.held().write_turn = Some(turn);
     }
 
     /// Waits until earlier long reads of this connection and class are sent.

@@ -2,12 +2,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicUsize};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
-use super::budget::{Budgets, LoadLimits, Share};
+use super::budget::{Budgets, LoadLimits, Overloaded, Share};
 use super::time_slice::TimeSlice;
+use super::write_queue::WriteQueue;
+use crate::logging::rate_limit::LogRateLimit;
 
 /// The cost of the writes of one connection that are proposed or wait to be sent, in bytes. Others wait for their turn.
 /// So the log never has a long queue from one connection, and nothing is executed for a client that does not read.
@@ -35,6 +38,7 @@ pub(crate) struct ConnectionLoad {
     pub(super) request_bytes: Share,
     pub(super) response_bytes: Share,
     pub(super) write_window: Arc<Semaphore>,
+    write_queue: Mutex<WriteQueue>,
     /// Long reads of each class that run or wait to be sent.
     pub(super) long_reads: [Arc<Semaphore>; READ_CLASSES.len()],
     /// The present one of the periods that [`ConnectionLoad::stalled`] goes through.
@@ -55,11 +59,49 @@ impl ConnectionLoad {
             request_bytes: Share::of(&budgets.request_bytes),
             response_bytes: Share::of(&budgets.response_bytes),
             write_window: Arc::new(Semaphore::new(WRITE_WINDOW_BYTES as usize)),
+            write_queue: Mutex::default(),
             long_reads: READ_CLASSES.map(|_| Arc::new(Semaphore::new(parallel_reads()))),
             unsent: Default::default(),
             period: AtomicUsize::new(0),
             written: AtomicU32::new(0),
         })
+    }
+
+    /// Rejects a write whose headers have just arrived, if it would wait too long for its turn.
+    pub(crate) fn admit_write(&self) -> Result<(), Overloaded> {
+        static LOG_LIMIT: LazyLock<Mutex<LogRateLimit>> = LazyLock::new(Mutex::default);
+        if !self.write_queue().is_full() {
+            return Ok(());
+        }
+        if let Ok(mut limit) = LOG_LIMIT.try_lock()
+            && limit.allows("writes", Instant::now())
+        {
+            tracing::warn!(
+                "rejecting writes of a connection that sends them faster than they are committed; slow that client down"
+            );
+        }
+        Err(Overloaded)
+    }
+
+    /// Waits for so much room in the write window.
+    pub(super) async fn wait_for_write_turn(&self, cost: u32) -> OwnedSemaphorePermit {
+        struct Waiting<'a>(&'a ConnectionLoad);
+        impl Drop for Waiting<'_> {
+            fn drop(&mut self) {
+                self.0.write_queue().leave();
+            }
+        }
+        self.write_queue().enter();
+        let _waiting = Waiting(self);
+        let turn = Arc::clone(&self.write_window).acquire_many_owned(cost);
+        let turn = turn.await.expect("it is never closed");
+        self.write_queue().count_turn(Instant::now());
+        turn
+    }
+
+    fn write_queue(&self) -> MutexGuard<'_, WriteQueue> {
+        let queue = self.write_queue.lock();
+        queue.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How many pieces of responses were written since the last call.

@@ -191,6 +191,34 @@ fn a_write_that_has_waited_is_estimated_again() {
 }
 
 #[test]
+fn writes_that_would_wait_for_more_than_a_second_are_rejected_at_once() {
+    let server = server(&[], 0);
+    let write = txn([
+        Request::RequestPut(put("count", 0)),
+        Request::RequestRange(range("large", "")),
+    ]);
+    let write = RawCall::grpc("KV/Txn", &write);
+    // Five fit into the window. A burst may wait, however large it is.
+    let mut client = unread(&server, &write, 400);
+    assert_eq!(client.rejected, 0);
+    // Now the queue moves, but at no more than ten writes a second.
+    for _ in 0..8 {
+        client.cancel_oldest(1);
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    client.start_all(&write, 10);
+    client.start_all(&put_and_get()[1], 1);
+    client.ping();
+    assert_eq!(client.rejected, 10, "the writes, and not the read");
+    assert_serves_another_client(&server);
+    client.cancel_oldest(300);
+    client.start_all(&write, 10);
+    client.ping();
+    assert_eq!(client.rejected, 10);
+    assert!(server.stderr().contains("faster than they are committed"));
+}
+
+#[test]
 fn all_responses_together_have_a_limit() {
     let server = server(&["--max-inflight-response-bytes=1000000"], 2000);
     let mut client = unread(&server, &RawCall::grpc("KV/Range", &range("k", "l")), 100);

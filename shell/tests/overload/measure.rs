@@ -13,6 +13,8 @@ const DURATION: Duration = Duration::from_secs(5);
 /// The load ends early if the server needs more, in MiB.
 const MEMORY_MAX: u64 = 4096;
 
+const COLUMNS: &str = "| load | other client: p99, ms | its errors | peak memory, MiB | served /s | their p99, ms | rejected /s |";
+
 #[derive(Clone, Copy)]
 enum Behaviour {
     /// Keeps so many calls open.
@@ -21,8 +23,8 @@ enum Behaviour {
     NoWindow(usize),
     /// Starts so many calls and does not read its socket.
     NoReads(usize),
-    /// Starts so many calls a second.
-    Rate(u32),
+    /// Starts calls at this interval.
+    Every(Duration),
     Pings,
 }
 
@@ -35,15 +37,11 @@ fn beside_greedy_clients() {
     let all = &RawCall::grpc("KV/Range", &range("k", "l"));
     let (no_body, health) = (&RawCall::without_body("KV/Put"), &RawCall::health());
     let repeated = &RawCall::grpc("KV/Txn", &listings(128));
-    let puts = (0..128).map(|it| Request::RequestPut(put(&it.to_string(), 0)));
-    let batch = &RawCall::grpc("KV/Txn", &txn(puts));
     let page = &vec![RawCall::grpc("KV/Range", &range("k00", "k01"))];
     let watch = &RawCall::grpc("Watch/Watch", &watch_all(1));
     let deletes = &RawCall::grpc("Watch/Watch", &watch_all(5003));
     let usual = &put_and_get();
-    println!(
-        "| load | other client: p99, ms | its errors | peak memory, MiB | served /s | their p99, ms | rejected /s |"
-    );
+    println!("{COLUMNS}");
     let only = std::env::var("METASTORE_TEST_ROW").unwrap_or_default();
     #[rustfmt::skip]
     let rows = [
@@ -61,9 +59,6 @@ fn beside_greedy_clients() {
         ("10,000 watches of the history, read", 20_000, 1, watch, Outstanding(10_000), usual),
         ("20 watches of a delete of 500,000 keys", 500_000, 2, deletes, Outstanding(10), usual),
         ("pings", 0, 1, small, Pings, usual),
-        ("transactions of 128 puts, 8,000 /s", 0, 4, batch, Rate(2000), usual),
-        ("transactions of 128 puts, 12,000 /s", 0, 4, batch, Rate(3000), usual),
-        ("transactions of 128 puts, 80,000 /s", 0, 4, batch, Rate(20_000), usual),
     ];
     for (name, keys, connections, call, behaviour, innocent) in rows {
         if name.contains(&only) {
@@ -73,21 +68,45 @@ fn beside_greedy_clients() {
             if std::ptr::eq(call, deletes) {
                 delete_all(&server);
             }
-            println!(
-                "| {name} | {} |",
-                row(&server, connections, call, behaviour, innocent)
-            );
+            let (cells, _) = row(&server, connections, call, behaviour, innocent);
+            println!("| {name} | {cells} |");
         }
     }
 }
 
+/// Finds how many transactions of 128 puts a server can take in a second, and then sends multiples of that.
+#[test]
+#[ignore = "a measurement: needs a release build and a quiet machine"]
+fn beyond_capacity() {
+    const CONNECTIONS: usize = 4;
+    let puts = (0..128).map(|it| Request::RequestPut(put(&it.to_string(), 0)));
+    let call = RawCall::grpc("KV/Txn", &txn(puts));
+    let run = |name: &str, behaviour| {
+        let mut server = ServerProcess::metastore(&[]);
+        server.start();
+        let (cells, rate) = row(&server, CONNECTIONS, &call, behaviour, &put_and_get());
+        println!("| {name} | {cells} |");
+        rate
+    };
+    println!("{COLUMNS}");
+    let capacity = run("1,000 outstanding", Behaviour::Outstanding(250));
+    for times in [0.9, 1.0, 1.25, 1.5, 2.0, 10.0] {
+        let interval = Duration::from_secs_f64(CONNECTIONS as f64 / (times * capacity));
+        run(
+            &format!("{times} times as many"),
+            Behaviour::Every(interval),
+        );
+    }
+}
+
+/// The cells after the first, and the calls of the greedy clients that were served in a second.
 fn row(
     server: &ServerProcess,
     connections: usize,
     call: &RawCall,
     behaviour: Behaviour,
     innocent: &[RawCall],
-) -> String {
+) -> (String, f64) {
     let connect = |_| RawClient::connect(server.client_address());
     let mut greedy: Vec<_> = (0..connections).map(connect).collect();
     let (mut other, stop, start) = (reader(server), AtomicBool::new(false), Instant::now());
@@ -112,11 +131,12 @@ fn row(
         peak_memory(server),
         per_second(served.len()),
     );
-    format!(
+    let cells = format!(
         "{} | {errors} | {memory} | {rate:.0} | {} | {rejected:.0}",
         p99(other.served),
         p99(served)
-    )
+    );
+    (cells, rate)
 }
 
 fn misbehave(
@@ -133,7 +153,7 @@ fn misbehave(
         let is_due = |client: &RawClient, started: usize| match behaviour {
             Behaviour::Outstanding(count) => client.open_calls() < count,
             Behaviour::NoWindow(count) | Behaviour::NoReads(count) => started < count,
-            Behaviour::Rate(rate) => (started as u64) < (start.elapsed() * rate).as_secs(),
+            Behaviour::Every(interval) => interval.mul_f64(started as f64) < start.elapsed(),
             Behaviour::Pings => false,
         };
         while is_due(client, started) && client.can_start(call) {

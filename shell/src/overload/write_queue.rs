@@ -1,0 +1,133 @@
+//! The writes of one connection that wait for their turn. It has a bound in time, whatever a write costs.
+//!
+//! A burst is accepted. But while the queue does not become empty, its rate is measured, and it takes only as many
+//! writes as it serves in [`WAIT_MAX`] (Little's law). Others are rejected when their headers arrive, which is cheap.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The longest wait that a write is admitted to.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The rate is measured over at least this time.
+const PERIOD: Duration = Duration::from_millis(250);
+
+/// So many writes may always wait.
+const LIMIT_MIN: usize = 256;
+
+#[derive(Default)]
+pub(super) struct WriteQueue {
+    waiting: usize,
+    /// `None` before the first turn that a write had to wait for.
+    period: Option<Period>,
+    /// `None` until a period has ended.
+    limit: Option<usize>,
+}
+
+struct Period {
+    start: Instant,
+    last_turn: Instant,
+    turns: u32,
+}
+
+impl WriteQueue {
+    pub(super) fn is_full(&self) -> bool {
+        self.limit.is_some_and(|limit| self.waiting >= limit)
+    }
+
+    pub(super) fn enter(&mut self) {
+        self.waiting += 1;
+    }
+
+    /// A write has got its turn, or has given up.
+    pub(super) fn leave(&mut self) {
+        self.waiting -= 1;
+        if self.waiting == 0 {
+            *self = Self::default();
+        }
+    }
+
+    /// A waiting write gets its turn.
+    pub(super) fn count_turn(&mut self, now: Instant) {
+        // An election is no overload, and says nothing about the rate after it.
+        self.period.take_if(|it| now - it.last_turn > WAIT_MAX);
+        let period = self.period.get_or_insert(Period::starting(now));
+        let elapsed = now - period.start;
+        if elapsed >= PERIOD {
+            let served = (WAIT_MAX * period.turns).as_nanos() / elapsed.as_nanos();
+            self.limit = Some(usize::try_from(served).unwrap_or(usize::MAX).max(LIMIT_MIN));
+            *period = Period::starting(now);
+        }
+        period.last_turn = now;
+        period.turns += 1;
+    }
+}
+
+impl Period {
+    fn starting(now: Instant) -> Self {
+        Self {
+            start: now,
+            last_turn: now,
+            turns: 0,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Each millisecond so many writes arrive, and so many get their turn. Returns the longest wait in milliseconds of
+    /// those that came in the last of ten seconds, and how many were rejected in all.
+    fn run(arrive: impl Fn(u64) -> usize, serve: impl Fn(u64) -> usize) -> (u64, usize) {
+        let (start, mut queue) = (Instant::now(), WriteQueue::default());
+        let (mut arrivals, mut longest, mut rejected) = (VecDeque::new(), 0, 0);
+        for now in 0..12_000 {
+            for _ in 0..if now < 10_000 { arrive(now) } else { 0 } {
+                if queue.is_full() {
+                    rejected += 1;
+                } else {
+                    queue.enter();
+                    arrivals.push_back(now);
+                }
+            }
+            for arrived in arrivals.drain(..serve(now).min(arrivals.len())) {
+                queue.count_turn(start + Duration::from_millis(now));
+                queue.leave();
+                if arrived >= 9000 {
+                    longest = longest.max(now - arrived);
+                }
+            }
+        }
+        assert!(arrivals.is_empty() && queue.limit.is_none());
+        (longest, rejected)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(16))]
+        #[test]
+        fn under_any_overload_a_write_waits_about_a_second(
+            rate in 1..4_usize, overload in 2..=10_usize, batch in 1..50_usize,
+        ) {
+            let serve = |now: u64| if now.is_multiple_of(batch as u64) { rate * batch } else { 0 };
+            let (longest, _) = run(|_| rate * overload, serve);
+            prop_assert!((900..1100).contains(&longest), "{longest} ms");
+        }
+    }
+
+    #[test]
+    fn a_burst_is_accepted_and_so_is_what_arrives_during_an_election() {
+        assert_eq!(run(|now| if now == 0 { 5000 } else { 0 }, |_| 1).1, 0);
+        let serve = |now| match now {
+            0..100 => 1,
+            100..1500 => 0,
+            _ => 10,
+        };
+        assert_eq!(run(|_| 2, serve).1, 0);
+    }
+}
