@@ -1,5 +1,6 @@
 //! The same clients at full size, as a measurement. `benches/RESULTS.md` has the command and the results.
 
+use std::mem::take;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -68,13 +69,15 @@ fn beside_greedy_clients() {
             if std::ptr::eq(call, deletes) {
                 delete_all(&server);
             }
-            let (cells, _) = row(&server, connections, call, behaviour, innocent);
+            let greedy = &mut connect(&server, connections);
+            let (cells, _) = row(&server, greedy, call, behaviour, innocent);
             println!("| {name} | {cells} |");
         }
     }
 }
 
-/// Finds how many transactions of 128 puts a server can take in a second, and then sends multiples of that.
+/// Finds how many transactions of 128 puts a server can take in a second, and sends multiples of that, each for twice
+/// the usual time.
 #[test]
 #[ignore = "a measurement: needs a release build and a quiet machine"]
 fn beyond_capacity() {
@@ -84,13 +87,17 @@ fn beyond_capacity() {
     let run = |name: &str, behaviour| {
         let mut server = ServerProcess::metastore(&[]);
         server.start();
-        let (cells, rate) = row(&server, CONNECTIONS, &call, behaviour, &put_and_get());
-        println!("| {name} | {cells} |");
+        let greedy = &mut connect(&server, CONNECTIONS);
+        let [_, rate] = ["at first", "then"].map(|when| {
+            let (cells, rate) = row(&server, greedy, &call, behaviour, &put_and_get());
+            println!("| {name}, {when} | {cells} |");
+            rate
+        });
         rate
     };
     println!("{COLUMNS}");
     let capacity = run("1,000 outstanding", Behaviour::Outstanding(250));
-    for times in [0.9, 1.0, 1.25, 1.5, 2.0, 10.0] {
+    for times in [0.8, 1.0, 1.25, 1.5, 10.0] {
         let interval = Duration::from_secs_f64(CONNECTIONS as f64 / (times * capacity));
         run(
             &format!("{times} times as many"),
@@ -99,19 +106,22 @@ fn beyond_capacity() {
     }
 }
 
+fn connect(server: &ServerProcess, connections: usize) -> Vec<RawClient> {
+    let connect = |_| RawClient::connect(server.client_address());
+    (0..connections).map(connect).collect()
+}
+
 /// The cells after the first, and the calls of the greedy clients that were served in a second.
 fn row(
     server: &ServerProcess,
-    connections: usize,
+    greedy: &mut [RawClient],
     call: &RawCall,
     behaviour: Behaviour,
     innocent: &[RawCall],
 ) -> (String, f64) {
-    let connect = |_| RawClient::connect(server.client_address());
-    let mut greedy: Vec<_> = (0..connections).map(connect).collect();
     let (mut other, stop, start) = (reader(server), AtomicBool::new(false), Instant::now());
     thread::scope(|scope| {
-        for client in &mut greedy {
+        for client in &mut *greedy {
             scope.spawn(|| misbehave(client, call, behaviour, &stop));
         }
         while start.elapsed() < DURATION && peak_memory(server) < MEMORY_MAX {
@@ -124,8 +134,11 @@ fn row(
         stop.store(true, Relaxed);
     });
     let per_second = |count: usize| count as f64 / start.elapsed().min(DURATION).as_secs_f64();
-    let rejected = per_second(greedy.iter().map(|it| it.rejected).sum());
-    let served: Vec<_> = greedy.into_iter().flat_map(|it| it.served).collect();
+    let rejected = per_second(greedy.iter_mut().map(|it| take(&mut it.rejected)).sum());
+    let served: Vec<_> = greedy
+        .iter_mut()
+        .flat_map(|it| take(&mut it.served))
+        .collect();
     let (errors, memory, rate) = (
         other.rejected,
         peak_memory(server),
