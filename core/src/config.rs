@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::failpoint::Failpoints;
 use crate::storage::snapshot;
 
 /// The configuration of a member.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MemberConfig {
     /// The member's id. No other member of the cluster ever has the same.
     pub id: u64,
@@ -51,6 +53,7 @@ pub struct MemberConfig {
     pub incarnation: u32,
     /// The injected faults.
     #[cfg(feature = "failpoints")]
+    #[serde(skip)]
     pub failpoints: Failpoints,
 }
 
@@ -100,7 +103,7 @@ impl MemberConfig {
 
 /// Limits that are the same in every server. The small clusters of a simulation would never reach them, so simulations set
 /// lower ones.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberLimits {
     /// Pending proposals. Further ones are rejected at once.
     pub proposals_max: usize,
@@ -168,7 +171,7 @@ impl Default for MemberLimits {
 }
 
 /// What the leader compacts by itself.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AutoCompaction {
     /// Nothing.
     #[default]

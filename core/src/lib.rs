@@ -15,6 +15,7 @@
 //! | [`backend`] | etcd's snapshots as bytes |
 //! | [`watch`] | which watcher receives which event |
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
+//! | [`flight_recorder`] | a member's inputs as bytes, and their replay |
 //!
 //! [`failpoint`] lies below all: the simulator injects faults there.
 
@@ -28,6 +29,7 @@ pub mod auth;
 pub mod backend;
 pub mod config;
 pub mod failpoint;
+pub mod flight_recorder;
 pub mod member;
 pub mod mvcc;
 pub mod raft;

@@ -123,10 +123,7 @@ impl Member {
     ) -> Result<Self, BadMetadata> {
         let mut executor = Executor::new(settings.seed, now);
         let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(settings.incarnation)));
-        let machine_data = match recovered.checkpoint {
-            Some((store, description)) => StateMachineData::restore(store, &description)?,
-            None => StateMachineData::new(),
-        };
+        let machine_data = StateMachineData::of(recovered.checkpoint)?;
         let (machine_data, log) =
             with_recovery_faults(settings.failpoints(), machine_data, recovered.log);
         let is_new = machine_data.last_applied.is_none() && log.entries.is_empty();

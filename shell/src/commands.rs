@@ -10,6 +10,7 @@ macro_rules! say {
 mod check;
 mod client;
 mod migrate;
+mod replay;
 mod restore;
 mod save;
 mod status;
@@ -34,6 +35,7 @@ enum Command {
     Snapshot(Snapshot),
     Migrate(migrate::Migrate),
     Check(check::Check),
+    Replay(replay::Replay),
 }
 
 #[derive(Subcommand)]
@@ -55,10 +57,10 @@ pub fn is_command(argument: &OsStr) -> bool {
 /// What is wrong and what to do. `{:#}` prints it as one line.
 pub fn run() -> Result<()> {
     let command = Command::parse();
-    // These two write nothing, so a signal may end them at once.
+    // These have nothing to clean up, so a signal may end them at once.
     if !matches!(
         command,
-        Command::Check(_) | Command::Snapshot(Snapshot::Status(_))
+        Command::Check(_) | Command::Replay(_) | Command::Snapshot(Snapshot::Status(_))
     ) {
         progress::catch_signals()?;
     }
@@ -73,6 +75,7 @@ pub fn run() -> Result<()> {
             Command::Snapshot(Snapshot::Status(it)) => it.run(),
             Command::Migrate(it) => it.run().await,
             Command::Check(it) => it.run(),
+            Command::Replay(it) => it.run().await,
         }
     })
 }

@@ -152,6 +152,10 @@ pub struct Config {
     pub compaction: CompactionConfig,
     /// `None` without backups.
     pub backup: Option<BackupConfig>,
+    /// The directory of the flight recorder; `None` if it is off.
+    pub flight_recorder: Option<PathBuf>,
+    /// The bytes of events that it keeps, unless the store is larger. At least 1 MiB.
+    pub flight_recorder_bytes: u64,
     /// Interval of watch progress notifications, at least 100 ms.
     pub watch_progress_notify_interval: Duration,
     /// The interval of the corruption check; `None` is never.

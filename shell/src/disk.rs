@@ -10,7 +10,7 @@ pub(crate) mod directories;
 pub mod files;
 pub mod log_stats;
 pub mod log_thread;
-mod paced_file;
+pub(crate) mod paced_file;
 pub(crate) mod recovery;
 mod segment_files;
 pub mod wal_error;

@@ -2,13 +2,14 @@
 //!
 //! | folder | what is in it | may use |
 //! |---|---|---|
-//! | `commands` | `snapshot`, `migrate` and `check`, which run no member | all but `server` |
+//! | `commands` | `snapshot`, `migrate`, `check` and `replay`, which serve no client | all but `server` |
 //! | `server` | start and stop, the threads, the connections of clients | all |
 //! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member`, `overload`, `auth`, `snapshot` |
 //! | `backup` | backups by interval | `member`, `snapshot` |
 //! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
 //! | `peers` | the connections from and to other members | `member`, `transport`, `tls` |
-//! | `member` | the thread of the core, and the queues to and from it | `disk`, `overload`, `auth` |
+//! | `member` | the thread of the core, and the queues to and from it | `flight_recorder`, `disk`, `overload`, `auth` |
+//! | `flight_recorder` | the inputs of the core in a ring of files | `disk` |
 //! | `snapshot` | etcd's snapshot files, out and in | |
 //! | `auth` | passwords and tokens | |
 //! | `tls` | certificates and handshakes | `transport`, `disk` |
@@ -34,6 +35,7 @@ mod auth;
 mod background;
 mod backup;
 mod cluster;
+mod flight_recorder;
 mod grpc;
 mod http;
 mod member;

@@ -32,6 +32,7 @@ mod router;
 mod threads;
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
@@ -55,6 +56,8 @@ use crate::disk::files::RealFiles;
 use crate::disk::log_stats::LogStats;
 use crate::disk::log_thread::LogThread;
 use crate::disk::recovery::{self, DataPaths, OpenedData, RecoveryError};
+use crate::flight_recorder::FlightRecorder;
+use crate::flight_recorder::ring::Recording;
 use crate::grpc::{Context, HeaderIds, KeyCleanup};
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::driver::Readiness;
@@ -88,6 +91,9 @@ pub enum StartError {
     /// The place of backups cannot be used.
     #[error("--backup-url: {0:#}")]
     Backup(anyhow::Error),
+    /// The directory of the flight recorder cannot be used.
+    #[error("--flight-recorder: cannot record in {0}: {1}")]
+    FlightRecorder(PathBuf, io::Error),
     /// The system allows too few open files.
     #[error(transparent)]
     FileLimit(#[from] TooFewFiles),
@@ -212,6 +218,7 @@ impl Server {
             replaced: threads::spawn_dropper()?,
             compaction_hasher: compaction_hashes.spawn()?,
             compactions: backups.as_ref().and_then(|it| it.compaction_sender.clone()),
+            recorder: start_recorder(config, origin, identity.member_id)?,
             queues: queues.clone(),
             outbound: peers.outbound(),
             attributes: options::member_attributes(config, identity, memory.state_bytes),
@@ -330,6 +337,22 @@ fn first_failure(stopped: &Receiver<Stopped>) -> String {
         Stopped::Panicked => "the member thread panicked before it was ready".into(),
         Stopped::Signal(_) => unreachable!("a signal ends the process until the member serves"),
     }
+}
+
+/// The flight recorder, if it is on. `origin` is the zero of the member's time.
+fn start_recorder(
+    config: &Config,
+    origin: Instant,
+    member_id: u64,
+) -> Result<Option<FlightRecorder>, StartError> {
+    let Some(ring) = &config.flight_recorder else {
+        return Ok(None);
+    };
+    let recording = Recording::create(ring, chrono::Utc::now() - origin.elapsed(), member_id)
+        .map_err(|error| StartError::FlightRecorder(ring.clone(), error))?;
+    let recorder = FlightRecorder::start(recording, config.flight_recorder_bytes)?;
+    recorder.catch_panics();
+    Ok(Some(recorder))
 }
 
 /// The keys of tokens, and the TLS of clients and of members.

@@ -1,10 +1,13 @@
 //! The inputs of a member.
 
+use serde::{Deserialize, Serialize};
+
 use crate::api::request::ClientRequest;
 use crate::mvcc::Store;
 use crate::raft::{PeerMessage, RecoveredLog};
 
 /// One event or request. All outputs are performed before the next input.
+#[derive(Serialize, Deserialize)]
 pub enum Input {
     /// Only the time has passed.
     Tick,

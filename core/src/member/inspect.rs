@@ -1,10 +1,23 @@
-//! What tests and the simulator read of a member.
+//! What tests, the simulator and the flight recorder read of a member.
+
+use std::cell::Ref;
 
 use super::Member;
 use crate::raft::metrics;
-use crate::raft::types::{LogId, StoredMembership};
+use crate::raft::state_machine::StateMachineData;
+use crate::raft::types::{Entry, LogId, StoredMembership};
 
 impl Member {
+    pub(crate) fn state_machine(&self) -> Ref<'_, StateMachineData> {
+        self.cx.state_machine.borrow()
+    }
+
+    /// The entries in the log that are not applied yet.
+    pub(crate) fn unapplied_entries(&self) -> Vec<Entry> {
+        let next = self.state_machine().applied().map_or(0, |it| it + 1);
+        self.cx.log.entries_from(next)
+    }
+
     /// Whether raft says that this member leads. It may also be the last known leader without leading any more.
     pub fn leads(&self) -> bool {
         metrics::leads(&self.cx.raft)

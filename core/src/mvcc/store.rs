@@ -22,7 +22,7 @@ use crate::mvcc::leases::Leases;
 ///
 /// Every method either returns an error and changes nothing, or takes effect as a whole in one new revision. Requests
 /// must have passed [`crate::api::validate`]. Only what depends on the state is checked here.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Store {
     pub(crate) view: View,
     pub(crate) bytes_in_use: u64,

@@ -65,7 +65,7 @@ impl LogCompaction {
 
     /// The entries in memory after this index.
     pub(crate) fn entries_after(&self, index: u64) -> Vec<Entry> {
-        self.log.entries_after(index)
+        self.log.entries_from(index + 1)
     }
 
     /// The approximate size of the entries in memory.

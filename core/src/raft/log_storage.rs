@@ -53,10 +53,10 @@ impl LogStorage {
         self.log.borrow().vote.map_or(0, |vote| vote.leader_id.term)
     }
 
-    /// The entries in memory after this index.
-    pub(crate) fn entries_after(&self, index: u64) -> Vec<Entry> {
+    /// The entries in memory from this index on.
+    pub(crate) fn entries_from(&self, index: u64) -> Vec<Entry> {
         let log = self.log.borrow();
-        let stored = log.range(index + 1, u64::MAX);
+        let stored = log.range(index, u64::MAX);
         stored.map(|stored| stored.entry.clone()).collect()
     }
 

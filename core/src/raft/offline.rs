@@ -1,4 +1,4 @@
-//! Raft's part in what is done to data without a running member: a restore and a check.
+//! Raft's part in what is done to data without a running member: a restore, a check and a replay.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::RecoveredLog;
 use super::state_machine::{StateMachineData, decode_metadata};
-use super::types::{LogId, Peer, SnapshotMeta, StoredMembership, Vote};
+use super::types::{Entry, LogId, Peer, SnapshotMeta, StoredMembership, Vote};
 use crate::api::lease::LeaseTerms;
 use crate::auth::AuthStore;
 use crate::mvcc::Store;
@@ -84,25 +84,32 @@ pub fn replay(
     checkpoint: Option<(Store, Vec<u8>)>,
     mut log: RecoveredLog,
 ) -> Result<State, BadMetadata> {
-    let mut state = match checkpoint {
-        Some((store, metadata)) => StateMachineData::restore(store, &metadata)?.state,
-        None => State::new(),
-    };
+    let mut data = StateMachineData::of(checkpoint)?;
     log.follow_checkpoint();
-    for entry in log.entries {
+    log.entries.iter().for_each(|it| data.apply_offline(it));
+    Ok(data.state)
+}
+
+impl StateMachineData {
+    /// Applies the next entry at once, and without a response.
+    pub(crate) fn apply_offline(&mut self, entry: &Entry) {
         match &entry.payload {
             EntryPayload::Normal(command) => {
-                drop(state.apply_without_response(entry.index(), command))
+                drop(self.state.apply_without_response(entry.index(), command))
             }
-            EntryPayload::Blank => state.skip(entry.index()),
-            EntryPayload::Membership(membership) => {
-                let known = state.view().members.into_keys();
-                let removed: Vec<_> = known
-                    .filter(|id| membership.get_node(id).is_none())
-                    .collect();
-                state.remove_members(entry.index(), &removed);
-            }
+            EntryPayload::Blank => self.state.skip(entry.index()),
+            EntryPayload::Membership(it) => self.apply_membership(entry.log_id(), it),
         }
+        self.last_applied = Some(entry.log_id());
     }
-    Ok(state)
+
+    /// A copy that shares the keys.
+    pub(crate) fn copy(&self) -> Self {
+        let mut copy = Self::new();
+        if let Some(applied) = self.applied() {
+            copy.state = State::from_view(&self.state.view(), applied);
+            (copy.last_applied, copy.membership) = (self.last_applied, self.membership.clone());
+        }
+        copy
+    }
 }

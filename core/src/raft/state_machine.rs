@@ -13,6 +13,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::membership::MembershipConfig;
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::api::auth::{Caller, Login};
@@ -39,6 +40,8 @@ pub(crate) struct StateMachineData {
     pub(crate) logins: Vec<(u64, Login)>,
     /// Whether a snapshot has replaced the state since the member last checked.
     pub(crate) replaced_by_snapshot: bool,
+    /// The index of the last snapshot that this process has installed.
+    pub(crate) installed: Option<u64>,
     /// Whether the member has started. Before that no other task waits for its thread.
     pub(crate) is_started: bool,
     /// Whether an entry is being applied in small steps on a copy of the state. Background compaction must pause
@@ -76,6 +79,7 @@ impl StateMachineData {
             affected_leases: Vec::new(),
             logins: Vec::new(),
             replaced_by_snapshot: false,
+            installed: None,
             is_started: false,
             is_deleting: false,
             digests: VecDeque::new(),
@@ -101,13 +105,29 @@ impl StateMachineData {
             state,
             last_applied: meta.last_log_id,
             membership: meta.last_membership,
-            affected_leases: Vec::new(),
-            logins: Vec::new(),
-            replaced_by_snapshot: false,
-            is_started: false,
-            is_deleting: false,
-            digests: VecDeque::new(),
+            ..Self::new()
         })
+    }
+
+    /// The same if there is a checkpoint, and else the data of a new member.
+    pub(crate) fn of(checkpoint: Option<(Store, Vec<u8>)>) -> Result<Self, BadMetadata> {
+        match checkpoint {
+            Some((store, description)) => Self::restore(store, &description),
+            None => Ok(Self::new()),
+        }
+    }
+
+    /// The index of the last applied entry.
+    pub(crate) fn applied(&self) -> Option<u64> {
+        self.last_applied.map(|id| id.index())
+    }
+
+    pub(super) fn apply_membership(&mut self, log_id: LogId, membership: &MembershipConfig) {
+        let before = self.membership.membership().nodes().map(|(id, _)| *id);
+        let left = before.filter(|id| membership.get_node(id).is_none());
+        let left: Vec<u64> = left.collect();
+        self.state.remove_members(log_id.index(), &left);
+        self.membership = StoredMembership::new(Some(log_id), membership.clone());
     }
 
     /// A copy of the state for the disk. It takes O(1), because the keys are shared and not copied.
@@ -378,15 +398,7 @@ impl StateMachine {
                 self.outbox.borrow_mut().set_response(response);
             }
             EntryPayload::Blank => data.state.skip(log_id.index()),
-            EntryPayload::Membership(membership) => {
-                let before = data.membership.membership();
-                let left = before.nodes().map(|(id, _)| *id);
-                let left: Vec<u64> = left
-                    .filter(|id| membership.get_node(id).is_none())
-                    .collect();
-                data.state.remove_members(log_id.index(), &left);
-                data.membership = StoredMembership::new(Some(log_id), membership.clone());
-            }
+            EntryPayload::Membership(membership) => data.apply_membership(log_id, membership),
         }
         data.record_digest(log_id.index());
         self.work += data.state.take_work();
@@ -486,12 +498,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             state: State::from_view(&data.view, index),
             last_applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
-            affected_leases: Vec::new(),
-            logins: Vec::new(),
             replaced_by_snapshot: true,
+            installed: Some(index),
             is_started: true,
-            is_deleting: false,
-            digests: VecDeque::new(),
+            ..StateMachineData::new()
         };
         self.has_snapshot.set(true);
         self.is_restored = true;

@@ -85,18 +85,18 @@ impl Check {
             state.cluster.version <= VERSION,
             "a newer release has written {path}; check it with that one"
         );
+        say!(
+            "revision    {}, with entries that may not be committed",
+            state.kv.revision()
+        );
         describe(&state)?;
         say!("nothing is damaged");
         Ok(())
     }
 }
 
-fn describe(state: &StateView) -> Result<()> {
+pub(super) fn describe(state: &StateView) -> Result<()> {
     let StateView { kv, auth, .. } = state;
-    say!(
-        "revision    {}, with entries that may not be committed",
-        kv.revision()
-    );
     say!(
         "history     from revision {}, HashKV {}",
         kv.compact_revision().max(1),

@@ -71,6 +71,8 @@ pub(super) fn assemble(
         warning_apply_duration: settings.duration("warning-apply-duration"),
         warning_unary_request_duration: settings.duration("warning-unary-request-duration"),
         backup: backup::read(settings)?,
+        flight_recorder: settings.path("flight-recorder"),
+        flight_recorder_bytes: settings.unsigned("flight-recorder-bytes"),
         compaction: compaction(settings)?,
         watch_progress_notify_interval: progress_interval(settings, warnings),
         corrupt_check_time: unless_off(settings.duration("corrupt-check-time")),

@@ -5,7 +5,7 @@ mod call_batch;
 
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, SyncSender};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use metastore_core::api::command::Command;
@@ -28,6 +28,7 @@ use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
 use super::view_feed::ViewFeed;
 use crate::auth::Tokens;
+use crate::flight_recorder::FlightRecorder;
 use crate::metrics;
 
 /// The tokens of the driver's own requests; no connection thread has them.
@@ -60,6 +61,7 @@ pub(crate) struct Driver {
     pub(crate) compaction_hasher: CompactionHasher,
     /// Gets the first view of each compaction, if changes are backed up.
     pub(crate) compactions: Option<SyncSender<View>>,
+    pub(crate) recorder: Option<FlightRecorder>,
     /// Zero of the member's time.
     pub(crate) origin: Instant,
     pub(crate) publish: PublishAttributes,
@@ -116,7 +118,8 @@ impl Driver {
     /// Runs until the server stops, the disk fails, or the member may not go on.
     pub(crate) fn run(mut self) -> DriverExit {
         let mut responses: Vec<_> = self.response_queues.iter().map(|_| Vec::new()).collect();
-        self.perform_outputs(&mut responses);
+        self.collect_outputs(self.origin.elapsed(), &mut responses);
+        self.flush(&mut responses);
         loop {
             self.publish_attributes(&mut responses);
             // Checked before the wait: the log may say from the start that this member was removed, and then no call
@@ -144,8 +147,7 @@ impl Driver {
             let (began, applied) = (Instant::now(), self.member.published().applied);
             for inputs in batch.inputs.into_inputs() {
                 for input in inputs {
-                    self.member.handle(self.origin.elapsed(), input);
-                    self.collect_outputs(&mut responses);
+                    self.handle(input, &mut responses);
                 }
                 self.flush(&mut responses);
             }
@@ -168,8 +170,8 @@ impl Driver {
         self.publish.proposed = true;
         let proposal = ClientRequest::Propose(self.publish.command.clone());
         let input = Input::Requests(vec![(PUBLISH_TOKEN, proposal)]);
-        self.member.handle(self.origin.elapsed(), input);
-        self.perform_outputs(responses);
+        self.handle(input, responses);
+        self.flush(responses);
     }
 
     /// Success means that this member has a leader and all its data. After a failure the proposal is repeated.
@@ -212,19 +214,26 @@ impl Driver {
         batch
     }
 
-    /// Performs the member's outputs and wakes the threads that they concern.
-    fn perform_outputs(&mut self, responses: &mut Responses) {
-        self.collect_outputs(responses);
-        self.flush(responses);
+    /// Gives the member an input, and collects its outputs.
+    fn handle(&mut self, input: Input, responses: &mut Responses) {
+        let now = self.origin.elapsed();
+        if let Some(recorder) = &mut self.recorder {
+            recorder.input(now, &input);
+        }
+        self.member.handle(now, input);
+        self.collect_outputs(now, responses);
     }
 
     /// Performs the member's outputs, but wakes no other thread yet.
-    fn collect_outputs(&mut self, responses: &mut Responses) {
+    fn collect_outputs(&mut self, now: Duration, responses: &mut Responses) {
         let mut respond = |token: u64, response| {
             let token = Token::from_raw(token);
             responses[token.thread()].push((token, response));
         };
         while let Some(output) = self.member.poll_output() {
+            if let Some(recorder) = &mut self.recorder {
+                recorder.output(&output);
+            }
             match output {
                 // What it made of entries of a newer version must reach neither a client nor a checkpoint.
                 _ if matches!(self.exit, Some(DriverExit::TooOld(_))) => {}
@@ -251,6 +260,9 @@ impl Driver {
                     "a majority has the same data as this member, which serves again"
                 ),
             }
+        }
+        if let Some(recorder) = &mut self.recorder {
+            recorder.end_step(now, &self.member);
         }
     }
 

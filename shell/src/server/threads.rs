@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use metastore_core::api::command::Command;
 use metastore_core::config::MemberConfig;
+use metastore_core::flight_recorder::Base;
 use metastore_core::member::{Member, Recovered};
 use metastore_core::mvcc::View;
 use metastore_core::state::checkpoint::Checkpoint;
@@ -24,6 +25,7 @@ use crate::disk::checkpoint_thread;
 use crate::disk::files::RealFiles;
 use crate::disk::log_thread::{LogLimits, LogOp, LogThread};
 use crate::disk::wal_file::Wal;
+use crate::flight_recorder::FlightRecorder;
 use crate::member::compaction_hashes::CompactionHasher;
 use crate::member::driver::{Driver, DriverExit, PublishAttributes, Readiness};
 use crate::member::group_commit::GroupCommit;
@@ -68,6 +70,7 @@ pub(super) struct MemberThread {
     pub(super) replaced: Sender<Arc<Published>>,
     pub(super) compaction_hasher: CompactionHasher,
     pub(super) compactions: Option<SyncSender<View>>,
+    pub(super) recorder: Option<FlightRecorder>,
     pub(super) queues: Vec<ThreadQueues>,
     pub(super) outbound: OutboundQueue,
     pub(super) tokens: Arc<Tokens>,
@@ -108,8 +111,12 @@ impl MemberThread {
     }
 
     /// Runs the member to its end; `None` if it cannot start. Then `ready` gets the error.
-    fn run(self) -> Option<DriverExit> {
-        let member = match Member::new(self.settings, self.recovered, self.origin.elapsed()) {
+    fn run(mut self) -> Option<DriverExit> {
+        let now = self.origin.elapsed();
+        if let Some(recorder) = &mut self.recorder {
+            recorder.begin_segment(Base::at_start(&self.settings, &self.recovered, now));
+        }
+        let member = match Member::new(self.settings, self.recovered, now) {
             Ok(member) => member,
             Err(error) => {
                 let _ = self.ready.send(Err(error));
@@ -139,6 +146,7 @@ impl MemberThread {
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,
             compactions: self.compactions,
+            recorder: self.recorder,
             origin: self.origin,
             publish: PublishAttributes::new(self.attributes, self.ready),
         };

@@ -1,8 +1,9 @@
-//! Snapshots out and in, backups, and moves between clusters.
+//! Snapshots out and in, backups, replays, and moves between clusters.
 
 mod backups;
 mod etcd_tools;
 mod migrate;
+mod replay;
 mod restore;
 
 use std::cell::Cell;

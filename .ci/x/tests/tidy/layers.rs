@@ -18,6 +18,7 @@ const LAYERS: &[&str] = &[
     "backend",
     "watch",
     "member",
+    "flight_recorder",
 ];
 
 pub(crate) fn findings(tree: &Tree) -> Vec<Finding> {

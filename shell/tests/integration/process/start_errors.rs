@@ -170,6 +170,8 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "backup-url",
             "check-config",
             "client-cert-allowed-cn",
+            "flight-recorder",
+            "flight-recorder-bytes",
             "generate",
             "max-inflight-calls",
             "max-inflight-request-bytes",

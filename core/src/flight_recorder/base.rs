@@ -1,0 +1,176 @@
+//! What a segment of a recording begins with: a checkpoint, and the log after it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::frame::{self, RecordingError};
+use crate::config::MemberConfig;
+use crate::member::{Member, Recovered};
+use crate::mvcc::View;
+use crate::raft::RecoveredLog;
+use crate::raft::types::{Entry, LogId, Vote};
+use crate::state::checkpoint::SnapshotMetadata;
+use crate::storage::{codec, snapshot};
+
+const RELEASE: u8 = 16;
+const HEADER: u8 = 17;
+const ENTRY: u8 = 18;
+const CHUNK: u8 = 19;
+const END: u8 = 20;
+
+/// A base to be written. It shares the keys and the commands with the member.
+pub struct Base {
+    header: Header,
+    checkpoint: Option<(View, Metadata)>,
+    entries: Vec<Entry>,
+}
+
+enum Metadata {
+    Encoded(Vec<u8>),
+    /// Encoding takes long with many leases, so it is left to the thread that writes.
+    Shared(SnapshotMetadata),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Header {
+    time: Duration,
+    /// Only at the start of a member.
+    config: Option<MemberConfig>,
+    vote: Option<Vote>,
+    committed: Option<LogId>,
+    purged: Option<LogId>,
+}
+
+/// A base that was read.
+pub struct LoadedBase {
+    /// The member's time when it was taken.
+    pub time: Duration,
+    /// The configuration, if the member has started from this base.
+    pub config: Option<MemberConfig>,
+    /// The checkpoint and the log.
+    pub recovered: Recovered,
+}
+
+/// Reads a base frame by frame.
+#[derive(Default)]
+pub struct BaseDecoder {
+    header: Header,
+    entries: Vec<Entry>,
+    checkpoint: Option<snapshot::Decoder>,
+    has_ended: bool,
+}
+
+impl Base {
+    /// The arguments of [`Member::new`].
+    pub fn at_start(config: &MemberConfig, recovered: &Recovered, now: Duration) -> Self {
+        let (log, checkpoint) = (&recovered.log, recovered.checkpoint.as_ref());
+        Self {
+            header: Header {
+                time: now,
+                config: Some(config.clone()),
+                vote: log.vote,
+                committed: log.committed,
+                purged: log.purged,
+            },
+            checkpoint: checkpoint.map(|(store, it)| (store.view(), Metadata::Encoded(it.clone()))),
+            entries: log.entries.clone(),
+        }
+    }
+
+    /// The state of a running member, and the entries that it has yet to apply.
+    pub fn of(member: &Member, now: Duration) -> Self {
+        let checkpoint = member.state_machine().checkpoint();
+        Self {
+            header: Header {
+                time: now,
+                ..Header::default()
+            },
+            checkpoint: checkpoint.map(|it| (it.view, Metadata::Shared(it.description))),
+            entries: member.unapplied_entries(),
+        }
+    }
+
+    /// Its frames. Each is encoded when it is taken.
+    pub fn into_frames(self) -> impl Iterator<Item = Vec<u8>> {
+        let first = [
+            value_frame(RELEASE, &env!("CARGO_PKG_VERSION")),
+            value_frame(HEADER, &self.header),
+        ];
+        let entries = self.entries.into_iter().map(|it| value_frame(ENTRY, &it));
+        let chunks = self.checkpoint.into_iter().flat_map(|(view, metadata)| {
+            let metadata = match metadata {
+                Metadata::Encoded(bytes) => bytes,
+                Metadata::Shared(metadata) => metadata.encode(),
+            };
+            snapshot::Encoder::new(view, &metadata).map(|chunk| {
+                let mut bytes = Vec::new();
+                frame::push_with(&mut bytes, CHUNK, |bytes| bytes.extend(chunk));
+                bytes
+            })
+        });
+        let frames = first.into_iter().chain(entries).chain(chunks);
+        frames.chain([value_frame(END, &())])
+    }
+}
+
+fn value_frame(tag: u8, value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    frame::push(&mut bytes, tag, value);
+    bytes
+}
+
+impl BaseDecoder {
+    /// Takes the next whole frame.
+    ///
+    /// # Errors
+    /// If it is torn, or of another release.
+    pub fn push(&mut self, frame: &[u8]) -> Result<(), RecordingError> {
+        match frame::open(frame)? {
+            (RELEASE, value) => {
+                let release: String = codec::decode(value)?;
+                if release != env!("CARGO_PKG_VERSION") {
+                    let what = format!("it is a recording of release {release}");
+                    return Err(RecordingError::Malformed(what));
+                }
+            }
+            (HEADER, value) => self.header = codec::decode(value)?,
+            (ENTRY, value) => self.entries.push(codec::decode(value)?),
+            (CHUNK, value) => {
+                let decoder = self.checkpoint.get_or_insert_with(snapshot::Decoder::new);
+                decoder.push(value).map_err(malformed)?;
+            }
+            (END, _) => self.has_ended = true,
+            (tag, _) => return Err(frame::unknown(tag)),
+        }
+        Ok(())
+    }
+
+    /// Call it after the last frame.
+    ///
+    /// # Errors
+    /// If frames are missing.
+    pub fn finish(self) -> Result<LoadedBase, RecordingError> {
+        if !self.has_ended {
+            return Err(RecordingError::Torn);
+        }
+        let checkpoint = self.checkpoint.map(snapshot::Decoder::finish);
+        Ok(LoadedBase {
+            time: self.header.time,
+            config: self.header.config,
+            recovered: Recovered {
+                checkpoint: checkpoint.transpose().map_err(malformed)?,
+                log: RecoveredLog {
+                    vote: self.header.vote,
+                    committed: self.header.committed,
+                    purged: self.header.purged,
+                    entries: self.entries,
+                },
+            },
+        })
+    }
+}
+
+fn malformed(error: snapshot::SnapshotError) -> RecordingError {
+    RecordingError::Malformed(error.to_string())
+}

@@ -1,0 +1,188 @@
+//! What is recorded while a member runs. Each function appends one frame, or none.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::frame::{self, RecordingError};
+use crate::api::request::ClientRequest;
+use crate::member::{Input, Member, Output};
+use crate::raft::disk_op::DiskOp;
+use crate::raft::types::Entry;
+use crate::storage::codec;
+use crate::storage::wal::Record;
+
+const INPUT: u8 = 1;
+const ENTRIES: u8 = 2;
+const STATUS: u8 = 3;
+const GAP: u8 = 4;
+const PANIC: u8 = 5;
+
+/// A decoded frame. Its `Display` shows no key, value or password.
+pub enum Event {
+    /// The member got this input at this time.
+    Input(Duration, Input),
+    /// It appended these entries. They replace all from the first one's index on.
+    Entries(Vec<Entry>),
+    /// It has handled the input, or has started.
+    Status(Status),
+    /// Events are missing from here to the next segment.
+    Gap,
+    /// The process panicked with this message.
+    Panic(String),
+}
+
+/// A member between two inputs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// The term that clients see.
+    pub term: u64,
+    /// The leader that clients see.
+    pub leader: Option<u64>,
+    /// The index of the last applied entry.
+    pub applied: Option<u64>,
+    /// The [`crate::state::Digest`] of the state.
+    pub digest: u32,
+    /// The index of the last snapshot that this process has installed.
+    pub installed: Option<u64>,
+    /// The number of outputs since the start.
+    pub outputs: u64,
+}
+
+/// Records an input before the member handles it.
+pub fn record_input(bytes: &mut Vec<u8>, now: Duration, input: &Input) {
+    frame::push(bytes, INPUT, &(now, input));
+}
+
+/// Records the entries that an output appends to the log. They are encoded already.
+pub fn record_entries(bytes: &mut Vec<u8>, output: &Output) {
+    let Output::Disk(DiskOp::Write { records, .. }) = output else {
+        return;
+    };
+    let payloads = records.iter().filter_map(|record| match record {
+        Record::Entry { payload, .. } => Some(payload),
+        _ => None,
+    });
+    let count = payloads.clone().count();
+    if count > 0 {
+        frame::push_with(bytes, ENTRIES, |bytes| {
+            // A sequence is its length and its elements.
+            codec::encode_into(&count, bytes);
+            payloads.for_each(|payload| bytes.extend_from_slice(payload));
+        });
+    }
+}
+
+/// Records that events are left out.
+pub fn record_gap(bytes: &mut Vec<u8>) {
+    frame::push(bytes, GAP, &());
+}
+
+/// Records the message of a panic.
+pub fn record_panic(bytes: &mut Vec<u8>, message: &str) {
+    frame::push(bytes, PANIC, &message);
+}
+
+impl Status {
+    /// That of a member whose outputs are all taken. `outputs` counts them.
+    pub fn of(member: &Member, outputs: u64) -> Self {
+        let (published, data) = (member.published(), member.state_machine());
+        Self {
+            term: published.term,
+            leader: published.leader,
+            applied: data.applied(),
+            digest: data.state.digest().value(),
+            installed: data.installed,
+            outputs,
+        }
+    }
+
+    /// Records it.
+    pub fn record(&self, bytes: &mut Vec<u8>) {
+        frame::push(bytes, STATUS, self);
+    }
+}
+
+impl Event {
+    /// Decodes a whole frame.
+    ///
+    /// # Errors
+    /// If it is torn, or of another release.
+    pub fn decode(frame: &[u8]) -> Result<Self, RecordingError> {
+        let (tag, value) = frame::open(frame)?;
+        Ok(match tag {
+            INPUT => codec::decode(value).map(|(now, input)| Self::Input(now, input))?,
+            ENTRIES => Self::Entries(codec::decode(value)?),
+            STATUS => Self::Status(codec::decode(value)?),
+            GAP => Self::Gap,
+            PANIC => Self::Panic(codec::decode(value)?),
+            _ => return Err(frame::unknown(tag)),
+        })
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Input(_, input) => describe(input, f),
+            Self::Entries(entries) => match (entries.first(), entries.last()) {
+                (Some(first), Some(last)) => {
+                    let [first, last] = [first, last].map(|it| it.log_id.index());
+                    write!(f, "appends entries {first} to {last}")
+                }
+                _ => f.write_str("appends nothing"),
+            },
+            Self::Status(status) => {
+                let applied = status.applied.unwrap_or(0);
+                write!(f, "has applied entry {applied}; term {}, ", status.term)?;
+                match status.leader {
+                    Some(leader) => write!(f, "leader {leader:x}"),
+                    None => f.write_str("no leader"),
+                }
+            }
+            Self::Gap => f.write_str("events are missing: the recorder's disk was too slow"),
+            Self::Panic(message) => write!(f, "the process panicked: {message}"),
+        }
+    }
+}
+
+fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match input {
+        Input::Tick => f.write_str("timeout"),
+        Input::Requests(requests) => {
+            let mut counts = BTreeMap::<String, usize>::new();
+            for (_, request) in requests {
+                *counts.entry(kind(request)).or_default() += 1;
+            }
+            let counts = counts.iter().map(|(kind, count)| format!("{count} {kind}"));
+            write!(f, "requests: {}", counts.collect::<Vec<_>>().join(", "))
+        }
+        Input::Peer { from, message } => write!(f, "from {from:x}: {message:?}"),
+        Input::PeerUnreachable { message, reason } => {
+            write!(f, "undelivered, {reason}: {message:?}")
+        }
+        Input::Written { up_to, result } => match result {
+            Ok(()) => write!(f, "write {up_to} of the log is done"),
+            Err(error) => write!(f, "the log has failed: {error}"),
+        },
+        Input::Checkpointed { index, result } => match result {
+            Ok(_) => write!(f, "the checkpoint at entry {index} is durable"),
+            Err(error) => write!(f, "the checkpoint at entry {index} has failed: {error}"),
+        },
+    }
+}
+
+fn kind(request: &ClientRequest) -> String {
+    match request {
+        ClientRequest::Propose(command) | ClientRequest::ProposeWithoutTimeout(command) => {
+            command.to_string()
+        }
+        ClientRequest::Lease(_) => "lessor".into(),
+        ClientRequest::ReadIndex => "read_index".into(),
+        ClientRequest::ChangeMembership(change) => format!("{change:x?}"),
+        ClientRequest::TransferLeader(to) => format!("transfer to {to:x}"),
+        ClientRequest::StepDown => "step_down".into(),
+    }
+}

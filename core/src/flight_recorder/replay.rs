@@ -1,0 +1,229 @@
+//! Replays a recording, and checks that it does what the member did.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::base::LoadedBase;
+use super::event::{Event, Status, record_entries};
+use super::frame::RecordingError;
+use crate::member::Member;
+use crate::raft::state_machine::StateMachineData;
+use crate::raft::types::Entry;
+use crate::state::StateView;
+use crate::storage::codec;
+
+/// A replay. Give it a base, then the events in their order. At the start of a later segment, give it that base if it
+/// [`Replay::needs_base`].
+#[derive(Default)]
+pub struct Replay {
+    /// `None` where the entries do not tell it: after a gap, and after a snapshot was installed.
+    state: Option<StateMachineData>,
+    /// The entries that are not applied yet, by index.
+    log: BTreeMap<u64, Entry>,
+    /// Only from the start of the process, up to a gap.
+    member: Option<MemberReplay>,
+    /// The index of the last snapshot that was installed.
+    installed: Option<u64>,
+    to_index: Option<u64>,
+    progress: Progress,
+}
+
+/// How far a replay has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Entries that were applied.
+    pub entries: u64,
+    /// How often the state was compared with the recorded digest.
+    pub comparisons: u64,
+    /// Inputs that a member has handled again.
+    pub inputs: u64,
+}
+
+struct MemberReplay {
+    member: Member,
+    outputs: u64,
+    /// The frames of its entries, until the recorded ones are compared with them.
+    appended: VecDeque<Vec<u8>>,
+}
+
+impl Replay {
+    /// A replay that applies no entry after this index.
+    pub fn to_index(to_index: Option<u64>) -> Self {
+        Self {
+            to_index,
+            ..Self::default()
+        }
+    }
+
+    /// Whether the state is unknown.
+    pub fn needs_base(&self) -> bool {
+        self.state.is_none()
+    }
+
+    /// Goes on from a base.
+    ///
+    /// # Errors
+    /// If its checkpoint cannot be read.
+    pub fn load(&mut self, base: LoadedBase) -> Result<(), RecordingError> {
+        let recovered = base.recovered;
+        let state = StateMachineData::of(recovered.checkpoint.clone())?;
+        self.state = Some(state);
+        self.log.clear();
+        self.append(recovered.log.entries.clone());
+        if let Some(config) = base.config {
+            let mut member = MemberReplay {
+                member: Member::new(config, recovered, base.time)?,
+                outputs: 0,
+                appended: VecDeque::new(),
+            };
+            member.take_outputs();
+            self.member = Some(member);
+        }
+        Ok(())
+    }
+
+    /// Replays an event. `applying` gets the index of each entry before it is applied.
+    ///
+    /// # Errors
+    /// If the replay differs from the recording.
+    ///
+    /// # Panics
+    /// Where the member has broken an assertion.
+    pub fn step(&mut self, event: Event, applying: impl Fn(u64)) -> Result<(), RecordingError> {
+        match event {
+            Event::Input(now, input) => {
+                if let Some(replay) = &mut self.member {
+                    self.progress.inputs += 1;
+                    replay.member.handle(now, input);
+                    replay.take_outputs();
+                }
+            }
+            Event::Entries(entries) => {
+                if let Some(replay) = &mut self.member {
+                    replay.compare_entries(&entries)?;
+                }
+                self.append(entries);
+            }
+            Event::Status(status) => {
+                self.apply_up_to(status, applying)?;
+                if let Some(replay) = &self.member {
+                    replay.compare_status(status)?;
+                }
+            }
+            Event::Gap => (self.state, self.member) = (None, None),
+            Event::Panic(_) => self.try_unapplied_entries(applying),
+        }
+        Ok(())
+    }
+
+    /// The index of the last applied entry, if the state is known. 0 before the first.
+    pub fn applied(&self) -> Option<u64> {
+        Some(self.state.as_ref()?.applied().unwrap_or(0))
+    }
+
+    /// The state, if it is known.
+    pub fn state_view(&self) -> Option<StateView> {
+        Some(self.state.as_ref()?.state.view())
+    }
+
+    /// How far it has come.
+    pub fn progress(&self) -> Progress {
+        self.progress
+    }
+
+    fn append(&mut self, entries: Vec<Entry>) {
+        let indexed = entries.into_iter().map(|it| (it.log_id.index(), it));
+        let mut indexed = indexed.peekable();
+        if let Some((first, _)) = indexed.peek() {
+            self.log.split_off(first);
+        }
+        self.log.extend(indexed);
+    }
+
+    fn apply_up_to(
+        &mut self,
+        status: Status,
+        applying: impl Fn(u64),
+    ) -> Result<(), RecordingError> {
+        // A snapshot that is not beyond the state is in its base already.
+        if std::mem::replace(&mut self.installed, status.installed) != status.installed {
+            self.state.take_if(|it| it.applied() < status.installed);
+        }
+        let Some(data) = &mut self.state else {
+            self.log.clear();
+            return Ok(());
+        };
+        let last = status.applied.min(self.to_index.or(status.applied));
+        if data.applied() >= last {
+            return Ok(());
+        }
+        while data.applied() < last {
+            let index = data.applied().map_or(0, |it| it + 1);
+            let missing = || RecordingError::Malformed(format!("entry {index} is missing"));
+            let entry = self.log.remove(&index).ok_or_else(missing)?;
+            applying(index);
+            data.apply_offline(&entry);
+            self.progress.entries += 1;
+        }
+        // No result depends on it, but the memory does.
+        data.state.remove_compacted(usize::MAX);
+        let digest = data.state.digest().value();
+        if last == status.applied {
+            self.progress.comparisons += 1;
+            if digest != status.digest {
+                return Err(RecordingError::Diverged(format!(
+                    "after entry {} the digest of the state is {digest:08x}, and was {:08x}",
+                    last.unwrap_or(0),
+                    status.digest
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// No status tells which entry the member was applying when it panicked. So all are tried, on a copy.
+    fn try_unapplied_entries(&self, applying: impl Fn(u64)) {
+        let Some(mut ahead) = self.state.as_ref().map(StateMachineData::copy) else {
+            return;
+        };
+        for index in ahead.applied().map_or(0, |it| it + 1).. {
+            let Some(entry) = self.log.get(&index) else {
+                return;
+            };
+            applying(index);
+            ahead.apply_offline(entry);
+        }
+    }
+}
+
+impl MemberReplay {
+    fn take_outputs(&mut self) {
+        while let Some(output) = self.member.poll_output() {
+            self.outputs += 1;
+            let mut frame = Vec::new();
+            record_entries(&mut frame, &output);
+            if !frame.is_empty() {
+                self.appended.push_back(frame);
+            }
+        }
+    }
+
+    fn compare_entries(&mut self, recorded: &[Entry]) -> Result<(), RecordingError> {
+        let frame = self.appended.pop_front();
+        match frame.is_some_and(|it| it.ends_with(&codec::encode(&recorded))) {
+            true => Ok(()),
+            false => Err(RecordingError::Diverged(
+                "the member does not append the same entries".into(),
+            )),
+        }
+    }
+
+    fn compare_status(&self, recorded: Status) -> Result<(), RecordingError> {
+        let status = Status::of(&self.member, self.outputs);
+        match status == recorded && self.appended.is_empty() {
+            true => Ok(()),
+            false => Err(RecordingError::Diverged(format!(
+                "the member has {status:?}, and had {recorded:?}"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! `metastore replay`: repeats what the flight recorder has kept of a member.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use chrono::{DateTime, SecondsFormat, Utc};
+use metastore_core::backend::LeaseTime;
+use metastore_core::flight_recorder::{self, BaseDecoder, Event, RecordingError, Status};
+use metastore_core::state::StateView;
+
+use super::check::describe;
+use super::restore::parse_time;
+use crate::flight_recorder::ring::{Recording, frames};
+use crate::snapshot::stream::{self, Selection};
+
+/// Repeat what --flight-recorder has kept, and stop at an index, a time or a broken assertion
+///
+/// It applies the recorded entries, and compares the state with the recorded one. If the ring reaches back to the start
+/// of the process, raft's steps are repeated, too. It takes up to twice the memory of the member. The exit code is 1 if
+/// an assertion breaks, or if the replay differs from the recording.
+#[derive(clap::Args)]
+pub(super) struct Replay {
+    /// The directory of --flight-recorder for its newest process, or one of the directories in it
+    dir: PathBuf,
+    /// Stop after this entry of the log
+    #[arg(long, value_name = "INDEX")]
+    to_index: Option<u64>,
+    /// Stop at this time, such as 2026-12-25T08:00:00.250Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    to_time: Option<DateTime<Utc>>,
+    /// Print every event, and not only changes of leaders and the last events
+    #[arg(long)]
+    timeline: bool,
+    /// Save the state at the stop as a snapshot, in a new file
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+}
+
+/// What a panic has to print. In a release build nothing runs after its hook.
+static TAIL: Mutex<Tail> = Mutex::new(Tail {
+    lines: VecDeque::new(),
+    applying: None,
+});
+
+const TAIL_LINES: usize = 20;
+
+struct Tail {
+    lines: VecDeque<String>,
+    /// The entry that is being applied.
+    applying: Option<u64>,
+}
+
+/// A replay under way.
+struct Run<'a> {
+    options: &'a Replay,
+    recording: Recording,
+    replay: flight_recorder::Replay,
+    /// Of the last input or base.
+    time: DateTime<Utc>,
+    status: Option<Status>,
+}
+
+impl Replay {
+    pub(super) async fn run(self) -> Result<()> {
+        let recording = find(&self.dir)?;
+        let first = recording.bases()?.first().copied();
+        let first = first.context("that process has ended before its first base was written")?;
+        std::panic::set_hook(Box::new(|panic| {
+            let entry = print_tail().map_or(String::new(), |it| format!(" in entry {it}"));
+            say!("a broken assertion{entry}: {panic}");
+            std::process::exit(1);
+        }));
+        let mut run = Run {
+            options: &self,
+            time: recording.origin,
+            recording,
+            replay: flight_recorder::Replay::to_index(self.to_index),
+            status: None,
+        };
+        let ended = run.segments(first);
+        print_tail();
+        ended?;
+        let state = run.report()?;
+        match &self.save {
+            Some(path) => save(state, path).await.context(path.display().to_string()),
+            None => Ok(()),
+        }
+    }
+}
+
+fn find(dir: &Path) -> Result<Recording> {
+    let name = || dir.display().to_string();
+    if let Some(recording) = Recording::at(dir.canonicalize().with_context(name)?) {
+        return Ok(recording);
+    }
+    let mut all = Recording::list(dir).with_context(name)?;
+    let newest = all.pop().with_context(|| {
+        format!(
+            "{} has no recording; name the directory of --flight-recorder",
+            name()
+        )
+    })?;
+    for earlier in all {
+        say!("note: an earlier process is in {}", earlier.path.display());
+    }
+    Ok(newest)
+}
+
+impl Run<'_> {
+    fn segments(&mut self, first: u64) -> Result<()> {
+        for segment in first.. {
+            let (base, events) = (
+                self.recording.base_path(segment),
+                self.recording.events_path(segment),
+            );
+            if self.replay.needs_base() && base.exists() {
+                self.load(&base).context(base.display().to_string())?;
+            }
+            if !events.exists() {
+                let is_last = self.recording.bases()?.last() <= Some(&segment);
+                ensure!(is_last, "{} is missing", events.display());
+                break;
+            }
+            let is_last = !self.recording.events_path(segment + 1).exists();
+            if !self
+                .events(&events, is_last)
+                .context(events.display().to_string())?
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn load(&mut self, path: &Path) -> Result<()> {
+        let mut decoder = BaseDecoder::default();
+        for frame in frames(path)? {
+            decoder.push(&frame?)?;
+        }
+        let base = decoder.finish()?;
+        self.time = self.wall_time(base.time);
+        let steps = match base.config {
+            Some(_) => "the start of its process",
+            None => "a checkpoint",
+        };
+        let (id, time) = (self.recording.member_id, format_time(self.time));
+        say!("{time}  member {id:x} from {steps}");
+        self.replay.load(base)?;
+        let applied = self.replay.applied();
+        ensure!(
+            !self.is_after_stop(self.time) && self.options.to_index.or(applied) >= applied,
+            "that point is not recorded; the state is known from entry {} at {time} on",
+            applied.unwrap_or(0)
+        );
+        Ok(())
+    }
+
+    /// Returns whether the replay goes on. Only the last file may be torn.
+    fn events(&mut self, path: &Path, is_last: bool) -> Result<bool> {
+        for frame in frames(path)? {
+            let event = match Event::decode(&frame?) {
+                Err(RecordingError::Torn) if is_last => {
+                    say!(
+                        "note: {} ends with a frame that is torn or damaged",
+                        path.display()
+                    );
+                    break;
+                }
+                event => event?,
+            };
+            if self.options.to_index.is_some() && self.replay.applied() == self.options.to_index {
+                return Ok(false);
+            }
+            if let Event::Input(now, _) = event {
+                if self.is_after_stop(self.wall_time(now)) {
+                    return Ok(false);
+                }
+                self.time = self.wall_time(now);
+            }
+            self.show(&event);
+            self.replay
+                .step(event, |index| tail().applying = Some(index))?;
+            tail().applying = None;
+        }
+        Ok(true)
+    }
+
+    fn show(&mut self, event: &Event) {
+        let is_notable = match event {
+            Event::Input(..) | Event::Entries(_) => false,
+            Event::Gap | Event::Panic(_) => true,
+            Event::Status(now) => match self.status.replace(*now) {
+                Some(before) if (before.term, before.leader) == (now.term, now.leader) => {
+                    if before.applied == now.applied {
+                        return;
+                    }
+                    false
+                }
+                _ => true,
+            },
+        };
+        let line = format!("{}  {event}", format_time(self.time));
+        if is_notable || self.options.timeline {
+            say!("{line}");
+        }
+        if !self.options.timeline {
+            let lines = &mut tail().lines;
+            lines.push_back(line);
+            lines.drain(..lines.len().saturating_sub(TAIL_LINES));
+        }
+    }
+
+    fn report(&self) -> Result<StateView> {
+        let (state, applied) = self
+            .replay
+            .state_view()
+            .zip(self.replay.applied())
+            .context(
+                "the state is unknown here: no base follows the gap or the snapshot; stop earlier",
+            )?;
+        let wanted = self
+            .options
+            .to_index
+            .filter(|_| self.options.to_time.is_none());
+        ensure!(
+            wanted.is_none_or(|it| it == applied),
+            "the recording ends at entry {applied}"
+        );
+        let progress = self.replay.progress();
+        say!(
+            "stopped     after entry {applied}, at {}",
+            format_time(self.time)
+        );
+        say!(
+            "entries     {} applied; the state was as recorded in all {} comparisons",
+            progress.entries,
+            progress.comparisons
+        );
+        match progress.inputs {
+            0 => say!("raft        not repeated: that needs the start of the process"),
+            inputs => say!("raft        {inputs} inputs repeated, with the recorded results"),
+        }
+        say!("revision    {}", state.kv.revision());
+        describe(&state)?;
+        Ok(state)
+    }
+
+    fn wall_time(&self, time: Duration) -> DateTime<Utc> {
+        self.recording.origin + time
+    }
+
+    fn is_after_stop(&self, time: DateTime<Utc>) -> bool {
+        self.options.to_time.is_some_and(|stop| time > stop)
+    }
+}
+
+fn format_time(time: DateTime<Utc>) -> String {
+    time.to_rfc3339_opts(SecondsFormat::Micros, true)
+}
+
+fn tail() -> std::sync::MutexGuard<'static, Tail> {
+    TAIL.lock()
+        .unwrap_or_else(std::sync::PoisonError::into_inner)
+}
+
+/// Prints the last events. Returns the entry that is being applied.
+fn print_tail() -> Option<u64> {
+    let tail = TAIL.try_lock().ok()?;
+    if !tail.lines.is_empty() {
+        say!("the last events:");
+    }
+    tail.lines.iter().for_each(|line| say!("  {line}"));
+    tail.applying
+}
+
+async fn save(state: StateView, path: &Path) -> Result<()> {
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    let mut chunks = stream::spawn(state, Selection::Snapshot(LeaseTime::Remaining), ())?;
+    while let Some(chunk) = chunks.recv().await {
+        file.write_all(&chunk.bytes)?;
+    }
+    file.sync_all()?;
+    say!("Snapshot saved at {}", path.display());
+    Ok(())
+}
