@@ -21,8 +21,8 @@ pub(super) struct WriteQueue {
     waiting: usize,
     /// `None` before the first turn that a write had to wait for.
     period: Option<Period>,
-    /// `None` until a period has ended.
-    limit: Option<usize>,
+    /// What each of the last two periods would serve in [`WAIT_MAX`]. The better one counts: one slow sync is no overload.
+    served: [Option<usize>; 2],
 }
 
 struct Period {
@@ -33,7 +33,8 @@ struct Period {
 
 impl WriteQueue {
     pub(super) fn is_full(&self) -> bool {
-        self.limit.is_some_and(|limit| self.waiting >= limit)
+        let is_beyond = |served: usize| self.waiting >= served.max(LIMIT_MIN);
+        self.served.iter().all(|it| it.is_some_and(is_beyond))
     }
 
     pub(super) fn enter(&mut self) {
@@ -51,12 +52,18 @@ impl WriteQueue {
     /// A waiting write gets its turn.
     pub(super) fn count_turn(&mut self, now: Instant) {
         // An election is no overload, and says nothing about the rate after it.
-        self.period.take_if(|it| now - it.last_turn > WAIT_MAX);
+        if self
+            .period
+            .take_if(|it| now - it.last_turn > WAIT_MAX)
+            .is_some()
+        {
+            self.served = [None; 2];
+        }
         let period = self.period.get_or_insert(Period::starting(now));
         let elapsed = now - period.start;
         if elapsed >= PERIOD {
             let served = (WAIT_MAX * period.turns).as_nanos() / elapsed.as_nanos();
-            self.limit = Some(usize::try_from(served).unwrap_or(usize::MAX).max(LIMIT_MIN));
+            self.served = [self.served[1], usize::try_from(served).ok()];
             *period = Period::starting(now);
         }
         period.last_turn = now;
@@ -104,7 +111,7 @@ mod tests {
                 }
             }
         }
-        assert!(arrivals.is_empty() && queue.limit.is_none());
+        assert!(arrivals.is_empty() && queue.served == [None; 2]);
         (longest, rejected)
     }
 
@@ -121,13 +128,15 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_is_accepted_and_so_is_what_arrives_during_an_election() {
+    fn a_burst_is_accepted_and_so_is_what_arrives_during_a_slow_sync_or_an_election() {
         assert_eq!(run(|now| if now == 0 { 5000 } else { 0 }, |_| 1).1, 0);
-        let serve = |now| match now {
-            0..100 => 1,
-            100..1500 => 0,
-            _ => 10,
-        };
-        assert_eq!(run(|_| 2, serve).1, 0);
+        for pause in [300, 900, 1400] {
+            let serve = |now| match now {
+                0..20 => 1,
+                _ if now < 20 + pause => 0,
+                _ => 4,
+            };
+            assert_eq!(run(|_| 2, serve).1, 0, "{pause} ms");
+        }
     }
 }

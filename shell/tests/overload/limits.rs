@@ -202,7 +202,7 @@ fn writes_that_would_wait_for_more_than_a_second_are_rejected_at_once() {
     let mut client = unread(&server, &write, 400);
     assert_eq!(client.rejected, 0);
     // Now the queue moves, but at no more than ten writes a second.
-    for _ in 0..8 {
+    for _ in 0..12 {
         client.cancel_oldest(1);
         std::thread::sleep(Duration::from_millis(100));
     }
