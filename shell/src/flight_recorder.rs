@@ -162,7 +162,13 @@ impl Link {
         // The thread that panics may hold the lock.
         let _ = thread::Builder::new().spawn(move || {
             record_panic(&mut link.shared.pending().events, &message);
-            let _ = link.flushes.send(done);
+            link.flush();
+            while link.shared.is_writing_base.load(Ordering::Relaxed)
+                && !link.shared.has_failed.load(Ordering::Relaxed)
+            {
+                thread::sleep(WRITE_INTERVAL / 10);
+            }
+            let _ = done.send(());
         });
         let _ = is_done.recv_timeout(FLUSH_TIMEOUT);
     }

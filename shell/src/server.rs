@@ -350,6 +350,7 @@ fn start_recorder(
     };
     let recording = Recording::create(ring, chrono::Utc::now() - origin.elapsed(), member_id)
         .map_err(|error| StartError::FlightRecorder(ring.clone(), error))?;
+    tracing::info!(dir = %recording.path.display(), "the flight recorder is on");
     let recorder = FlightRecorder::start(recording, config.flight_recorder_bytes)?;
     recorder.catch_panics();
     Ok(Some(recorder))

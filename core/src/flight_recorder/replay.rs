@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::base::LoadedBase;
 use super::event::{Event, Status, record_entries};
 use super::frame::RecordingError;
-use crate::member::Member;
+use crate::member::{Input, Member};
 use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::Entry;
 use crate::state::StateView;
@@ -19,7 +19,9 @@ pub struct Replay {
     state: Option<StateMachineData>,
     /// The entries that are not applied yet, by index.
     log: BTreeMap<u64, Entry>,
-    /// Only from the start of the process, up to a gap.
+    /// The entries in the last input. A follower may apply them before any output tells that it has appended them.
+    received: Vec<Entry>,
+    /// Only from the start of the process, up to a gap or an entry after `to_index`.
     member: Option<MemberReplay>,
     /// The index of the last snapshot that was installed.
     installed: Option<u64>,
@@ -91,6 +93,14 @@ impl Replay {
     pub fn step(&mut self, event: Event, applying: impl Fn(u64)) -> Result<(), RecordingError> {
         match event {
             Event::Input(now, input) => {
+                if let Input::Peer { message, .. } = &input {
+                    self.received = message.entries().to_vec();
+                }
+                // The member cannot stop between two entries, and the later one may be that which it panics at.
+                let last = self.received.last().or(self.log.values().next_back());
+                if self.to_index.is_some() && last.map(|it| it.log_id.index()) > self.to_index {
+                    self.member = None;
+                }
                 if let Some(replay) = &mut self.member {
                     self.progress.inputs += 1;
                     replay.member.handle(now, input);
@@ -104,6 +114,7 @@ impl Replay {
                 self.append(entries);
             }
             Event::Status(status) => {
+                self.received.clear();
                 self.apply_up_to(status, applying)?;
                 if let Some(replay) = &self.member {
                     replay.compare_status(status)?;
@@ -180,17 +191,25 @@ impl Replay {
         Ok(())
     }
 
-    /// No status tells which entry the member was applying when it panicked. So all are tried, on a copy.
-    fn try_unapplied_entries(&self, applying: impl Fn(u64)) {
+    /// No status tells which entry the member was applying when it panicked. So all are tried, on a copy. The copy is
+    /// kept if it reaches `to_index`, although its last entries may not be committed.
+    fn try_unapplied_entries(&mut self, applying: impl Fn(u64)) {
         let Some(mut ahead) = self.state.as_ref().map(StateMachineData::copy) else {
             return;
         };
+        let received = std::mem::take(&mut self.received);
+        let mut log = self.log.clone();
+        log.extend(received.into_iter().map(|it| (it.log_id.index(), it)));
         for index in ahead.applied().map_or(0, |it| it + 1).. {
-            let Some(entry) = self.log.get(&index) else {
+            let Some(entry) = log.get(&index) else {
                 return;
             };
             applying(index);
             ahead.apply_offline(entry);
+            if self.to_index == Some(index) {
+                self.state = Some(ahead);
+                return;
+            }
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::api::command::Request;
 use crate::api::request::ClientRequest;
 use crate::config::MemberConfig;
 use crate::member::{Input, Member, Output, Recovered};
+use crate::raft::PeerMessage;
 use crate::raft::disk_op::DiskOp;
 
 struct Recording {
@@ -199,6 +200,38 @@ fn after_a_panic_the_unapplied_entries_are_tried_on_a_copy() {
     let step = replay.step(Event::Panic(String::new()), |index| tried.set(index));
     assert_eq!((step, replay.applied()), (Ok(()), applied));
     assert_eq!(Some(tried.get() - 1), applied);
+}
+
+#[test]
+fn after_a_panic_the_state_between_two_unapplied_entries_can_be_had() {
+    let mut recording = Recording::new();
+    let next = recording.member.published().applied + 1;
+    recording.handle(put(0));
+    recording.handle(put(1));
+    record_panic(&mut recording.segments[1].1, "in the second put");
+    let replay = recording.replay(0, Some(next), |it| it).unwrap();
+    assert_eq!(replay.applied(), Some(next));
+}
+
+#[test]
+fn after_a_panic_the_entries_in_the_last_message_are_tried_too() {
+    let recording = Recording::new();
+    let mut entries = Vec::new();
+    for frame in frames(&recording.segments[1].1) {
+        if let Event::Entries(appended) = Event::decode(frame).unwrap() {
+            entries.extend(appended);
+        }
+    }
+    let (mut decoder, mut replay) = (BaseDecoder::default(), Replay::default());
+    let base = &recording.segments[1].0;
+    base.iter().try_for_each(|it| decoder.push(it)).unwrap();
+    replay.load(decoder.finish().unwrap()).unwrap();
+    let (message, tried) = (PeerMessage::with_entries(entries), Cell::new(0));
+    let input = Event::Input(recording.now, Input::Peer { from: 2, message });
+    for event in [input, Event::Panic(String::new())] {
+        replay.step(event, |index| tried.set(index)).unwrap();
+    }
+    assert_eq!(tried.get(), recording.member.published().applied);
 }
 
 #[test]

@@ -8,15 +8,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, SecondsFormat, Utc};
 use metastore_core::backend::LeaseTime;
 use metastore_core::flight_recorder::{self, BaseDecoder, Event, RecordingError, Status};
+use metastore_core::member::Input;
 use metastore_core::state::StateView;
 
 use super::check::describe;
 use super::restore::parse_time;
-use crate::flight_recorder::ring::{Recording, frames};
+use crate::flight_recorder::ring::{FrameFile, Recording, Segment};
 use crate::snapshot::stream::{self, Selection};
 
 /// Repeat what --flight-recorder has kept, and stop at an index, a time or a broken assertion
@@ -64,13 +65,23 @@ struct Run<'a> {
     /// Of the last input or base.
     time: DateTime<Utc>,
     status: Option<Status>,
+    /// Whether the last line of the tail is a timeout. An idle member has twenty a second.
+    shows_timeout: bool,
+    has_start: bool,
+    has_panicked: bool,
 }
 
 impl Replay {
     pub(super) async fn run(self) -> Result<()> {
         let recording = find(&self.dir)?;
-        let first = recording.bases()?.first().copied();
-        let first = first.context("that process has ended before its first base was written")?;
+        let segments = recording.open()?;
+        ensure!(
+            !segments.is_empty(),
+            "that process has no complete checkpoint to begin with"
+        );
+        if let Some(path) = self.save.as_ref().filter(|it| it.exists()) {
+            bail!("{} exists; name a new file", path.display());
+        }
         std::panic::set_hook(Box::new(|panic| {
             let entry = print_tail().map_or(String::new(), |it| format!(" in entry {it}"));
             say!("a broken assertion{entry}: {panic}");
@@ -82,8 +93,11 @@ impl Replay {
             recording,
             replay: flight_recorder::Replay::to_index(self.to_index),
             status: None,
+            shows_timeout: false,
+            has_start: false,
+            has_panicked: false,
         };
-        let ended = run.segments(first);
+        let ended = run.segments(&segments);
         print_tail();
         ended?;
         let state = run.report()?;
@@ -96,10 +110,17 @@ impl Replay {
 
 fn find(dir: &Path) -> Result<Recording> {
     let name = || dir.display().to_string();
-    if let Some(recording) = Recording::at(dir.canonicalize().with_context(name)?) {
+    if let Some(recording) = Recording::at(dir) {
         return Ok(recording);
     }
     let mut all = Recording::list(dir).with_context(name)?;
+    all.retain(|it| {
+        let has_base = it.bases().is_ok_and(|bases| !bases.is_empty());
+        if !has_base {
+            say!("note: {} has no complete checkpoint", it.path.display());
+        }
+        has_base
+    });
     let newest = all.pop().with_context(|| {
         format!(
             "{} has no recording; name the directory of --flight-recorder",
@@ -113,38 +134,36 @@ fn find(dir: &Path) -> Result<Recording> {
 }
 
 impl Run<'_> {
-    fn segments(&mut self, first: u64) -> Result<()> {
-        for segment in first.. {
-            let (base, events) = (
-                self.recording.base_path(segment),
-                self.recording.events_path(segment),
-            );
-            if self.replay.needs_base() && base.exists() {
-                self.load(&base).context(base.display().to_string())?;
+    fn segments(&mut self, segments: &[Segment]) -> Result<()> {
+        for (number, Segment { base, events }) in (1..).zip(segments) {
+            if let Some(base) = base.as_ref().filter(|_| self.replay.needs_base()) {
+                self.load(base).context(base.path.display().to_string())?;
             }
-            if !events.exists() {
-                let is_last = self.recording.bases()?.last() <= Some(&segment);
-                ensure!(is_last, "{} is missing", events.display());
-                break;
-            }
-            let is_last = !self.recording.events_path(segment + 1).exists();
-            if !self
-                .events(&events, is_last)
-                .context(events.display().to_string())?
-            {
-                break;
+            let goes_on = self.events(events, number == segments.len());
+            if !goes_on.context(events.path.display().to_string())? {
+                return Ok(());
             }
         }
+        let Replay {
+            to_index, to_time, ..
+        } = self.options;
+        ensure!(
+            to_index.is_none() && to_time.is_none(),
+            "the recording ends at entry {}, at {}",
+            self.status.and_then(|it| it.applied).unwrap_or(0),
+            format_time(self.time)
+        );
         Ok(())
     }
 
-    fn load(&mut self, path: &Path) -> Result<()> {
+    fn load(&mut self, file: &FrameFile) -> Result<()> {
         let mut decoder = BaseDecoder::default();
-        for frame in frames(path)? {
+        for frame in file.frames()? {
             decoder.push(&frame?)?;
         }
         let base = decoder.finish()?;
         self.time = self.wall_time(base.time);
+        self.has_start |= base.config.is_some();
         let steps = match base.config {
             Some(_) => "the start of its process",
             None => "a checkpoint",
@@ -162,21 +181,21 @@ impl Run<'_> {
     }
 
     /// Returns whether the replay goes on. Only the last file may be torn.
-    fn events(&mut self, path: &Path, is_last: bool) -> Result<bool> {
-        for frame in frames(path)? {
+    fn events(&mut self, file: &FrameFile, is_last: bool) -> Result<bool> {
+        for frame in file.frames()? {
+            if self.is_at_index() {
+                break;
+            }
             let event = match Event::decode(&frame?) {
                 Err(RecordingError::Torn) if is_last => {
                     say!(
                         "note: {} ends with a frame that is torn or damaged",
-                        path.display()
+                        file.path.display()
                     );
                     break;
                 }
                 event => event?,
             };
-            if self.options.to_index.is_some() && self.replay.applied() == self.options.to_index {
-                return Ok(false);
-            }
             if let Event::Input(now, _) = event {
                 if self.is_after_stop(self.wall_time(now)) {
                     return Ok(false);
@@ -188,10 +207,15 @@ impl Run<'_> {
                 .step(event, |index| tail().applying = Some(index))?;
             tail().applying = None;
         }
-        Ok(true)
+        Ok(!self.is_at_index())
+    }
+
+    fn is_at_index(&self) -> bool {
+        self.options.to_index.is_some() && self.replay.applied() == self.options.to_index
     }
 
     fn show(&mut self, event: &Event) {
+        self.has_panicked |= matches!(event, Event::Panic(_));
         let is_notable = match event {
             Event::Input(..) | Event::Entries(_) => false,
             Event::Gap | Event::Panic(_) => true,
@@ -211,6 +235,10 @@ impl Run<'_> {
         }
         if !self.options.timeline {
             let lines = &mut tail().lines;
+            let is_timeout = matches!(event, Event::Input(_, Input::Tick));
+            if std::mem::replace(&mut self.shows_timeout, is_timeout) && is_timeout {
+                lines.pop_back();
+            }
             lines.push_back(line);
             lines.drain(..lines.len().saturating_sub(TAIL_LINES));
         }
@@ -224,14 +252,6 @@ impl Run<'_> {
             .context(
                 "the state is unknown here: no base follows the gap or the snapshot; stop earlier",
             )?;
-        let wanted = self
-            .options
-            .to_index
-            .filter(|_| self.options.to_time.is_none());
-        ensure!(
-            wanted.is_none_or(|it| it == applied),
-            "the recording ends at entry {applied}"
-        );
         let progress = self.replay.progress();
         say!(
             "stopped     after entry {applied}, at {}",
@@ -242,9 +262,16 @@ impl Run<'_> {
             progress.entries,
             progress.comparisons
         );
-        match progress.inputs {
-            0 => say!("raft        not repeated: that needs the start of the process"),
-            inputs => say!("raft        {inputs} inputs repeated, with the recorded results"),
+        say!(
+            "raft        {} inputs repeated{}",
+            progress.inputs,
+            match self.has_start {
+                true => ", with the recorded results",
+                false => ": the ring does not reach back to the start of the process",
+            }
+        );
+        if self.has_panicked {
+            say!("panic       recorded, but not repeated; the last entries may not be committed");
         }
         say!("revision    {}", state.kv.revision());
         describe(&state)?;

@@ -249,7 +249,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", NO_ROTATION, "How to rotate the log file."),
         flag("metrics", Choice(&["basic", "extensive"]), "basic", Supported, "extensive adds latency histograms of each call."),
         flag("flight-recorder", Text, "", Supported, "Record the member's last inputs in this directory, for `metastore replay`. It gets all keys and values. Not in etcd."),
-        flag("flight-recorder-bytes", Integer(1 << 20, i64::MAX), "536870912", Supported, "The size of that ring without its checkpoints; at least twice the store. Not in etcd."),
+        flag("flight-recorder-bytes", Integer(1 << 20, i64::MAX), "536870912", Supported, "The size of that ring without its checkpoints. For a large store it grows. Not in etcd."),
         flag("enable-pprof", Bool, "false", Inert("these are profiles of Go; use perf"), "Serve runtime profiles."),
         flag("warning-apply-duration", Duration, "100ms", Inert("see the metric etcd_disk_backend_commit_duration_seconds"), "Warn when applying an entry takes longer."),
         flag("warning-unary-request-duration", Duration, "300ms", Supported, "A longer wait counts in metastore_slow_requests_total."),

@@ -3,6 +3,7 @@
 //! ```text
 //! 20261225T080000.000Z-8e9e05c52164694d/00000007.base      a checkpoint and the log after it
 //! 20261225T080000.000Z-8e9e05c52164694d/00000007.events    what followed
+//! 20261225T080000.000Z-8e9e05c52164694d/name               the name of the directory, for copies with another
 //! ```
 //!
 //! A process keeps its last two segments, and what the process before it has left.
@@ -21,6 +22,7 @@ use crate::disk::paced_file::{Pace, PacedFile};
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 const BASE: &str = "base";
 const EVENTS: &str = "events";
+const NAME: &str = "name";
 
 /// Small frames of a base are written together, up to so many bytes.
 const WRITE_BYTES: usize = 256 << 10;
@@ -37,20 +39,31 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
-    /// Makes its directory in `ring`.
+    /// Makes its directory in `ring`. It removes those of this member that have no base: a crash loop leaves many.
     pub(crate) fn create(ring: &Path, origin: DateTime<Utc>, member_id: u64) -> io::Result<Self> {
-        let path = ring.join(format!("{}-{member_id:x}", origin.format(TIME_FORMAT)));
-        directories::make(&path)?;
-        Ok(Self {
-            path,
+        let name = format!("{}-{member_id:x}", origin.format(TIME_FORMAT));
+        let recording = Self {
+            path: ring.join(&name),
             origin,
             member_id,
-        })
+        };
+        directories::make(&recording.path)?;
+        fs::write(recording.path.join(NAME), name)?;
+        for other in recording.others()? {
+            if other.bases()?.is_empty() {
+                fs::remove_dir_all(&other.path)?;
+            }
+        }
+        Ok(recording)
     }
 
-    /// `None` for any other path.
-    pub(crate) fn at(path: PathBuf) -> Option<Self> {
-        let (time, id) = path.file_name()?.to_str()?.split_once('-')?;
+    /// The recording in this directory, whatever it is called now.
+    pub(crate) fn at(path: &Path) -> Option<Self> {
+        Self::named(&fs::read_to_string(path.join(NAME)).ok()?, path.into())
+    }
+
+    fn named(name: &str, path: PathBuf) -> Option<Self> {
+        let (time, id) = name.split_once('-')?;
         Some(Self {
             origin: NaiveDateTime::parse_from_str(time, TIME_FORMAT)
                 .ok()?
@@ -64,7 +77,11 @@ impl Recording {
     pub(crate) fn list(ring: &Path) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(ring)? {
-            all.extend(Self::at(entry?.path()));
+            let entry = entry?;
+            all.extend(Self::named(
+                &entry.file_name().to_string_lossy(),
+                entry.path(),
+            ));
         }
         all.sort_by_key(|it| it.origin);
         Ok(all)
@@ -83,11 +100,28 @@ impl Recording {
         Ok(numbers)
     }
 
-    pub(crate) fn base_path(&self, segment: u64) -> PathBuf {
+    /// Opens the segments from the first with a base on. A running member cannot take them away after that.
+    pub(crate) fn open(&self) -> io::Result<Vec<Segment>> {
+        let (bases, mut segments) = (self.bases()?, Vec::new());
+        for number in bases.first().into_iter().flat_map(|first| *first..) {
+            let path = self.events_path(number);
+            match FrameFile::open(&path)? {
+                Some(events) => segments.push(Segment {
+                    base: FrameFile::open(&self.base_path(number))?,
+                    events,
+                }),
+                None if bases.last() < Some(&number) => break,
+                None => return Err(io::Error::other(format!("{} is missing", path.display()))),
+            }
+        }
+        Ok(segments)
+    }
+
+    fn base_path(&self, segment: u64) -> PathBuf {
         self.path.join(format!("{segment:08}.{BASE}"))
     }
 
-    pub(crate) fn events_path(&self, segment: u64) -> PathBuf {
+    pub(super) fn events_path(&self, segment: u64) -> PathBuf {
         self.path.join(format!("{segment:08}.{EVENTS}"))
     }
 
@@ -123,17 +157,18 @@ impl Recording {
         }
     }
 
-    /// Keeps the last one that can be replayed: it has the crash that this process may follow.
+    /// Keeps the last one: it has the crash that this process may follow.
     fn remove_older_recordings(&self) -> io::Result<()> {
-        let mut older = Self::list(self.path.parent().expect("it is in its ring"))?;
-        older.retain(|it| it.member_id == self.member_id && it.path != self.path);
-        let has_base = |it: &Self| it.bases().is_ok_and(|bases| !bases.is_empty());
-        if let Some(kept) = older.iter().rposition(has_base) {
-            older.remove(kept);
-        }
-        older
-            .iter()
-            .try_for_each(|it| unless_missing(fs::remove_dir_all(&it.path)))
+        let others = self.others()?;
+        let mut older = others.iter().rev().skip(1);
+        older.try_for_each(|it| unless_missing(fs::remove_dir_all(&it.path)))
+    }
+
+    /// Those of the other processes of this member, the oldest first.
+    fn others(&self) -> io::Result<Vec<Self>> {
+        let mut others = Self::list(self.path.parent().expect("it is in its ring"))?;
+        others.retain(|it| it.member_id == self.member_id && it.path != self.path);
+        Ok(others)
     }
 }
 
@@ -145,19 +180,42 @@ fn unless_missing(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// The frames of a file. The last one may be cut short.
-pub(crate) fn frames(path: &Path) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<>> {
-    let mut file = BufReader::new(File::open(path)?);
-    let mut next = move || {
-        let mut frame = Vec::new();
-        (&mut file)
-            .take(FRAME_HEAD_BYTES as u64)
-            .read_to_end(&mut frame)?;
-        if let Some(head) = frame.first_chunk() {
-            let rest = frame_len(*head) - FRAME_HEAD_BYTES as u64;
-            (&mut file).take(rest).read_to_end(&mut frame)?;
+/// The open files of a segment.
+pub(crate) struct Segment {
+    /// `None` if it was not finished.
+    pub(crate) base: Option<FrameFile>,
+    pub(crate) events: FrameFile,
+}
+
+pub(crate) struct FrameFile {
+    pub(crate) path: PathBuf,
+    file: File,
+}
+
+impl FrameFile {
+    /// `None` if it is missing.
+    pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
+        let path = path.to_owned();
+        match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            file => Ok(Some(Self { path, file: file? })),
         }
-        Ok(Some(frame).filter(|it| !it.is_empty()))
-    };
-    Ok(std::iter::from_fn(move || next().transpose()))
+    }
+
+    /// The frames that it has now. The last one may be cut short.
+    pub(crate) fn frames(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+        let mut file = BufReader::new(&self.file).take(self.file.metadata()?.len());
+        let mut next = move || {
+            let mut frame = Vec::new();
+            (&mut file)
+                .take(FRAME_HEAD_BYTES as u64)
+                .read_to_end(&mut frame)?;
+            if let Some(head) = frame.first_chunk() {
+                let rest = frame_len(*head) - FRAME_HEAD_BYTES as u64;
+                (&mut file).take(rest).read_to_end(&mut frame)?;
+            }
+            Ok(Some(frame).filter(|it| !it.is_empty()))
+        };
+        Ok(std::iter::from_fn(move || next().transpose()))
+    }
 }

@@ -62,9 +62,8 @@ fn wait_until(condition: impl Fn() -> bool) {
 }
 
 fn events(recording: &Recording, segment: u64) -> Vec<String> {
-    let frames = ring::frames(&recording.events_path(segment))
-        .into_iter()
-        .flatten();
+    let file = ring::FrameFile::open(&recording.events_path(segment)).unwrap();
+    let frames = file.iter().flat_map(|it| it.frames().unwrap());
     let events = frames.map_while(|it| Event::decode(&it.ok()?).ok());
     events.map(|it| it.to_string()).collect()
 }
@@ -101,7 +100,7 @@ fn a_full_buffer_leaves_a_gap_and_a_new_segment_follows() {
 fn after_an_error_nothing_is_buffered() {
     let ring = tempfile::tempdir().unwrap();
     let recording = Recording::create(ring.path(), time(0), 1).unwrap();
-    fs::remove_dir(&recording.path).unwrap();
+    fs::remove_dir_all(&recording.path).unwrap();
     let mut recorder = FlightRecorder::start(recording, 1 << 30).unwrap();
     recorder.begin_segment(base());
     wait_until(|| recorder.link.shared.has_failed.load(Ordering::Relaxed));
@@ -129,4 +128,12 @@ fn the_last_process_with_a_base_stays_and_so_do_other_members_and_files() {
     let left: Vec<_> = left.iter().map(|it| it.origin).collect();
     assert_eq!(left, [0, 2, 4].map(time));
     assert!(ring.path().join("notes-1").exists());
+    for second in 5..9 {
+        Recording::create(ring.path(), time(second), 1).unwrap();
+    }
+    assert_eq!(
+        Recording::list(ring.path()).unwrap().len(),
+        4,
+        "a crash loop"
+    );
 }

@@ -60,7 +60,7 @@ async fn a_replay_stops_at_an_index_or_a_time_with_the_state_of_that_moment() {
     assert!(
         replayed(&folder, "r", &server)
             .await
-            .contains("inputs repeated")
+            .contains("recorded results")
     );
 
     for (name, stop) in [
@@ -78,7 +78,11 @@ async fn a_replay_stops_at_an_index_or_a_time_with_the_state_of_that_moment() {
     }
     folder.fails("replay r --to-index 9999", "the recording ends at entry");
     folder.fails("replay r --to-time 2020-01-01T00:00:00Z", "not recorded");
-    folder.fails("replay r --save i", "File exists");
+    folder.fails("replay r --save i", "name a new file");
+    folder.fails(
+        "replay r --to-time 2100-01-01T00:00:00Z",
+        "the recording ends at entry",
+    );
     folder.fails("replay .", "has no recording");
     let timeline = folder.metastore("replay r --timeline").await;
     assert!(timeline.contains("requests: 1 delete_range"), "{timeline}");
@@ -87,7 +91,7 @@ async fn a_replay_stops_at_an_index_or_a_time_with_the_state_of_that_moment() {
     server.start();
     fill(&server, "b", 5, 10, 0).await;
     let output = replayed(&folder, "r", &server).await;
-    assert!(output.contains("an earlier process") && output.contains("inputs repeated"));
+    assert!(output.contains("an earlier process") && output.contains("recorded results"));
     assert_eq!(folder.run("stat".as_ref(), "-c %a r").await, "700\n");
 }
 
@@ -101,14 +105,14 @@ async fn a_ring_that_has_turned_keeps_two_segments_and_gives_the_state() {
         fill(&server, "a", 10, 10_000, 0).await;
         compact(&server, hash(&server, 0).await.0).await;
         let files = listed(&recording);
-        let has_turned = files.len() == 4 && !files[0].ends_with("00000001.base");
+        let has_turned = files.len() == 5 && !files[0].ends_with("00000001.base");
         has_turned.then_some(()).ok_or(format!("{files:?}"))
     })
     .await;
     assert!(
         replayed(&folder, "r", &server)
             .await
-            .contains("not repeated")
+            .contains("does not reach back")
     );
     folder.fails("replay r --to-index 2", "the state is known from entry");
 }
@@ -137,7 +141,7 @@ async fn every_member_is_replayed_through_elections_and_a_snapshot() {
         .await;
     for (number, member) in cluster.members.iter().enumerate() {
         let output = replayed(&folder, &format!("r{number}"), member).await;
-        assert!(output.contains("inputs repeated"), "{output}");
+        assert!(output.contains("recorded results"), "{output}");
         assert!(
             number != first || output.contains("from a checkpoint"),
             "{output}"
@@ -158,5 +162,6 @@ async fn a_replay_ends_at_a_broken_assertion_and_before_a_torn_frame() {
     folder.fails("replay r", "time never goes backwards");
     folder.fails("replay r", "timeout\\na broken assertion");
     fs::write(&events, &bytes[..bytes.len() - 1]).unwrap();
-    assert!(folder.metastore("replay r").await.contains("torn"));
+    fs::rename(events.parent().unwrap(), folder.path("copy")).unwrap();
+    assert!(folder.metastore("replay copy").await.contains("torn"));
 }
