@@ -1,7 +1,8 @@
 //! Threads in the background, which leave the processor to the threads that clients wait for.
 
 use std::io;
-use std::thread::{self, JoinHandle};
+
+use crate::sync::thread::{self, JoinHandle};
 
 /// What a background thread adds to the niceness of the process. It gets about a tenth of the processor time of a
 /// thread that serves clients, and all of a processor that has nothing else to do.

@@ -7,7 +7,6 @@ pub(crate) mod catalog;
 pub(crate) mod location;
 
 use std::io;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -22,6 +21,7 @@ use crate::config::{BackupConfig, Config};
 use crate::disk::data_dir::MemberIdentity;
 use crate::member::handle::MemberHandle;
 use crate::snapshot::stream::{self, Selection};
+use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use crate::{background, metrics};
 
 /// The pause after a failure. It doubles each time.

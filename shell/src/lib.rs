@@ -18,6 +18,7 @@
 //! | `transport` | sockets and their limits | |
 //! | `metrics` | what all other parts count | |
 //! | `memory` | how much memory the process may use | |
+//! | `sync` | locks, channels and threads, which tests can schedule | |
 //! | `config`, `logging` | flags and the configuration file; log lines | |
 
 #![forbid(unsafe_code)]
@@ -44,6 +45,7 @@ mod metrics;
 mod overload;
 mod peers;
 mod snapshot;
+mod sync;
 mod tls;
 
 pub use grpc::methods;

@@ -47,6 +47,9 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
         .variable("METASTORE_TEST_CRASHES", "100")
         .variable("METASTORE_TEST_CHAOS_SECONDS", "600")
         .run()?;
+    Child::cargo("test --workspace --exclude x --lib interleavings")
+        .variable("METASTORE_TEST_ROUNDS", "20")
+        .run()?;
     crate::fuzz::fuzz(&words("all 120"))
 }
 

@@ -1,20 +1,20 @@
 //! The thread that writes checkpoints, beside the log.
 
 use std::io;
-use std::sync::mpsc::Receiver;
-use std::thread::JoinHandle;
 
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::snapshot::Encoder;
 
 use super::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints, Pace};
-use super::files::RealFiles;
+use super::files::Files;
+use crate::sync::mpsc::Receiver;
+use crate::sync::thread::JoinHandle;
 use crate::{background, metrics};
 
 /// Starts the thread; it ends when its sender is gone. `on_done` gets the index of each checkpoint, and the bytes of
 /// its file or an error.
 pub(crate) fn spawn(
-    files: Checkpoints<RealFiles>,
+    files: Checkpoints<impl Files>,
     checkpoints: Receiver<Checkpoint>,
     mut on_done: impl FnMut(u64, Result<u64, String>) + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
@@ -39,7 +39,7 @@ pub(crate) fn spawn(
 }
 
 fn write(
-    files: &Checkpoints<RealFiles>,
+    files: &Checkpoints<impl Files>,
     checkpoint: Checkpoint,
 ) -> Result<CheckpointFile, CheckpointError> {
     // A member that installs a snapshot waits for this checkpoint, and votes meanwhile. So it is written without

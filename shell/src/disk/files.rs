@@ -9,6 +9,8 @@ use std::path::Path;
 
 #[cfg(test)]
 pub(crate) mod faulty;
+#[cfg(test)]
+pub(crate) mod scheduled;
 
 /// The writing half of a file system.
 pub trait Files: Send + Sync + 'static {

@@ -2,9 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metastore_core::storage::wal::Record;
 
@@ -12,6 +10,9 @@ use super::files::Files;
 use super::log_stats::LogStats;
 use super::wal_error::WalError;
 use super::wal_file::Wal;
+use crate::sync::Instant;
+use crate::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use crate::sync::thread::{self, JoinHandle};
 
 #[cfg(test)]
 mod tests;

@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use crate::member::handle::MemberHandle;
 use crate::member::view_feed::ViewFeed;
 use crate::metrics;
+use crate::sync::thread_local;
 
 thread_local! {
     static WATCHES: RefCell<Option<ThreadWatches>> = const { RefCell::new(None) };

@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use metastore_core::mvcc::{COMPACTIONS_MAX, Compaction, View};
@@ -13,6 +12,7 @@ use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::HashKvResponse;
 
 use crate::background;
+use crate::sync::mpsc::{Receiver, Sender, channel};
 
 /// The hashes of the last compactions; cloning gives another handle.
 #[derive(Clone, Default)]

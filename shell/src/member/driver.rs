@@ -4,8 +4,7 @@
 mod call_batch;
 
 use std::sync::Arc;
-use std::sync::mpsc::{Sender, SyncSender};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use metastore_core::api::command::Command;
@@ -30,6 +29,8 @@ use super::view_feed::ViewFeed;
 use crate::auth::Tokens;
 use crate::flight_recorder::FlightRecorder;
 use crate::metrics;
+use crate::sync::Instant;
+use crate::sync::mpsc::{Sender, SyncSender};
 
 /// The tokens of the driver's own requests; no connection thread has them.
 const PUBLISH_TOKEN: u64 = u64::MAX;

@@ -1,8 +1,9 @@
 //! Group commit: how long proposals wait for a sync of the log, so that more of them share the next one.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::queue::ProposalMode;
+use crate::sync::Instant;
 
 /// Which syncs of the log are in progress.
 ///

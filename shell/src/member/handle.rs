@@ -1,7 +1,6 @@
 //! How other threads call the member: propose, read index, lease requests, membership changes, the published view.
 
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 
 use arc_swap::{ArcSwap, Guard};
 use metastore_core::api::command::Command;
@@ -18,6 +17,7 @@ use tokio::sync::oneshot;
 use super::pending_calls::{MemberResponse, PendingCall, Token};
 use super::queue::{CallQueue, QueueError};
 use crate::metrics::{self, PendingProposal, Wait};
+use crate::sync::mpsc::Sender;
 
 /// A call to the member thread.
 pub(crate) enum MemberCall {

@@ -3,12 +3,15 @@
 //! Each commit is noted in a record that nobody waits for. It stays here until the next write that needs a sync, so the
 //! log thread is woken once for a batch and not twice.
 
-use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use metastore_core::storage::wal::Record;
 
 use crate::disk::log_thread::LogOp;
+use crate::sync::mpsc::SyncSender;
+
+#[cfg(test)]
+mod interleavings;
 
 /// How long records wait for such a write.
 const HOLD_MAX: Duration = Duration::from_millis(20);
@@ -92,9 +95,8 @@ impl Drop for LogQueue {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::sync_channel;
-
     use super::*;
+    use crate::sync::mpsc::sync_channel;
 
     #[test]
     fn held_records_leave_in_order_with_a_sync_at_their_deadline_or_at_the_end() {

@@ -1,11 +1,16 @@
 //! Messages to other members, on their way from the member thread to the thread of the peer connections.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::task::{Poll, Waker};
 
 use metastore_core::api::response::MemberInfo;
 use metastore_core::raft::PeerMessage;
+
+use crate::sync::{Mutex, MutexGuard};
+
+#[cfg(test)]
+mod interleavings;
 
 /// A message and the member it is for.
 pub(crate) struct OutboundMessage {

@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -18,6 +18,10 @@ use slab::Slab;
 
 use super::handle::MemberHandle;
 use crate::overload::Call;
+use crate::sync::{Mutex, thread_local};
+
+#[cfg(test)]
+mod interleavings;
 
 /// The response to a call.
 pub(crate) type MemberResponse = Result<ClientResponse, RequestError>;

@@ -5,14 +5,18 @@
 //! and makes batches as large as possible, at no cost in latency. A leader leaves proposals in the queue even when it
 //! is woken for something else, because each batch costs every member a sync and a few messages.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::thread::{self, Thread};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, OnceLock, PoisonError};
+use std::time::Duration;
 
 use metastore_core::raft::PeerMessage;
 
 use super::handle::MemberCall;
+use crate::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use crate::sync::thread::{self, Thread};
+use crate::sync::{Instant, Mutex, MutexGuard};
+
+#[cfg(test)]
+mod interleavings;
 
 /// Calls that may wait; one more is rejected.
 pub(crate) const CALLS_MAX: usize = 8192;

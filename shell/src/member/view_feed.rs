@@ -1,11 +1,16 @@
 //! Published views on their way to the watchers of one connection thread.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use metastore_core::state::published::Published;
 use metastore_core::watch::ViewQueue;
 use tokio::sync::Notify;
+
+use crate::sync::atomic::{AtomicBool, Ordering};
+use crate::sync::{Mutex, MutexGuard};
+
+#[cfg(test)]
+mod interleavings;
 
 /// Carries views from the member thread to one connection thread; cloning gives another handle.
 #[derive(Clone, Default)]

@@ -6,14 +6,17 @@
 //! Greedy connections that come one after the other would halve the rest to nothing. So the last quarter is only for
 //! connections that hold little.
 
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::logging::rate_limit::LogRateLimit;
+use crate::sync::atomic::AtomicUsize;
+use crate::sync::atomic::Ordering::Relaxed;
+
+#[cfg(test)]
+mod interleavings;
 
 /// The limits of all connections together.
 #[derive(Debug, Clone, Copy)]

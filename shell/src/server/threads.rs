@@ -3,9 +3,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use metastore_core::api::command::Command;
@@ -22,7 +20,7 @@ use crate::auth::Tokens;
 use crate::background;
 use crate::disk::checkpoint_file::Checkpoints;
 use crate::disk::checkpoint_thread;
-use crate::disk::files::RealFiles;
+use crate::disk::files::Files;
 use crate::disk::log_thread::{LogLimits, LogOp, LogThread};
 use crate::disk::wal_file::Wal;
 use crate::flight_recorder::FlightRecorder;
@@ -34,6 +32,12 @@ use crate::member::log_queue::LogQueue;
 use crate::member::outbound_queue::OutboundQueue;
 use crate::member::queue::{CallQueue, CallReceiver};
 use crate::signals;
+use crate::sync::Instant;
+use crate::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
+use crate::sync::thread::{self, JoinHandle};
+
+#[cfg(test)]
+mod interleavings;
 
 /// How long replaced views are collected before they are dropped.
 const DROP_PAUSE: Duration = Duration::from_millis(5);
@@ -165,7 +169,7 @@ impl Drop for PanicGuard {
     }
 }
 
-pub(super) fn spawn_log(wal: Wal<RealFiles>, calls: CallQueue) -> io::Result<LogThread> {
+pub(super) fn spawn_log(wal: Wal<impl Files>, calls: CallQueue) -> io::Result<LogThread> {
     LogThread::spawn(wal, LogLimits::default(), move |done| {
         let result = done.result.map_err(|error| error.to_string());
         // An error means that the member thread has ended first.
@@ -177,7 +181,7 @@ pub(super) fn spawn_log(wal: Wal<RealFiles>, calls: CallQueue) -> io::Result<Log
 }
 
 pub(super) fn spawn_checkpoints(
-    files: Checkpoints<RealFiles>,
+    files: Checkpoints<impl Files>,
     calls: CallQueue,
 ) -> io::Result<SyncSender<Checkpoint>> {
     let (sender, checkpoints) = sync_channel(1);

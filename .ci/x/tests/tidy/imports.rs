@@ -125,6 +125,26 @@ const BANS: &[Ban] = &[
         paths: &["crate::http", "crate::server"],
         why: SHELL_LAYERS,
     },
+    Ban {
+        inside: &[
+            "shell/src/member/",
+            "shell/src/disk/checkpoint_thread.rs",
+            "shell/src/disk/log_thread.rs",
+            "shell/src/disk/segment_files.rs",
+        ],
+        // Its locks are never held while its thread waits for another.
+        except: &["shell/src/member/compaction_hashes.rs"],
+        paths: &[
+            "std::sync::Condvar",
+            "std::sync::Mutex",
+            "std::sync::RwLock",
+            "std::sync::atomic",
+            "std::sync::mpsc",
+            "std::thread",
+            "std::time::Instant",
+        ],
+        why: "models of threads schedule only what comes from shell/src/sync.rs",
+    },
 ];
 
 const SHELL_LAYERS: &str = "the folders of the server are layers, see shell/src/lib.rs";

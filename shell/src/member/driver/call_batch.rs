@@ -1,7 +1,5 @@
 //! The calls that the member thread received at once, sorted into inputs of the core and requests to the driver.
 
-use std::sync::mpsc::Sender;
-
 use metastore_core::api::request::ClientRequest;
 use metastore_core::member::{Input, InputBatch};
 use metastore_core::state::StateView;
@@ -9,6 +7,7 @@ use tokio::sync::oneshot;
 
 use super::STEP_DOWN_TOKEN;
 use crate::member::handle::MemberCall;
+use crate::sync::mpsc::Sender;
 
 #[derive(Default)]
 pub(super) struct CallBatch {

@@ -1,0 +1,92 @@
+//! Files for models of threads. Nothing reaches the disk, and other threads run during each sync.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use metastore_core::storage::wal::LogIdentity;
+
+use super::Files;
+use crate::disk::wal_file::{Wal, WalOptions};
+use crate::sync::model;
+
+/// Keeps what was synced, without its place.
+#[derive(Default)]
+pub(crate) struct ScheduledFiles(Mutex<DiskState>);
+
+#[derive(Default)]
+struct DiskState {
+    durable: Vec<Vec<u8>>,
+    /// Syncs that succeed before all others fail.
+    syncs_left: Option<usize>,
+}
+
+impl ScheduledFiles {
+    /// A new log with segments of this size, which its background thread prepares. The directory has to exist, and
+    /// stays empty.
+    pub(crate) fn create_log(self: &Arc<Self>, dir: &Path, segment_bytes: u64) -> Wal<Self> {
+        let identity = LogIdentity {
+            cluster_id: 1,
+            member_id: 1,
+            log_id: 1,
+        };
+        let options = WalOptions {
+            segment_bytes,
+            ..WalOptions::default()
+        };
+        Wal::create(Arc::clone(self), dir, identity, options).expect("a log")
+    }
+
+    /// Lets so many more syncs of files succeed.
+    pub(crate) fn fail_after(&self, syncs: usize) {
+        self.state().syncs_left = Some(syncs);
+    }
+
+    /// Whether a write with these bytes was synced.
+    pub(crate) fn is_durable(&self, bytes: &[u8]) -> bool {
+        let contains = |write: &Vec<u8>| write.windows(bytes.len()).any(|it| it == bytes);
+        self.state().durable.iter().rev().any(contains)
+    }
+
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.0.lock().expect("no panic")
+    }
+}
+
+impl Files for ScheduledFiles {
+    /// The writes since the last sync.
+    type File = Mutex<Vec<Vec<u8>>>;
+
+    fn open(&self, _: &Path, _: bool) -> io::Result<Self::File> {
+        Ok(Mutex::default())
+    }
+
+    fn write_at(&self, file: &Self::File, bytes: &[u8], _: u64) -> io::Result<()> {
+        file.lock().expect("no panic").push(bytes.to_vec());
+        Ok(())
+    }
+
+    fn sync(&self, file: &Self::File) -> io::Result<()> {
+        model::switch();
+        let mut state = self.state();
+        match &mut state.syncs_left {
+            Some(0) => return Err(io::Error::other("the disk has failed")),
+            Some(left) => *left -= 1,
+            None => {}
+        }
+        state.durable.append(&mut file.lock().expect("no panic"));
+        Ok(())
+    }
+
+    fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remove(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! Runs a model: a test whose threads take turns as `shuttle` decides. Models are in modules named `interleavings`.
+//!
+//! A model fails if it panics, or if all its threads wait. Seeds are fixed, and a failure prints its schedule.
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `METASTORE_TEST_SCHEDULE` | replays this schedule; name the one test that printed it |
+//! | `METASTORE_TEST_ROUNDS` | runs so many rounds; all but the first have fresh seeds |
+//!
+//! Threads switch before and after each operation of [`crate::sync`]. So one step of another library between two of them,
+//! as of `ArcSwap` or `Notify`, is scheduled too, but its inside is not. All atomics are sequentially consistent: an
+//! `Ordering` that is too weak is not found.
+//!
+//! Time stands still, except that a few timeouts expire. Any other wait lasts until the thread is woken, so a timeout
+//! cannot hide a lost wake-up.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::env;
+use std::future::pending;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{Either, LocalBoxFuture, select};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+pub(crate) use shuttle::future::block_on;
+use shuttle::rand::{Rng, thread_rng};
+use shuttle::scheduler::{
+    PctScheduler, RandomScheduler, ReplayScheduler, Scheduler,
+    UncontrolledNondeterminismCheckScheduler,
+};
+use shuttle::{Config, Runner};
+
+/// Timeouts up to this one always expire. Raft needs one of them to start.
+const SHORT_TIMEOUT: Duration = Duration::from_micros(1);
+
+/// Longer timeouts that may expire in one schedule.
+const TIMEOUTS_MAX: usize = 3;
+
+/// A bug that needs so many steps in a certain order is what the PCT scheduler looks for.
+const BUG_DEPTH: usize = 3;
+
+thread_local! {
+    /// The clock of the model on this thread. All threads of a model are coroutines on the thread of its test.
+    static CLOCK: Cell<Option<Instant>> = const { Cell::new(None) };
+    static TIMEOUTS_LEFT: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Runs a model under so many schedules. Half of them switch threads at random. The others let threads run for long and
+/// switch at a few points (PCT: Burckhardt et al., 2010).
+pub(crate) fn check(schedules: usize, model: impl Fn() + Send + Sync + 'static) {
+    let model: Model = Arc::new(model);
+    if let Ok(schedule) = env::var("METASTORE_TEST_SCHEDULE") {
+        return run(ReplayScheduler::new_from_encoded(&schedule), &model);
+    }
+    let rounds = env::var("METASTORE_TEST_ROUNDS");
+    let rounds: u64 = rounds.map_or(1, |it| it.parse().expect("a number of rounds"));
+    for round in 0..rounds {
+        let seed = match round {
+            0 => 0,
+            _ => RandomState::new().hash_one(round),
+        };
+        let half = schedules / 2;
+        run(RandomScheduler::new_from_seed(seed, half), &model);
+        run(PctScheduler::new_from_seed(seed, BUG_DEPTH, half), &model);
+        // A schedule replays only if nothing else decides, such as the real clock. This runs a few twice and compares.
+        let few = RandomScheduler::new_from_seed(seed, 5);
+        run(UncontrolledNondeterminismCheckScheduler::new(few), &model);
+    }
+}
+
+/// Runs tasks on this thread until the handlers have ended, and returns their results. As in a runtime, a task is polled
+/// only if it was woken. The background tasks start first.
+pub(crate) fn run_tasks<'a, T>(
+    background: impl IntoIterator<Item = LocalBoxFuture<'a, ()>>,
+    handlers: impl IntoIterator<Item = impl Future<Output = T>>,
+) -> Vec<T> {
+    let background = FuturesUnordered::from_iter(background).count();
+    let background = background.then(|_| pending::<Infallible>());
+    let handlers = FuturesUnordered::from_iter(handlers).collect();
+    let Either::Right((results, _)) = block_on(select(background, handlers));
+    results
+}
+
+/// A number below `end`, as a part of the schedule.
+pub(crate) fn draw(end: usize) -> usize {
+    thread_rng().gen_range(0..end)
+}
+
+/// In a model, lets another thread run.
+pub(crate) fn switch() {
+    if is_running() {
+        shuttle::thread::sleep(Duration::ZERO);
+    }
+}
+
+/// Performs an operation that other threads can see.
+pub(super) fn step<T>(operation: impl FnOnce() -> T) -> T {
+    switch();
+    let result = operation();
+    switch();
+    result
+}
+
+/// Whether this thread is one of a model.
+pub(super) fn is_running() -> bool {
+    now().is_some()
+}
+
+/// The time of the model, if one runs.
+pub(super) fn now() -> Option<Instant> {
+    CLOCK.get()
+}
+
+/// Decides whether a wait ends by its timeout. If so, that time has passed.
+pub(super) fn expires(timeout: Duration) -> bool {
+    if timeout > SHORT_TIMEOUT {
+        if TIMEOUTS_LEFT.get() == 0 || draw(3) > 0 {
+            return false;
+        }
+        TIMEOUTS_LEFT.set(TIMEOUTS_LEFT.get() - 1);
+    }
+    CLOCK.set(now().map(|now| now + timeout));
+    true
+}
+
+type Model = Arc<dyn Fn() + Send + Sync>;
+
+fn run(scheduler: impl Scheduler + 'static, model: &Model) {
+    let model = Arc::clone(model);
+    let _running = Running;
+    Runner::new(scheduler, Config::new()).run(move || {
+        CLOCK.set(Some(Instant::now()));
+        TIMEOUTS_LEFT.set(draw(TIMEOUTS_MAX + 1));
+        model();
+    });
+}
+
+/// Ends the model also after a panic, since the thread may run other tests.
+struct Running;
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        CLOCK.set(None);
+    }
+}
+
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::check;
+    use crate::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+    use crate::sync::thread;
+
+    #[test]
+    #[should_panic(expected = "an update is lost")]
+    fn a_race_fails_its_model() {
+        check(100, || {
+            let count = Arc::new(AtomicUsize::new(0));
+            let threads = [Arc::clone(&count), Arc::clone(&count)]
+                .map(|count| thread::spawn(move || count.store(count.load(SeqCst) + 1, SeqCst)));
+            for thread in threads {
+                thread.join().expect("no panic");
+            }
+            assert_eq!(count.load(SeqCst), 2, "an update is lost");
+        });
+    }
+
+    #[test]
+    #[should_panic(expected = "deadlock")]
+    fn a_wait_that_only_its_timeout_ends_fails_its_model() {
+        check(100, || thread::park_timeout(Duration::from_millis(1)));
+    }
+}
