@@ -33,8 +33,11 @@ impl ViewFeed {
             return;
         }
         let mut views = self.lock();
-        views.put(published);
-        self.0.has_views.store(true, Ordering::SeqCst);
+        // The thread may have unsubscribed and cleared the queue meanwhile. Nobody would take the view then.
+        if self.0.subscribed.load(Ordering::SeqCst) {
+            views.put(published);
+            self.0.has_views.store(true, Ordering::SeqCst);
+        }
     }
 
     /// Wakes the thread if it has views to take.

@@ -38,3 +38,18 @@ fn a_subscribed_thread_is_woken_for_the_newest_view_and_gets_views_in_order() {
         assert!(taken.is_sorted_by(|a, b| a < b), "{taken:?}");
     });
 }
+
+/// Nobody would take such a view. It would keep an old tree in memory, and each batch of the member thread would wake
+/// this thread for it.
+#[test]
+fn no_view_stays_in_the_feed_of_a_thread_that_has_unsubscribed() {
+    check(500, || {
+        let (feed, view) = (ViewFeed::default(), view(1));
+        feed.subscribe(true);
+        let member = publish(&feed, vec![Arc::clone(&view)]);
+        feed.subscribe(false);
+        member.join().expect("no panic");
+        assert_eq!(Arc::strong_count(&view), 1, "the feed keeps the view");
+        assert!(!feed.0.has_views.load(Ordering::SeqCst));
+    });
+}
