@@ -66,14 +66,24 @@ pub(crate) struct ResponseQueue(Arc<Mutex<QueuedResponses>>);
 #[derive(Default)]
 struct QueuedResponses {
     responses: Vec<(Token, MemberResponse)>,
+    closed: bool,
     waker: Option<Waker>,
 }
 
 impl ResponseQueue {
     /// Queues a batch and wakes the connection thread once.
     pub(crate) fn push(&self, batch: &mut Vec<(Token, MemberResponse)>) {
+        self.update(|queued| queued.responses.append(batch));
+    }
+
+    /// Ends the calls that have no response yet. Call it when the member thread's queue rejects all further calls.
+    pub(crate) fn close(&self) {
+        self.update(|queued| queued.closed = true);
+    }
+
+    fn update(&self, change: impl FnOnce(&mut QueuedResponses)) {
         let mut queued = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        queued.responses.append(batch);
+        change(&mut queued);
         let waker = queued.waker.take();
         drop(queued);
         if let Some(waker) = waker {
@@ -81,14 +91,18 @@ impl ResponseQueue {
         }
     }
 
-    async fn take(&self) -> Vec<(Token, MemberResponse)> {
+    /// Waits for responses; `None` once the queue is closed and empty.
+    async fn take(&self) -> Option<Vec<(Token, MemberResponse)>> {
         poll_fn(|cx| {
             let mut queued = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            if queued.responses.is_empty() {
-                queued.waker = Some(cx.waker().clone());
-                return Poll::Pending;
+            if !queued.responses.is_empty() {
+                return Poll::Ready(Some(std::mem::take(&mut queued.responses)));
             }
-            Poll::Ready(std::mem::take(&mut queued.responses))
+            if queued.closed {
+                return Poll::Ready(None);
+            }
+            queued.waker = Some(cx.waker().clone());
+            Poll::Pending
         })
         .await
     }
@@ -127,15 +141,19 @@ struct PendingCalls {
 }
 
 /// Makes this thread the connection thread with this index, and dispatches the responses that its queue receives.
+/// When the queue is closed, the calls that still wait get [`RequestError::Stopped`].
 pub(crate) async fn dispatch_responses(thread: usize, queue: ResponseQueue) {
     PENDING.with_borrow_mut(|pending| pending.thread = thread);
-    loop {
-        for (token, response) in queue.take().await {
+    while let Some(responses) = queue.take().await {
+        for (token, response) in responses {
             let waker = PENDING.with_borrow_mut(|pending| pending.respond(token.slot(), response));
             if let Some(waker) = waker {
                 waker.wake();
             }
         }
+    }
+    for waker in PENDING.with_borrow_mut(PendingCalls::stop) {
+        waker.wake();
     }
 }
 
@@ -196,6 +214,17 @@ impl PendingCalls {
             }
         }
         wakers
+    }
+
+    /// Responds to all calls that have no response, and returns their wakers.
+    fn stop(&mut self) -> Vec<Waker> {
+        let open = self
+            .slots
+            .iter()
+            .filter(|(_, state)| !matches!(state, CallState::Responded(_) | CallState::Finished));
+        let open: Vec<usize> = open.map(|(slot, _)| slot).collect();
+        let stop = |slot| self.respond(slot, Err(RequestError::Stopped));
+        open.into_iter().filter_map(stop).collect()
     }
 
     fn respond(&mut self, slot: usize, response: MemberResponse) -> Option<Waker> {
@@ -381,6 +410,22 @@ mod tests {
             Poll::Ready(Ok(ClientResponse::ReadIndexReached))
         ));
         drop(call);
+        assert_eq!(used_slots(), 0);
+    }
+
+    #[test]
+    fn a_stop_ends_waiting_calls_frees_abandoned_slots_and_keeps_responses() {
+        let (mut waiting, mut responded) = (PendingCall::new(), PendingCall::new());
+        drop(PendingCall::new());
+        assert!(poll(&mut waiting).is_pending());
+        respond(responded.token().slot());
+        assert_eq!(PENDING.with_borrow_mut(PendingCalls::stop).len(), 1);
+        assert!(matches!(
+            poll(&mut waiting),
+            Poll::Ready(Err(RequestError::Stopped))
+        ));
+        assert!(matches!(poll(&mut responded), Poll::Ready(Ok(_))));
+        drop((waiting, responded));
         assert_eq!(used_slots(), 0);
     }
 

@@ -88,7 +88,11 @@ impl MemberThread {
         thread::Builder::new().name("member".into()).spawn(move || {
             let guard = PanicGuard(stopped);
             let stopped = &guard.0;
-            match self.run() {
+            let queues = self.queues.clone();
+            let exit = self.run();
+            // The queue of calls is closed by now, so no call begins to wait after this.
+            queues.iter().for_each(|it| it.responses.close());
+            match exit {
                 None | Some(DriverExit::Stopped) => {}
                 Some(DriverExit::LogFailed(reason)) => {
                     tracing::error!(error = %reason, "{LOG_FAILED}");

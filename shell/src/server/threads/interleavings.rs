@@ -26,7 +26,7 @@ use crate::grpc::watch_streams::{self, WatchStream};
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::handle::MemberHandle;
 use crate::member::{pending_calls, queue};
-use crate::sync::model::{check, run_tasks};
+use crate::sync::model::{block_on, check, draw, run_tasks};
 use crate::sync::mpsc::Receiver;
 
 const KEY: &[u8] = b"key";
@@ -213,5 +213,48 @@ fn a_write_is_durable_and_visible_before_its_response_and_reaches_a_new_watcher(
         assert_eq!(revisions, [2, 3]);
         join(watcher);
         assert_eq!(threads.stop(), []);
+    });
+}
+
+/// Starts callers of each kind: a writer, a reader, and a thread that asks for the state, as that of backups does.
+fn start_callers(threads: &Threads) -> [JoinHandle<Vec<Result<(), RequestError>>>; 3] {
+    let writer = threads.connect(0, |client| {
+        let puts = async {
+            for value in ["first", "second", "third"] {
+                client.put(value).await?;
+            }
+            Ok(())
+        };
+        vec![puts.boxed_local()]
+    });
+    let reader = threads.connect(1, |client| vec![client.member.read_index().boxed_local()]);
+    let member = threads.client.member.clone();
+    let backup = thread::spawn(move || vec![block_on(member.state_view()).map(drop)]);
+    [writer, reader, backup]
+}
+
+#[test]
+fn every_caller_is_answered_when_the_member_stops() {
+    let dir = TempDir::new().expect("a directory");
+    check(200, move || {
+        let threads = Threads::start(dir.path()).expect("threads");
+        let callers = start_callers(&threads);
+        assert_eq!(threads.stop(), []);
+        for result in callers.into_iter().flat_map(join) {
+            assert!(matches!(result, Ok(()) | Err(RequestError::Stopped)));
+        }
+    });
+}
+
+#[test]
+fn every_caller_is_answered_when_the_log_fails() {
+    let dir = TempDir::new().expect("a directory");
+    check(200, move || {
+        let threads = Threads::start(dir.path()).expect("threads");
+        // The writer needs three.
+        threads.client.files.fail_after(draw(3));
+        let [writer, ..] = start_callers(&threads).map(join);
+        assert_eq!(writer, [Err(RequestError::Stopped)]);
+        assert!(matches!(threads.stop()[..], [Stopped::DiskFailed(_)]));
     });
 }
