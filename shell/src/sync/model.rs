@@ -7,9 +7,9 @@
 //! | `METASTORE_TEST_SCHEDULE` | replays this schedule; name the one test that printed it |
 //! | `METASTORE_TEST_ROUNDS` | runs so many rounds; all but the first have fresh seeds |
 //!
-//! Threads switch before and after each operation of [`crate::sync`]. So one step of another library between two of them,
-//! as of `ArcSwap` or `Notify`, is scheduled too, but its inside is not. All atomics are sequentially consistent: an
-//! `Ordering` that is too weak is not found.
+//! Threads switch before and after each operation of [`crate::sync`], and each wake-up of a task. So one operation of
+//! another library between two of them, as of `ArcSwap` or `Notify`, is scheduled too, but its inside is not. All
+//! atomics are sequentially consistent: an `Ordering` that is too weak is not found.
 //!
 //! Time stands still, except that a few timeouts expire. Any other wait lasts until the thread is woken, so a timeout
 //! cannot hide a lost wake-up.
@@ -17,15 +17,16 @@
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::env;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::hash::{BuildHasher, RandomState};
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, LocalBoxFuture, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-pub(crate) use shuttle::future::block_on;
 use shuttle::rand::{Rng, thread_rng};
 use shuttle::scheduler::{
     PctScheduler, RandomScheduler, ReplayScheduler, Scheduler,
@@ -39,7 +40,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_micros(1);
 /// Longer timeouts that may expire in one schedule.
 const TIMEOUTS_MAX: usize = 3;
 
-/// A bug that needs so many steps in a certain order is what the PCT scheduler looks for.
+/// The PCT scheduler looks for bugs that need so many pairs of steps in a certain order.
 const BUG_DEPTH: usize = 3;
 
 thread_local! {
@@ -69,6 +70,15 @@ pub(crate) fn check(schedules: usize, model: impl Fn() + Send + Sync + 'static) 
         let few = RandomScheduler::new_from_seed(seed, 5);
         run(UncontrolledNondeterminismCheckScheduler::new(few), &model);
     }
+}
+
+/// Waits for a future. To wake it is a step, so the woken thread may run before its waker goes on.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    shuttle::future::block_on(poll_fn(|cx| {
+        let waker = Waker::from(Arc::new(SteppingWaker(cx.waker().clone())));
+        future.as_mut().poll(&mut Context::from_waker(&waker))
+    }))
 }
 
 /// Runs tasks on this thread until the handlers have ended, and returns their results. As in a runtime, a task is polled
@@ -136,6 +146,14 @@ fn run(scheduler: impl Scheduler + 'static, model: &Model) {
         TIMEOUTS_LEFT.set(draw(TIMEOUTS_MAX + 1));
         model();
     });
+}
+
+struct SteppingWaker(Waker);
+
+impl Wake for SteppingWaker {
+    fn wake(self: Arc<Self>) {
+        step(|| self.0.wake_by_ref());
+    }
 }
 
 /// Ends the model also after a panic, since the thread may run other tests.

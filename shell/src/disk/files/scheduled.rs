@@ -1,7 +1,7 @@
 //! Files for models of threads. Nothing reaches the disk, and other threads run during each sync.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use metastore_core::storage::wal::LogIdentity;
@@ -9,8 +9,9 @@ use metastore_core::storage::wal::LogIdentity;
 use super::Files;
 use crate::disk::wal_file::{Wal, WalOptions};
 use crate::sync::model;
+use crate::sync::thread::{self, Thread};
 
-/// Keeps what was synced, without its place.
+/// Keeps what was synced, without its place. Its lock is no step of a model.
 #[derive(Default)]
 pub(crate) struct ScheduledFiles(Mutex<DiskState>);
 
@@ -19,6 +20,9 @@ struct DiskState {
     durable: Vec<Vec<u8>>,
     /// Syncs that succeed before all others fail.
     syncs_left: Option<usize>,
+    /// The new names of renamed files, and who waits for one.
+    names: Vec<PathBuf>,
+    waiting: Option<Thread>,
 }
 
 impl ScheduledFiles {
@@ -46,6 +50,14 @@ impl ScheduledFiles {
     pub(crate) fn is_durable(&self, bytes: &[u8]) -> bool {
         let contains = |write: &Vec<u8>| write.windows(bytes.len()).any(|it| it == bytes);
         self.state().durable.iter().rev().any(contains)
+    }
+
+    /// Returns when a file was renamed to this path.
+    pub(crate) fn wait_for_name(&self, path: &Path) {
+        while !self.state().names.iter().any(|name| name == path) {
+            self.state().waiting = Some(thread::current());
+            thread::park();
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, DiskState> {
@@ -78,7 +90,12 @@ impl Files for ScheduledFiles {
         Ok(())
     }
 
-    fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
+    fn rename(&self, _: &Path, to: &Path) -> io::Result<()> {
+        self.state().names.push(to.to_owned());
+        let waiting = self.state().waiting.take();
+        if let Some(waiting) = waiting {
+            waiting.unpark();
+        }
         Ok(())
     }
 

@@ -61,7 +61,7 @@ fn settings() -> MemberConfig {
         snapshot_entries: 100,
         catch_up_entries: 50,
         checkpoint_log_bytes: 1 << 30,
-        checkpoint_entries: Some(2),
+        checkpoint_entries: Some(1),
         lease_record_interval: None,
         auto_compaction: AutoCompaction::Off,
         learners_max: 1,
@@ -201,7 +201,7 @@ fn join<T>(thread: JoinHandle<T>) -> T {
 #[test]
 fn a_write_is_durable_and_visible_before_its_response_and_reaches_a_new_watcher() {
     let dir = TempDir::new().expect("a directory");
-    check(400, move || {
+    check(1000, move || {
         let threads = Threads::start(dir.path()).expect("threads");
         let writer = threads.connect(0, |client| {
             let puts = ["first", "second"].map(|value| client.put(value).boxed_local());
@@ -212,6 +212,41 @@ fn a_write_is_durable_and_visible_before_its_response_and_reaches_a_new_watcher(
         revisions.sort_unstable();
         assert_eq!(revisions, [2, 3]);
         join(watcher);
+        assert_eq!(threads.stop(), []);
+    });
+}
+
+/// Otherwise a thread that subscribes could miss the view, and a read could be older than an event before it.
+#[test]
+fn a_view_reaches_a_feed_only_when_readers_can_see_it() {
+    let dir = TempDir::new().expect("a directory");
+    check(400, move || {
+        let threads = Threads::start(dir.path()).expect("threads");
+        let feed = &threads.queues[0].views;
+        feed.subscribe(true);
+        let writer = threads.connect(1, |client| vec![client.put("value").boxed_local()]);
+        let mut seen = 0;
+        while seen < 2 {
+            // A busy stream takes views without being woken.
+            shuttle::thread::yield_now();
+            seen = feed.take().last().map_or(seen, |it| it.view.revision());
+            assert!(threads.client.revision() >= seen);
+        }
+        assert_eq!(join(writer), [Ok(2)]);
+        assert_eq!(threads.stop(), []);
+    });
+}
+
+/// The member starts a checkpoint only when it has learnt that the one before is written.
+#[test]
+fn checkpoints_follow_each_other_until_the_last_entry_is_covered() {
+    let dir = TempDir::new().expect("a directory");
+    check(400, move || {
+        let threads = Threads::start(dir.path()).expect("threads");
+        join(threads.connect(0, |client| vec![client.put("value").boxed_local()]));
+        let Client { member, files } = &threads.client;
+        let checkpoints = Checkpoints::at(Arc::clone(files), dir.path());
+        files.wait_for_name(&checkpoints.path(member.published().applied));
         assert_eq!(threads.stop(), []);
     });
 }
@@ -236,7 +271,7 @@ fn start_callers(threads: &Threads) -> [JoinHandle<Vec<Result<(), RequestError>>
 #[test]
 fn every_caller_is_answered_when_the_member_stops() {
     let dir = TempDir::new().expect("a directory");
-    check(200, move || {
+    check(400, move || {
         let threads = Threads::start(dir.path()).expect("threads");
         let callers = start_callers(&threads);
         assert_eq!(threads.stop(), []);
@@ -249,7 +284,7 @@ fn every_caller_is_answered_when_the_member_stops() {
 #[test]
 fn every_caller_is_answered_when_the_log_fails() {
     let dir = TempDir::new().expect("a directory");
-    check(200, move || {
+    check(400, move || {
         let threads = Threads::start(dir.path()).expect("threads");
         // The writer needs three.
         threads.client.files.fail_after(draw(3));
