@@ -256,7 +256,10 @@ fn start_callers(threads: &Threads) -> [JoinHandle<Vec<Result<(), RequestError>>
     let writer = threads.connect(0, |client| {
         let puts = async {
             for value in ["first", "second", "third"] {
-                client.put(value).await?;
+                if client.put(value).await.is_err() {
+                    // A client repeats its call, which then races with the end of the member thread.
+                    client.put(value).await?;
+                }
             }
             Ok(())
         };
