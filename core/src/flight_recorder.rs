@@ -10,15 +10,15 @@
 //! Both are frames: the length and the CRC-32C of the rest, each in four little-endian bytes, a tag, and a value. Only
 //! the release that wrote them has to read them.
 
-mod base;
 mod event;
 mod frame;
 mod replay;
+mod segment_start;
 
-pub use base::{Base, BaseDecoder, LoadedBase};
 pub use event::{Event, Status, record_entries, record_gap, record_input, record_panic};
 pub use frame::{FRAME_HEAD_BYTES, RecordingError, frame_len};
 pub use replay::{Progress, Replay};
+pub use segment_start::{Base, BaseDecoder, LoadedBase};
 
 #[cfg(test)]
 mod tests;

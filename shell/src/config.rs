@@ -152,10 +152,8 @@ pub struct Config {
     pub compaction: CompactionConfig,
     /// `None` without backups.
     pub backup: Option<BackupConfig>,
-    /// The directory of the flight recorder; `None` if it is off.
-    pub flight_recorder: Option<PathBuf>,
-    /// The bytes of events that it keeps, unless the store is larger. At least 1 MiB.
-    pub flight_recorder_bytes: u64,
+    /// `None` if it is off.
+    pub flight_recorder: Option<FlightRecorderConfig>,
     /// Interval of watch progress notifications, at least 100 ms.
     pub watch_progress_notify_interval: Duration,
     /// The interval of the corruption check; `None` is never.
@@ -166,6 +164,15 @@ pub struct Config {
     pub feature_gates: FeatureGates,
     /// The configuration file, if there is one.
     pub config_file: Option<PathBuf>,
+}
+
+/// The ring of the member's last inputs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FlightRecorderConfig {
+    /// Its directory.
+    pub dir: PathBuf,
+    /// The bytes of events that it keeps, unless the store is larger. At least 1 MiB.
+    pub bytes: u64,
 }
 
 /// Whether the cluster exists already when the member starts without data.

@@ -190,8 +190,7 @@ impl Server {
         let client_listeners = listeners::client_listeners(config)?;
         let peer_listeners = listeners::peer_listeners(config)?;
         let limits = connection_limits::raise_file_limit()?;
-        let memory = MemoryBudget::find();
-        let origin = Instant::now();
+        let (memory, origin) = (MemoryBudget::find(), Instant::now());
         let mut data = DataDir::open(&config.data_dir)?;
         let (auth, client_tls, peer_tls) = load_keys(config).map_err(StartError::Security)?;
         let (bootstrap, opened) = open_data(config, &mut data, peer_tls.as_ref())?;
@@ -349,10 +348,10 @@ fn start_recorder(
     let Some(ring) = &config.flight_recorder else {
         return Ok(None);
     };
-    let recording = Recording::create(ring, chrono::Utc::now() - origin.elapsed(), member_id)
-        .map_err(|error| StartError::FlightRecorder(ring.clone(), error))?;
+    let recording = Recording::create(&ring.dir, chrono::Utc::now() - origin.elapsed(), member_id)
+        .map_err(|error| StartError::FlightRecorder(ring.dir.clone(), error))?;
     tracing::info!(dir = %recording.path.display(), "the flight recorder is on");
-    let recorder = FlightRecorder::start(recording, config.flight_recorder_bytes)?;
+    let recorder = FlightRecorder::start(recording, ring.bytes)?;
     recorder.catch_panics();
     Ok(Some(recorder))
 }

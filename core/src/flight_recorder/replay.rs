@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::base::LoadedBase;
 use super::event::{Event, Status, record_entries};
 use super::frame::RecordingError;
+use super::segment_start::LoadedBase;
 use crate::member::{Input, Member};
 use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::Entry;

@@ -71,8 +71,7 @@ pub(super) fn assemble(
         warning_apply_duration: settings.duration("warning-apply-duration"),
         warning_unary_request_duration: settings.duration("warning-unary-request-duration"),
         backup: backup::read(settings)?,
-        flight_recorder: settings.path("flight-recorder"),
-        flight_recorder_bytes: settings.unsigned("flight-recorder-bytes"),
+        flight_recorder: flight_recorder(settings),
         compaction: compaction(settings)?,
         watch_progress_notify_interval: progress_interval(settings, warnings),
         corrupt_check_time: unless_off(settings.duration("corrupt-check-time")),
@@ -83,6 +82,13 @@ pub(super) fn assemble(
     check_listeners(&config, warnings)?;
     warn(&config, warnings);
     Ok(config)
+}
+
+fn flight_recorder(settings: &FlagValues) -> Option<super::FlightRecorderConfig> {
+    Some(super::FlightRecorderConfig {
+        dir: settings.path("flight-recorder")?,
+        bytes: settings.unsigned("flight-recorder-bytes"),
+    })
 }
 
 fn feature_gates(settings: &FlagValues) -> super::FeatureGates {
