@@ -14,8 +14,9 @@ use crate::faults::targeted::TargetedFaults;
 use crate::runner::coverage::Coverage;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Sometimes;
-use crate::runner::trace::{Trace, now};
+use crate::runner::trace::{Telling, Trace, now};
 use crate::runner::world::World;
+use crate::story::event::Kind;
 use channel::Channel;
 use disk::Disk;
 use metastore_checkers::bounds::Bounds;
@@ -119,7 +120,7 @@ pub(crate) struct MembershipCoordination {
 
 impl Cluster {
     /// A cluster with empty disks, whose members have not started.
-    pub(crate) fn new(world: World, full_trace: bool) -> Rc<Self> {
+    pub(crate) fn new(world: World, telling: Telling) -> Rc<Self> {
         let seed = world.seed;
         let operators = world.schedule.len() as u64 + 1;
         let clients = world.key_clients
@@ -135,7 +136,7 @@ impl Cluster {
             nodes: RefCell::new(Nodes::new(&world)),
             coordination: MembershipCoordination::default(),
             start_rng: RefCell::new(Rng::new(seed, "starts")),
-            trace: Trace::new(full_trace),
+            trace: Trace::new(telling),
             checkers: RefCell::default(),
             bounds: Bounds::new(world.snapshot_entries, world.catch_up_entries, clients),
             history: RefCell::default(),
@@ -169,8 +170,12 @@ impl Cluster {
 
     /// Reports a failed check.
     pub(crate) fn fail(&self, failure: Failure) {
-        self.trace
-            .note(format_args!("checker {} fails", failure.checker));
+        let checker = failure.checker;
+        self.trace.tell(
+            None,
+            Kind::Failed(checker),
+            format_args!("checker {checker} fails"),
+        );
         self.failures.push(failure);
     }
 

@@ -7,6 +7,7 @@ use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, Parser, Subcommand, value_parser};
 
 use crate::runner::seeds::Limit;
+use crate::runner::trace::Telling;
 use crate::runner::world::{Options, World};
 use crate::runner::{run, seeds, shrink};
 use crate::{perf, scenarios};
@@ -37,9 +38,11 @@ struct CommandLine {
     /// The seed to run. By default a fresh one, which is printed first
     #[arg(conflicts_with_all = ["limit", "from", "meet_all"])]
     seed: Option<u64>,
-    /// Print every event
-    #[arg(long, value_parser = ["full"])]
-    log: Option<String>,
+    #[command(flatten)]
+    output: Output,
+    /// Report a failure without shrinking it for its story
+    #[arg(long)]
+    brief: bool,
     /// Run N seeds, each in a process of its own, until one fails
     #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u64).range(1..))]
     seeds: Option<u64>,
@@ -81,10 +84,29 @@ enum Task {
         name: String,
         /// Run only this seed
         seed: Option<u64>,
-        /// Print every event
-        #[arg(long, value_parser = ["full"])]
-        log: Option<String>,
+        #[command(flatten)]
+        output: Output,
     },
+}
+
+#[derive(Debug, PartialEq, Eq, Args)]
+struct Output {
+    /// Print every event
+    #[arg(long, value_parser = ["full"])]
+    log: Option<String>,
+    /// Tell the story of a failure in this very world, which is not shrunk
+    #[arg(long, conflicts_with = "log")]
+    story: bool,
+}
+
+impl Output {
+    fn telling(&self) -> Telling {
+        match (&self.log, self.story) {
+            (Some(_), _) => Telling::Full,
+            (None, true) => Telling::Story,
+            (None, false) => Telling::Brief,
+        }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq, Args)]
@@ -101,13 +123,20 @@ impl CommandLine {
             return task.run();
         }
         let seed = self.seed.or(self.from).unwrap_or_else(fresh_seed);
+        let telling = self.output.telling();
+        // To shrink a run of hours takes hours.
+        let tells = !self.brief && telling == Telling::Brief && self.options.hours.is_none();
         if let Some(limit) = self.limit() {
-            return seeds::swarm(seed, limit, &self.options, self.meet_all);
+            return seeds::swarm(seed, limit, &self.options, (self.meet_all, tells));
         }
         let mut replay = vec![seed.to_string()];
         replay.extend(self.options.words());
         let world = World::draw(seed, &self.options);
-        Ok(run::run(world, self.log.is_some(), &replay.join(" ")))
+        let passed = run::run(world, telling, &replay.join(" "));
+        if !passed && tells {
+            shrink::tell_story(seed, &self.options)?;
+        }
+        Ok(passed)
     }
 
     fn limit(&self) -> Option<Limit> {
@@ -125,10 +154,10 @@ impl Task {
             Task::Pr => seeds::pull_request(),
             Task::Mutants => seeds::mutants(),
             Task::Perf { seed } => Ok(perf::perf(seed)),
-            Task::Scenario { name, seed, log } => match (scenarios::named(&name), seed) {
-                (Some(scenario), Some(seed)) => Ok(scenario.run(seed, log.is_some())),
+            Task::Scenario { name, seed, output } => match (scenarios::named(&name), seed) {
+                (Some(scenario), Some(seed)) => Ok(scenario.run(seed, output.telling())),
                 (Some(scenario), None) => seeds::scenario(scenario),
-                (None, None) if log.is_none() => seeds::scenarios(),
+                (None, None) if output.telling() == Telling::Brief => seeds::scenarios(),
                 (None, _) => CommandLine::command()
                     .error(ErrorKind::ArgumentConflict, "`all` takes no arguments")
                     .exit(),
@@ -196,15 +225,22 @@ mod tests {
                 (&line.task, line.limit(), line.seed),
                 (&None, None, Some(7))
             );
-            (line.log.is_some(), line.options)
+            (line.output.telling(), line.options)
         };
-        assert_eq!(one(&["7"]), (false, Options::default()));
-        assert_eq!(one(&["7", "--log", "full"]), (true, Options::default()));
+        assert_eq!(one(&["7"]), (Telling::Brief, Options::default()));
+        assert_eq!(
+            one(&["7", "--log", "full"]),
+            (Telling::Full, Options::default())
+        );
+        assert_eq!(one(&["7", "--story"]), (Telling::Story, Options::default()));
         let options = Options {
             injected_fault: Some(InjectedFault::AckBeforeSync),
             ..Options::default()
         };
-        assert_eq!(one(&["--inject", "ack-before-sync", "7"]), (false, options));
+        assert_eq!(
+            one(&["--inject", "ack-before-sync", "7"]),
+            (Telling::Brief, options)
+        );
         let task = |words: &[&str]| parse(words).ok()?.task;
         let meta = |options| Some(Task::Meta(OneSeed { seed: 1, options }));
         assert_eq!(task(&["meta", "1"]), meta(Options::default()));
@@ -235,6 +271,7 @@ mod tests {
         for wrong in [
             &["--log", "short"][..],
             &["x"],
+            &["1", "--story", "--log", "full"],
             &["1", "2"],
             &["1", "--seeds", "2"],
             &["--members", "0"],

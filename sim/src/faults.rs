@@ -18,6 +18,7 @@ use crate::faults::schedule::{Fault, FaultKind};
 use crate::runner::rounds;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 
 pub(crate) mod effects;
 pub(crate) mod injected;
@@ -48,7 +49,14 @@ async fn run_scheduled(cluster: Rc<Cluster>, fault: Fault) {
 
 /// Injects a fault into the members that it names, until it is over or the fault phase ends.
 pub(crate) async fn run_fault(cluster: &Rc<Cluster>, fault: &Fault) {
-    cluster.trace.note(format_args!("{fault}"));
+    let (trace, kind) = (&cluster.trace, &fault.kind);
+    trace.note(format_args!("{fault}"));
+    trace.keep(None, || {
+        (
+            Kind::FaultBegan(kind.clone()),
+            format!("a fault begins: {kind}"),
+        )
+    });
     let led = cluster.coverage.newest_led.get();
     begin(cluster, fault);
     let over = now() + fault.duration;
@@ -57,9 +65,15 @@ pub(crate) async fn run_fault(cluster: &Rc<Cluster>, fault: &Fault) {
         sleep(left.min(Duration::from_millis(50))).await;
     }
     let number = fault.number;
-    cluster.trace.note(format_args!("fault {number} is over"));
+    trace.note(format_args!("fault {number} is over"));
+    trace.keep(None, || {
+        (
+            Kind::FaultEnded(kind.clone()),
+            format!("a fault ends: {kind}"),
+        )
+    });
     let elected = cluster.coverage.newest_led.get() > led;
-    end(cluster, &fault.kind, elected);
+    end(cluster, kind, elected);
 }
 
 fn begin(cluster: &Rc<Cluster>, fault: &Fault) {

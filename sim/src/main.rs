@@ -22,6 +22,8 @@ mod perf;
 mod runner;
 #[cfg(madsim)]
 mod scenarios;
+#[cfg(madsim)]
+mod story;
 
 /// Runs spend much of their time on memory allocation.
 #[cfg(madsim)]

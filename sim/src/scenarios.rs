@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::cluster::Cluster;
 use crate::faults::schedule::{Fault, FaultKind};
 use crate::runner::run;
+use crate::runner::trace::Telling;
 use crate::runner::world::{Options, World};
 
 mod consensus;
@@ -48,7 +49,7 @@ pub(crate) fn named(name: &str) -> Option<&'static Scenario> {
 
 impl Scenario {
     /// Runs one of its worlds. Returns whether every check passed.
-    pub(crate) fn run(&self, seed: u64, full_trace: bool) -> bool {
+    pub(crate) fn run(&self, seed: u64, telling: Telling) -> bool {
         let options = Options {
             plain: true,
             ..(self.options)()
@@ -56,7 +57,7 @@ impl Scenario {
         let mut world = World::draw(seed, &options);
         (self.shape)(&mut world);
         world.coverage = Some(self.coverage);
-        run::run(world, full_trace, &format!("scenario {} {seed}", self.name))
+        run::run(world, telling, &format!("scenario {} {seed}", self.name))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Shrinks an injected fault with the program itself. The result is smaller and still fails.
+//! Shrinks injected faults with the program itself. The result is smaller and still fails, and its story shows the cause.
 
 #![cfg(madsim)]
 
@@ -38,12 +38,67 @@ fn a_shrunk_injected_fault_is_smaller_and_still_fails() {
     let (_, replay) = replay.unwrap_or_else(|| panic!("no replay: {report}"));
     let words: Vec<&str> = replay.split_whitespace().collect();
     assert!(words.contains(&"--set"), "{replay}");
-    let again = text(&sim(&words));
+    let again = text(&sim(&[&words[..], &["--brief"]].concat()));
     let verdict = format!("FAILED {checker} ");
     assert!(
         again.lines().any(|line| line.starts_with(&verdict)),
         "{again}"
     );
+}
+
+/// The events of a story that its failure names.
+fn named_events(story: &str) -> Vec<&str> {
+    let events = story.lines().filter_map(|line| line.split_once(" » "));
+    events.map(|(_, event)| event).collect()
+}
+
+/// Small worlds, which have little left to shrink.
+const CALM: &str =
+    "fault_phase=3000,crash_permille=0,lock_clients=0,lease_clients=0,sticky_read_clients=0";
+
+#[test]
+fn a_failing_seed_tells_its_story_and_its_replay_tells_the_same() {
+    let fault = "read-without-read-index";
+    let output = sim(&["1", "--inject", fault, "--members", "3", "--set", CALM]);
+    assert_eq!(output.status.code(), Some(1));
+    let report = text(&output);
+    let story = report.find("The promise (linearizable)");
+    let story = &report[story.unwrap_or_else(|| panic!("no story: {report}"))..];
+    let named = named_events(story);
+    let is_write = |event: &&str| event.contains("done at revision");
+    assert!(named.iter().any(is_write), "{story}");
+    let last = named.last().expect("there is a write");
+    assert!(last.contains(" gets from m") && !is_write(last), "{story}");
+
+    let field = |name| story.lines().find_map(|it| it.trim().strip_prefix(name));
+    let path = field("page:").expect("a story has a page").trim();
+    let page = std::fs::read_to_string(path).expect("the page was written");
+    assert_eq!(page.matches("' class='named'>").count(), named.len());
+    let replay = field("replay: cargo x sim ").expect("a story has a replay");
+    let again = text(&sim(&replay.split_whitespace().collect::<Vec<_>>()));
+    assert!(again.ends_with(story), "{again}");
+}
+
+#[test]
+fn a_story_shows_the_cause_of_the_failure_that_the_run_has_without_it() {
+    for (seed, fault, cause) in [
+        ("1", "renews-anywhere", "(renew lease "),
+        ("2", "loses-watch-responses", "receives from m"),
+        ("1", "vote-not-durable", " votes for m"),
+        ("1", "checkpoint-without-leases", "wrote a checkpoint"),
+        ("1", "drops-responses", " asks m"),
+    ] {
+        let run = |how| text(&sim(&[seed, "--inject", fault, how]));
+        let (brief, story) = (run("--brief"), run("--story"));
+        let verdict = |text: &str| {
+            let verdict = text.lines().find(|line| line.starts_with("FAILED "));
+            verdict.map(str::to_owned)
+        };
+        assert_eq!(verdict(&story), verdict(&brief));
+        assert!(!brief.contains("The promise"), "{brief}");
+        let shows = named_events(&story).iter().any(|it| it.contains(cause));
+        assert!(shows, "{fault}: {story}");
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::Failure;
 use super::leases::LeaseEnd;
 use super::revision_history::RevisionHistory;
 use crate::history::{Ending, Moment, Record};
-use crate::model::{Keys, Op, RangeResult};
+use crate::model::{Keys, Op, RangeResult, changes_in_words};
 
 mod compactions;
 mod errors;
@@ -154,7 +154,8 @@ fn check_response(
         .map(|it| it.changes.as_slice());
     let happened = if claims { happened.unwrap_or(&[]) } else { &[] };
     if expected.changes != happened {
-        let why = format!("revision {revision} is {happened:?}, which is not what it asked for");
+        let happened = changes_in_words(happened);
+        let why = format!("revision {revision} is {happened}, which is not what it asked for");
         return Err(wrong("durable", record, &why));
     }
     if let Ending::Wrote(CommandResponse::Txn(response)) = ending {

@@ -132,7 +132,7 @@ fn check_fencing(revision_history: &RevisionHistory) -> Result<(), Failure> {
             if fence < before {
                 let key = key.escape_ascii();
                 return Err(wrong(format!(
-                    "the owner by revision {fence} wrote {key} at {revision}, after the one by {before}"
+                    "the owner by revision {fence} wrote {key} at revision {revision}, after the one by revision {before}"
                 )));
             }
         }

@@ -5,6 +5,7 @@
 //! before it begins the next one. So a look at every member after every input misses none.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use metastore_core::api::response::MemberInfo;
 use metastore_core::raft::types::{LogId, Peer, StoredMembership};
@@ -57,6 +58,23 @@ impl Configuration {
             })
         };
         list.len() == self.members.len() && list.iter().all(says)
+    }
+}
+
+/// Without the URLs.
+impl fmt::Display for Configuration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (place, voters) in self.voters.iter().enumerate() {
+            f.write_str(if place == 0 {
+                "voters"
+            } else {
+                " jointly with"
+            })?;
+            voters.iter().try_for_each(|id| write!(f, " m{id}"))?;
+        }
+        let mut learners = self.members.keys().filter(|id| !self.is_voter(**id));
+        learners.try_for_each(|id| write!(f, ", learner m{id}"))?;
+        write!(f, " (index {})", self.index)
     }
 }
 
@@ -333,11 +351,11 @@ impl Memberships {
         } else if !newest.is_quorum(votes) {
             format!("only {votes:?} voted for it")
         } else if let Some(stale) = stale {
-            format!("it does not know of {:?}", stale.configuration)
+            format!("it does not know of {}", stale.configuration)
         } else {
             return Ok(());
         };
-        let details = format!("m{id} leads term {term} under {newest:?}, but {why}");
+        let details = format!("m{id} leads term {term} with {newest}, but {why}");
         Err(Failure::new("membership", details))
     }
 

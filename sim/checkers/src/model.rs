@@ -12,6 +12,7 @@ mod range_query;
 mod read_txn;
 mod requests;
 
+pub(crate) use display::changes_in_words;
 pub use metastore_model::{Key, KeyChange, Keys, RangeResult, at_or_after};
 pub use range_query::RangeQuery;
 pub use read_txn::ReadTxn;

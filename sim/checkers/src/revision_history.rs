@@ -10,7 +10,7 @@ use metastore_core::api::error::KvError;
 use metastore_core::state::published::Published;
 
 use super::{Failure, bank};
-use crate::model::{KeyChange, Keys, fold};
+use crate::model::{KeyChange, Keys, changes_in_words, fold};
 
 /// All revisions that any member has published.
 pub struct RevisionHistory {
@@ -195,8 +195,9 @@ impl RevisionHistory {
                 return Ok(());
             }
             let details = format!(
-                "revision {revision} is {changes:?}, and has been {:?}",
-                known.changes
+                "revision {revision} is {}\n  and has been {}",
+                changes_in_words(&changes),
+                changes_in_words(&known.changes)
             );
             return Err(Failure::new("one-history", details));
         }

@@ -27,6 +27,7 @@ use crate::cluster::Process;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 
 const KEY: &[u8] = b"user";
 
@@ -193,10 +194,10 @@ async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
         .cluster
         .process(admin.member)
         .filter(|_| admin.is_active())?;
-    admin.cluster.trace.detail(format_args!(
-        "client {} asks m{}: {change:?}",
-        admin.number, admin.member
-    ));
+    let (trace, number, member) = (&admin.cluster.trace, admin.number, admin.member);
+    let words = format_args!("client {number} asks m{member}: {change:?}");
+    trace.detail(words);
+    trace.keep(member, || (Kind::AuthChange, words.to_string()));
     let answer = Channel::new();
     process.inbox.push(Call::Auth(change, answer.clone()));
     match answer

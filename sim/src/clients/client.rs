@@ -13,6 +13,7 @@ use crate::cluster::driver::Call;
 use crate::cluster::{Cluster, bump};
 use crate::runner::rng::Rng;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 use metastore_checkers::Failure;
 use metastore_checkers::history::{Ending, Record};
 use metastore_checkers::model::Op;
@@ -106,9 +107,7 @@ impl Client {
     pub(crate) async fn perform(&mut self, op: Op) -> Ending {
         let (cluster, number) = (Rc::clone(&self.cluster), self.number);
         let member = self.member;
-        let ordinal = cluster
-            .trace
-            .detail(format_args!("client {number} asks m{member}: {op}"));
+        let ordinal = self.trace_request(&op);
         let place = cluster.history.borrow().len();
         cluster.history.borrow_mut().push(Record {
             client: number,
@@ -131,14 +130,12 @@ impl Client {
                 // A process that ends fails the requests that it knows of. It may not have seen this one.
                 let ending = answer.recv_until(Some(asked + TIMEOUT)).await;
                 ending.unwrap_or_else(|| {
-                    cluster.check_deadline(&process, asked, &op);
+                    cluster.check_deadline(&process, number, asked, &op);
                     Ending::Lost
                 })
             }
         };
-        let ordinal = cluster.trace.detail(format_args!(
-            "client {number} gets from m{member}: {ending}"
-        ));
+        let ordinal = self.trace_response(&op, ordinal, &ending);
         if let Some(revision) = ending.revision() {
             let shown = cluster.checkers.borrow().revision_history.last();
             if revision > shown {
@@ -167,6 +164,34 @@ impl Client {
         let ended = (cluster.moment(ordinal), ending.clone());
         cluster.history.borrow_mut()[place].ended = Some(ended);
         ending
+    }
+
+    /// Returns the number of the event.
+    fn trace_request(&self, op: &Op) -> u64 {
+        let (trace, client, member) = (&self.cluster.trace, self.number, self.member);
+        let words = format_args!("client {client} asks m{member}: {op}");
+        let ordinal = trace.detail(words);
+        trace.keep(member, || (Kind::Asked(client), words.to_string()));
+        ordinal
+    }
+
+    /// Returns the number of the event. `asked` is that of the request.
+    fn trace_response(&self, op: &Op, asked: u64, ending: &Ending) -> u64 {
+        let (trace, client, member) = (&self.cluster.trace, self.number, self.member);
+        let words = format_args!("client {client} gets from m{member}: {ending}");
+        let ordinal = trace.detail(words);
+        trace.keep(member, || {
+            let revision = ending.revision();
+            (
+                Kind::Answered {
+                    client,
+                    asked,
+                    revision,
+                },
+                format!("{words} ({op})"),
+            )
+        });
+        ordinal
     }
 
     fn follow_redirect(&mut self, ending: &Ending) {

@@ -14,6 +14,7 @@ use crate::clients::client::Client;
 use crate::cluster::Process;
 use crate::faults::injected::InjectedFault;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
 use metastore_checkers::leases::min_lifetime;
@@ -207,7 +208,7 @@ async fn wait_for_deletion(
     limit: Duration,
 ) -> bool {
     let from = process.published.borrow().view.revision() + 1;
-    let mut watch = WatchClient::open(&client.cluster, process);
+    let mut watch = WatchClient::open(client, process);
     for request in claim.watches(before, from) {
         watch.create(&request);
     }
@@ -227,12 +228,16 @@ async fn wait_for_deletion(
 /// Owns the lock for a while and writes under it, and then releases it in one way or another.
 async fn hold_lock(client: &mut Client, session: &mut Session, name: &[u8], claim: LockKey) {
     let ownership = {
-        let ordinal = client.cluster.trace.note(format_args!(
-            "client {} owns {} with revision {}",
-            client.number,
-            name.escape_ascii(),
-            claim.revision
-        ));
+        let ordinal = client.cluster.trace.tell(
+            None,
+            Kind::Owns(claim.revision),
+            format_args!(
+                "client {} owns {} with revision {}",
+                client.number,
+                name.escape_ascii(),
+                claim.revision
+            ),
+        );
         let mut ownerships = client.cluster.ownerships.borrow_mut();
         ownerships.push(Ownership {
             client: client.number,

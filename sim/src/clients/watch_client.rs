@@ -14,16 +14,20 @@ use metastore_model::watch::guarantees::Silence;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use prost::Message as _;
 
+use crate::clients::client::Client;
 use crate::cluster::watch_streams::{DELAY_MAX, PROGRESS_MAX};
 use crate::cluster::{Cluster, Process, bump};
 use crate::faults::injected::InjectedFault;
 use crate::runner::trace::now;
+use crate::story::sentences;
 use metastore_checkers::Failure;
 use metastore_checkers::watches::{Notes, QuietPeriod};
 
 /// A client's end of one watch stream.
 pub(crate) struct WatchClient {
     cluster: Rc<Cluster>,
+    /// The number of the client.
+    client: u64,
     process: Rc<Process>,
     stream: StreamKey,
     wake_flag: Arc<WakeFlag>,
@@ -69,12 +73,13 @@ pub(crate) enum ReadResult {
 
 impl WatchClient {
     /// Opens a stream to a running process.
-    pub(crate) fn open(cluster: &Rc<Cluster>, process: &Rc<Process>) -> Self {
+    pub(crate) fn open(client: &Client, process: &Rc<Process>) -> Self {
         let wake_flag = Arc::<WakeFlag>::default();
         // The first poll needs no wake-up.
         wake_flag.woken.store(true, Ordering::Relaxed);
         Self {
-            cluster: Rc::clone(cluster),
+            cluster: Rc::clone(&client.cluster),
+            client: client.number,
             process: Rc::clone(process),
             stream: process.watch_streams.open(),
             wake_flag,
@@ -89,6 +94,7 @@ impl WatchClient {
         let shown = self.shown();
         let at = self.process.clock.at(now());
         self.process.watch_streams.create(at, self.stream, create);
+        sentences::watches(&self.cluster.trace, (self.client, self.process.id), create);
         self.requested += 1;
         if create.progress_notify {
             // The next progress may be due earlier now.
@@ -208,6 +214,11 @@ impl WatchClient {
                 return;
             }
         }
+        sentences::received(
+            &self.cluster.trace,
+            (self.client, self.process.id),
+            &response,
+        );
         self.responses.push(response);
         self.notes.times.push(now());
         let compact_revision = self.process.published.borrow().view.compact_revision();

@@ -27,7 +27,7 @@ pub(crate) async fn run(mut client: Client) {
         };
         client.cluster.wait_while_paused(&process).await;
         let mut open = OpenStream {
-            watch: WatchClient::open(&client.cluster, &process),
+            watch: WatchClient::open(&client, &process),
             process,
             requested: Vec::new(),
             progress_asked: Vec::new(),

@@ -63,7 +63,7 @@ async fn follow(
     let cluster = Rc::clone(&client.cluster);
     let (number, id) = (client.number, process.id);
     cluster.wait_while_paused(process).await;
-    let mut watch = WatchClient::open(&cluster, process);
+    let mut watch = WatchClient::open(client, process);
     let shown = watch.create(create);
     cluster.trace.detail(format_args!(
         "client {number} watches on m{id} from revision {}",

@@ -88,8 +88,8 @@ impl Cluster {
         }
     }
 
-    /// A request to a process has had no response for longer than any request may take.
-    pub(crate) fn check_deadline(&self, process: &Process, asked: Duration, op: &Op) {
+    /// A client's request to a process has had no response for longer than any request may take.
+    pub(crate) fn check_deadline(&self, process: &Process, client: u64, asked: Duration, op: &Op) {
         if matches!(op, Op::Campaign { .. }) {
             // Its outcome is reported once it is known, which is when all members agree at the latest.
             return;
@@ -98,7 +98,7 @@ impl Cluster {
             paused: self.was_paused_since(process, asked),
             alive: process.alive.get(),
         };
-        let what = format!("m{}: {op}", process.id);
+        let what = format!("client {client} on m{}: {op}", process.id);
         if let Err(failure) = deadlines::check(request, &what, now() - asked) {
             self.fail(failure);
         }

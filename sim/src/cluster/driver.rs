@@ -25,6 +25,7 @@ use crate::faults::targeted;
 use crate::runner::coverage;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
+use crate::story::sentences;
 use metastore_checkers::Failure;
 use metastore_checkers::bounds::{Load, TimerWakeups};
 use metastore_checkers::history::Ending;
@@ -85,6 +86,8 @@ impl StateSummary {
 pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member: Member) {
     let mut next_token = 0;
     let mut wakeups = TimerWakeups::default();
+    let revision = member.published().view.revision();
+    sentences::recovered(&cluster.trace, process.id, revision);
     observe_membership(&cluster, &process, &member);
     let mut removed = perform(&cluster, &process, &mut member);
     loop {
@@ -197,8 +200,11 @@ fn perform_disk(cluster: &Rc<Cluster>, process: &Process, op: DiskOp) {
 
 /// These records were given to the log task.
 fn written_to_log(cluster: &Rc<Cluster>, process: &Process, records: &[Record]) {
-    let votes = records.iter().filter_map(vote);
-    votes.for_each(|vote| cluster.vote_written(process, &vote));
+    for vote in records.iter().filter_map(vote) {
+        sentences::voted(&cluster.trace, process.id, &vote);
+        cluster.vote_written(process, &vote);
+    }
+    sentences::log_cut(&cluster.trace, process.id, records);
     if records.iter().any(|it| matches!(it, Record::Purge { .. })) {
         coverage::installs(cluster, process.id);
     }
@@ -227,6 +233,7 @@ fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc
         published.term,
         published.leader
     ));
+    sentences::applied(&cluster.trace, process, &published);
     coverage::publishes(cluster, process, &published, member.leads());
     if let Some(leader) = published.leader
         && cluster.nodes.borrow().state(leader).is_none()
@@ -249,6 +256,7 @@ fn observe_membership(cluster: &Cluster, process: &Process, member: &Member) {
     let published = member.published();
     let leads = member.leads();
     if process.leads.get() != leads {
+        sentences::leads(&cluster.trace, process.id, published.term, leads);
         coverage::leads(cluster, process, published.term, leads);
     }
     let mut seen = process.seen_membership.get();

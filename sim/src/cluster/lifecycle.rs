@@ -14,6 +14,7 @@ use super::{Cluster, Process, bump, storage};
 use crate::faults::injected::InjectedFault;
 use crate::runner::coverage;
 use crate::runner::sometimes::Situation;
+use crate::story::event::Kind;
 use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
 
@@ -30,8 +31,11 @@ impl Cluster {
     pub(crate) fn restart_removed(self: &Rc<Self>, id: u64) {
         let left = self.nodes.borrow().state(id) == Some(NodeState::Removed);
         if left && self.process(id).is_none() {
-            self.trace
-                .note(format_args!("m{id} is restarted after its removal"));
+            self.trace.tell(
+                id,
+                Kind::Phase,
+                format_args!("m{id} is restarted after its removal"),
+            );
             self.start_process(id);
         }
     }
@@ -74,6 +78,8 @@ impl Cluster {
             recovered.log.purged.as_ref().map(|at| at.index()),
             recovered.log.entries.len()
         ));
+        self.trace
+            .keep(id, || (Kind::Started, start_in_words(id, &recovered)));
         self.run(id, incarnation, recovered);
     }
 
@@ -111,8 +117,11 @@ impl Cluster {
                         .borrow_mut()
                         .between(1, self.world.down_ms_max),
                 );
-                self.trace
-                    .note(format_args!("m{id} crashes during its start: {how}"));
+                self.trace.tell(
+                    id,
+                    Kind::Crashed,
+                    format_args!("m{id} crashes during its start: {how}"),
+                );
                 self.start_after(id, down);
             }
         }
@@ -134,8 +143,11 @@ impl Cluster {
     fn start_refused(self: &Rc<Self>, id: u64, fault: &str) {
         let remaining_damage = self.disk(id).borrow().remaining_damage();
         if let Some(rot) = remaining_damage {
-            self.trace
-                .note(format_args!("m{id} refuses its disk: {fault}"));
+            self.trace.tell(
+                id,
+                Kind::Storage,
+                format_args!("m{id} refuses its disk: {fault}"),
+            );
             if !fault.contains(&rot.to_string()) {
                 let details = format!("m{id} has damage in {rot}, and the error is: {fault}");
                 self.fail(Failure::new("disk-damage", details));
@@ -162,7 +174,11 @@ impl Cluster {
             self.disk(id).borrow_mut().forget_last_batch();
         }
         bump(&self.counts.crashes);
-        self.trace.note(format_args!("m{id} crashes {at}: {what}"));
+        self.trace.tell(
+            id,
+            Kind::Crashed,
+            format_args!("m{id} crashes {at}: {what}"),
+        );
         self.end_process(id);
         self.start_after(id, down);
     }
@@ -190,7 +206,8 @@ impl Cluster {
             );
             self.fail(Failure::new("recovery", details));
         }
-        self.trace.note(format_args!("m{id} stops gracefully"));
+        self.trace
+            .tell(id, Kind::Stopped, format_args!("m{id} stops gracefully"));
         self.end_process(id);
         self.start_after(id, down);
     }
@@ -216,8 +233,11 @@ impl Cluster {
             Situation::RemovedRestarted,
         );
         let what = self.disk(id).borrow_mut().crash();
-        self.trace
-            .note(format_args!("m{id} was removed, and stops: {what}"));
+        self.trace.tell(
+            id,
+            Kind::Left,
+            format_args!("m{id} was removed, and stops: {what}"),
+        );
         bump(&self.counts.removed);
         self.nodes.borrow_mut().set_state(id, NodeState::Removed);
         self.end_process(id);
@@ -239,8 +259,11 @@ impl Cluster {
 
     /// Destroys the node of a member with its disk.
     pub(crate) fn destroy(self: &Rc<Self>, id: u64) {
-        self.trace
-            .note(format_args!("the node of m{id} is destroyed"));
+        self.trace.tell(
+            id,
+            Kind::Left,
+            format_args!("the node of m{id} is destroyed"),
+        );
         self.nodes.borrow_mut().set_state(id, NodeState::Destroyed);
         if self.process(id).is_some() {
             self.disk(id).borrow_mut().crash();
@@ -281,6 +304,21 @@ impl Cluster {
     pub(crate) fn down_time(&self) -> Duration {
         let most = self.world.down_ms_max;
         Duration::from_millis(self.fault_rng.borrow_mut().between(1, most))
+    }
+}
+
+/// What a member finds on its disk, for a story.
+fn start_in_words(id: u64, recovered: &Recovered) -> String {
+    let log = &recovered.log;
+    let checkpoint = log.purged.as_ref().map(|at| at.index());
+    let last = log.entries.last().map(|entry| entry.log_id.index());
+    match (checkpoint, last) {
+        (None, None) => format!("m{id} starts without entries"),
+        (None, Some(last)) => format!("m{id} starts with a log up to entry {last}"),
+        (Some(at), None) => format!("m{id} starts with a checkpoint at entry {at}"),
+        (Some(at), Some(last)) => {
+            format!("m{id} starts with a checkpoint at entry {at} and a log up to entry {last}")
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use crate::faults::effects::omit_from_checkpoint;
 use crate::faults::injected::InjectedFault;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 
 /// Work for the log task, in order.
 pub(crate) enum LogOp {
@@ -271,8 +272,8 @@ async fn write_checkpoint(
         // A checkpoint of the member's own state is never ahead of what it has applied.
         let installs = index > process.published.borrow().applied;
         cluster.sometimes.saw_if(installs, Situation::InstallFailed);
-        let trace = &cluster.trace;
-        trace.note(format_args!("m{id} cannot write its checkpoint at {index}"));
+        let words = format_args!("m{id} cannot write its checkpoint at {index}");
+        cluster.trace.tell(id, Kind::Storage, words);
         process.inbox.push(Call::Checkpointed {
             index,
             result: Err("no space left on device".into()),
@@ -281,9 +282,8 @@ async fn write_checkpoint(
     }
     disk.borrow_mut().complete_checkpoint();
     bump(&cluster.counts.checkpoints);
-    cluster.trace.note(format_args!(
-        "m{id} wrote a checkpoint at {index}, {length} bytes"
-    ));
+    let words = format_args!("m{id} wrote a checkpoint at {index}, {length} bytes");
+    cluster.trace.tell(id, Kind::Checkpoint, words);
     if crash_at(cluster, process, CrashPoint::After, "after a checkpoint") {
         cluster.sometimes.saw(Situation::CheckpointUnconfirmed);
         return None;

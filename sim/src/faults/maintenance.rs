@@ -14,6 +14,7 @@ use crate::cluster::nodes::NodeState;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 
@@ -113,7 +114,9 @@ async fn damage_disk(
         && can_lose(&cluster, id)
         && let Some(what) = how(&cluster, &mut client.rng)
     {
-        cluster.trace.note(format_args!("{what}"));
+        cluster
+            .trace
+            .tell(id, Kind::Storage, format_args!("{what}"));
         let found = is_found(&cluster, id, duration).await;
         let some = &cluster.sometimes;
         some.saw_if(!found, Situation::DamageNeverRead);

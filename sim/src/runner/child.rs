@@ -7,6 +7,8 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use crate::runner::world::Options;
+
 /// A run that ended or was killed.
 pub(crate) struct Ran {
     /// Standard output. Without a credible result it begins with a line that says so.
@@ -14,6 +16,14 @@ pub(crate) struct Ran {
     /// Standard error.
     pub(crate) errors: String,
     pub(crate) status: ExitStatus,
+}
+
+/// The arguments for a seed with its options. `flags` say what the child prints.
+pub(crate) fn words(seed: u64, options: &Options, flags: &[&str]) -> Vec<String> {
+    let mut words = vec![seed.to_string()];
+    words.extend(options.words());
+    words.extend(flags.iter().map(ToString::to_string));
+    words
 }
 
 /// Runs the simulator with these arguments. The child is killed if it takes far longer than any run does.

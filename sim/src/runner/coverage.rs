@@ -20,6 +20,7 @@ use crate::faults::targeted;
 use crate::runner::sometimes::Situation::*;
 use crate::runner::sometimes::Sometimes;
 use crate::runner::trace::now;
+use crate::story::sentences;
 use metastore_checkers::history::Ending;
 use metastore_checkers::memberships::{Configuration, Step};
 use metastore_checkers::model::Op;
@@ -208,6 +209,7 @@ pub(crate) fn membership_known(
     if now.index == last {
         return;
     }
+    sentences::committed(&cluster.trace, newest);
     let is_joint = now.voters.len() > 1;
     cluster
         .coverage

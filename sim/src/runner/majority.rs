@@ -19,6 +19,7 @@ use crate::cluster::network::Route;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
@@ -56,7 +57,9 @@ pub(crate) async fn serves(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let stream = format!("majority {}", cluster.round.get());
     let mut rng = Rng::new(cluster.world.seed, &stream);
     let shape = Topology::draw(&mut rng, voters, leader);
-    cluster.trace.note(format_args!("{shape}"));
+    cluster
+        .trace
+        .tell(None, Kind::Phase, format_args!("{shape}"));
     for route in &shape.cuts {
         if cluster.network.borrow_mut().cut(*route) && !cluster.world.silent_loss {
             cluster.break_connection(route.0, route.1);
@@ -67,7 +70,9 @@ pub(crate) async fn serves(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     for route in &shape.cuts {
         cluster.network.borrow_mut().repair(*route);
     }
-    cluster.trace.note(format_args!("all links are open again"));
+    cluster
+        .trace
+        .tell(None, Kind::Phase, format_args!("all links are open again"));
     clients.end().await;
     let was_heard = leader.is_some_and(|leader| shape.is_heard_from_outside(leader));
     let some = &cluster.sometimes;

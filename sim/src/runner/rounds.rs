@@ -12,6 +12,7 @@ use crate::cluster::nodes::NodeState;
 use crate::faults::schedule::{self, Fault};
 use crate::runner::rng::Rng;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 use metastore_checkers::Failure;
 
 /// Waits until all clients have finished.
@@ -51,7 +52,12 @@ pub(crate) fn begin_next(cluster: &Rc<Cluster>) {
     cluster.quiescent.set(false);
     cluster.network.borrow_mut().resume_losses(&cluster.world);
     let trace = &cluster.trace;
-    trace.note(format_args!("round {} begins", round + 1));
+    trace.forget_round();
+    trace.tell(
+        None,
+        Kind::Phase,
+        format_args!("round {} begins", round + 1),
+    );
 }
 
 /// The faults of the current round. Those of the first round are in the world.

@@ -19,8 +19,10 @@ use crate::cluster::driver::{Call, StateSummary};
 use crate::cluster::{Cluster, PendingRequest};
 use crate::runner::recovery::{check_removed_are_told, repair_membership};
 use crate::runner::sometimes::{self, COVERED, Situation};
-use crate::runner::trace::{follow_clock, now};
+use crate::runner::trace::{Telling, follow_clock, now};
 use crate::runner::world::World;
+use crate::story::Story;
+use crate::story::event::Kind;
 use crate::{clients, faults};
 use metastore_checkers::history::Ending;
 use metastore_checkers::linearizability::check_history;
@@ -31,9 +33,9 @@ use metastore_checkers::{
 
 /// Runs a world. Prints it first and the result last. Returns whether all checks passed. `replay` are the arguments
 /// that repeat the run.
-pub(crate) fn run(world: World, full_trace: bool, replay: &str) -> bool {
+pub(crate) fn run(world: World, telling: Telling, replay: &str) -> bool {
     println!("{world}");
-    let cluster = Cluster::new(world.clone(), full_trace);
+    let cluster = Cluster::new(world.clone(), telling);
     keep_first_panic();
     let runtime = Runtime::with_seed_and_config(world.seed, Config::default());
     let run_rounds = catch_unwind(AssertUnwindSafe(|| {
@@ -44,6 +46,8 @@ pub(crate) fn run(world: World, full_trace: bool, replay: &str) -> bool {
         let (time, details) = panic.expect("the hook keeps the message of every panic");
         (time, Err(Failure::new("invariant", details)))
     });
+    // From here on a panic is a bug of the report, and is printed as usual.
+    drop(std::panic::take_hook());
     cluster.trace.flush();
     if cluster.world.counts {
         cluster
@@ -95,6 +99,9 @@ fn report(cluster: &Cluster, time: Duration, failure: &Failure, replay: &str) {
         commit(),
         time.as_secs_f64()
     );
+    if let Some(events) = cluster.trace.take_story() {
+        return Story::new(&cluster.world, events, (time, failure), replay).tell();
+    }
     for line in failure.details.lines() {
         println!("  {line}");
     }
@@ -110,6 +117,7 @@ fn report(cluster: &Cluster, time: Duration, failure: &Failure, replay: &str) {
             .for_each(|fault| println!("{SCHEDULED}{fault}"));
     }
     println!("  replay: cargo x sim {replay}");
+    println!("  story:  cargo x sim {replay} --story");
     println!("  trace:  cargo x sim {replay} --log full");
 }
 
@@ -168,6 +176,13 @@ async fn run_rounds(cluster: Rc<Cluster>) -> Verdict {
 async fn round(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     safety(cluster).await?;
     liveness(cluster).await?;
+    let checked = || {
+        (
+            Kind::HistoryChecked,
+            "the client history is checked".to_owned(),
+        )
+    };
+    cluster.trace.keep(None, checked);
     check(cluster)
 }
 
@@ -244,7 +259,7 @@ async fn safety(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     cluster
         .trace
-        .note(format_args!("the recovery phase begins"));
+        .tell(None, Kind::Phase, format_args!("the recovery phase begins"));
     cluster.faults_enabled.set(false);
     cluster.network.borrow_mut().stop_losses();
     // The tasks of the scheduled faults notice.

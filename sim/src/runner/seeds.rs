@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::faults::injected::{InjectedFault, Mutant};
 use crate::runner::child::{self, NO_RESULT, Ran, checker_of};
+use crate::runner::shrink;
 use crate::runner::sometimes::{COVERED, Situation, Tally, without_counts};
 use crate::runner::world::Options;
 use crate::scenarios::{self, Scenario};
@@ -28,19 +29,16 @@ impl Limit {
 }
 
 /// Runs seeds from `first` on, on all cores, until a check fails. Prints the progress and the rate. With `meets_all`,
-/// or after many seeds, a situation that never occurred is a failure, too.
+/// or after many seeds, a situation that never occurred is a failure, too. With `tells`, a failing seed is
+/// shrunk for its story.
 pub(crate) fn swarm(
     first: u64,
     limit: Limit,
     options: &Options,
-    meets_all: bool,
+    (meets_all, tells): (bool, bool),
 ) -> io::Result<bool> {
     println!("from seed {first}: {limit:?}");
-    let words = |seed: u64| {
-        let mut words = vec![seed.to_string(), "--counts".to_owned()];
-        words.extend(options.words());
-        words
-    };
+    let words = |seed: u64| child::words(seed, options, &["--brief", "--counts"]);
     let swarm = SeedRuns::run(
         first,
         limit,
@@ -49,8 +47,12 @@ pub(crate) fn swarm(
         true,
     )?;
     println!("{}", swarm.rate());
-    if let Some((_, report)) = swarm.found {
+    if let Some((seed, report)) = swarm.found {
         print!("{report}");
+        // A run without a result has no story, and each try might take minutes.
+        if tells && checker_of(&report) != Some(NO_RESULT) {
+            shrink::tell_story(seed, options)?;
+        }
         return Ok(false);
     }
     if options.counts || meets_all || swarm.ran >= MANY_SEEDS {
@@ -84,18 +86,15 @@ pub(crate) fn pull_request() -> io::Result<bool> {
         counts: true,
         ..Options::default()
     };
-    let kept = swarm(1, Limit::Seeds(PULL_REQUEST_SEEDS), &options, false)?;
+    let kept = swarm(1, Limit::Seeds(PULL_REQUEST_SEEDS), &options, (false, true))?;
     Ok(mutants()? && kept)
 }
 
 /// Runs a seed twice, in two processes, and compares the full traces. Returns whether they are equal and all checks
 /// passed.
 pub(crate) fn meta(seed: u64, options: &Options) -> io::Result<bool> {
-    let run = || {
-        let mut words = vec![seed.to_string(), "--log".to_owned(), "full".to_owned()];
-        words.extend(options.words());
-        child::run(&words).map(|ran| ran.text)
-    };
+    let words = child::words(seed, options, &["--log", "full"]);
+    let run = || child::run(&words).map(|ran| ran.text);
     let (one, other) = (run()?, run()?);
     let mut lines = one.lines().zip(other.lines()).enumerate();
     if let Some((number, (one, other))) = lines.find(|(_, (one, other))| one != other) {
@@ -156,11 +155,7 @@ fn seeds_needed(mutant: &Mutant, checker: &str) -> io::Result<Option<u64>> {
         set: mutant.set.to_vec(),
         ..Options::default()
     };
-    let words = |seed: u64| {
-        let mut words = vec![seed.to_string()];
-        words.extend(options.words());
-        words
-    };
+    let words = |seed: u64| child::words(seed, &options, &["--brief"]);
     let (name, seeds) = (mutant.name, mutant.seeds);
     let ends = |text: &str| checker_of(text).is_some_and(|by| by == checker || by == NO_RESULT);
     let swarm = SeedRuns::run(1, Limit::Seeds(seeds), &words, &ends, false)?;

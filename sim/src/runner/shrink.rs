@@ -1,6 +1,6 @@
 //! Shrinks a failing seed: it leaves out scheduled faults and lowers the numbers of clients, members and keys, the
-//! fault rates and the duration, as long as the same checker fails in the same way. Then it writes the rest as a
-//! scenario.
+//! fault rates and the duration, as long as the same checker fails in the same way. Then it tells the story of the rest,
+//! and writes it as a scenario.
 
 use std::io;
 use std::time::Duration;
@@ -11,13 +11,9 @@ use crate::runner::run::SCHEDULED;
 use crate::runner::world::{Options, World};
 use crate::scenarios::source;
 
-/// Prints the smallest failing run and its scenario. Returns false, as any failing run.
+/// Prints the smallest failing run, its story and its scenario. Returns false, as any failing run.
 pub(crate) fn shrink(seed: u64, options: &Options) -> io::Result<bool> {
-    let run = |options: &Options| {
-        let mut words = vec![seed.to_string()];
-        words.extend(options.words());
-        child::run(&words).map(|ran| ran.text)
-    };
+    let run = |options: &Options| brief_report(seed, options);
     let Some(found) = Shrinking::begin(seed, options, &run)? else {
         println!("seed {seed} passes every check");
         return Ok(true);
@@ -27,9 +23,14 @@ pub(crate) fn shrink(seed: u64, options: &Options) -> io::Result<bool> {
         report,
         violation,
         runs,
+        not_needed,
         ..
     } = found.finish()?;
+    for what in not_needed {
+        println!("not needed: {what}");
+    }
     print!("{report}");
+    print_story(seed, &smallest)?;
     let (before, after) = (World::draw(seed, options), World::draw(seed, &smallest));
     println!(
         "{runs} runs: weight {} of {}, {} faults of {}",
@@ -43,6 +44,34 @@ pub(crate) fn shrink(seed: u64, options: &Options) -> io::Result<bool> {
         "\nAs a row of a scenario table, to be named after the fact that it protects:\n\n{text}"
     );
     Ok(false)
+}
+
+/// Shrinks a seed that has failed, and prints the story of the smallest failing run.
+pub(crate) fn tell_story(seed: u64, options: &Options) -> io::Result<()> {
+    println!(
+        "\nShrinking seed {seed} for its story, in at most {RUNS_MAX} runs (--brief skips this)"
+    );
+    let run = |options: &Options| brief_report(seed, options);
+    match Shrinking::begin(seed, options, &run)? {
+        Some(found) => print_story(seed, &found.finish()?.smallest),
+        None => {
+            println!("NOT DETERMINISTIC seed={seed}: now it passes");
+            Ok(())
+        }
+    }
+}
+
+fn brief_report(seed: u64, options: &Options) -> io::Result<String> {
+    child::run(&child::words(seed, options, &["--brief"])).map(|ran| ran.text)
+}
+
+/// Repeats a failing run for its story, and prints what follows its result.
+fn print_story(seed: u64, options: &Options) -> io::Result<()> {
+    let ran = child::run(&child::words(seed, options, &["--story"]))?;
+    let from_result = ran.text.lines().skip_while(|it| !it.starts_with("FAILED "));
+    from_result.skip(1).for_each(|line| println!("{line}"));
+    eprint!("{}", ran.errors);
+    Ok(())
 }
 
 /// How much there is in a world that can be removed.
@@ -99,6 +128,8 @@ struct Shrinking<'a> {
     report: String,
     violation: Violation,
     runs: u64,
+    /// What was left out, step by step.
+    not_needed: Vec<String>,
     run: &'a Run<'a>,
 }
 
@@ -112,6 +143,7 @@ impl<'a> Shrinking<'a> {
             report,
             violation,
             runs: 1,
+            not_needed: Vec::new(),
             run,
         });
         Ok(found)
@@ -160,7 +192,7 @@ impl<'a> Shrinking<'a> {
         let Some(violation) = violation.filter(|it| it.is_same(&self.violation)) else {
             return Ok(false);
         };
-        println!("not needed: {what}");
+        self.not_needed.push(what.to_owned());
         (self.smallest, self.report, self.violation) = (options, report, violation);
         Ok(true)
     }

@@ -8,22 +8,38 @@ use std::time::Duration;
 
 use madsim::time::TimeHandle;
 
-/// With `full` all lines are printed. The last important ones are kept in any case.
+use crate::story::event::{Event, Kind};
+
+/// What a run says beside its world and its result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Telling {
+    /// The last important events before a failure.
+    Brief,
+    /// Every event, at once.
+    Full,
+    /// The story of a failure.
+    Story,
+}
+
+/// Prints or keeps events, as the [`Telling`] needs them. The last important ones are kept in any case.
 pub(crate) struct Trace(RefCell<Inner>);
 
 struct Inner {
     out: Option<BufWriter<Stdout>>,
     ordinal: u64,
     last: VecDeque<String>,
+    /// None unless a story is to be told.
+    story: Option<Vec<Event>>,
 }
 
 impl Trace {
-    /// A trace that is printed in full, or only kept.
-    pub(crate) fn new(full: bool) -> Self {
+    /// A trace without events.
+    pub(crate) fn new(telling: Telling) -> Self {
         Self(RefCell::new(Inner {
-            out: full.then(|| BufWriter::new(io::stdout())),
+            out: (telling == Telling::Full).then(|| BufWriter::new(io::stdout())),
             ordinal: 0,
             last: VecDeque::new(),
+            story: (telling == Telling::Story).then(Vec::new),
         }))
     }
 
@@ -35,7 +51,7 @@ impl Trace {
         if let Some(out) = &mut inner.out {
             writeln!(out, "{line}").expect("standard output takes the trace");
         }
-        if inner.last.len() == STORY_LINES {
+        if inner.last.len() == RECENT_LINES {
             inner.last.pop_front();
         }
         inner.last.push_back(line);
@@ -51,6 +67,50 @@ impl Trace {
             writeln!(out, "{line}").expect("standard output takes the trace");
         }
         ordinal
+    }
+
+    /// Records an important event, which a story has in the same words. Returns its number.
+    pub(crate) fn tell(
+        &self,
+        member: impl Into<Option<u64>>,
+        kind: Kind,
+        event: fmt::Arguments<'_>,
+    ) -> u64 {
+        let ordinal = self.note(event);
+        self.keep(member, || (kind, event.to_string()));
+        ordinal
+    }
+
+    /// Keeps an event for the story, if one is to be told. Only then is it made. It has no number of its own, so the
+    /// trace is the same with and without it.
+    pub(crate) fn keep(
+        &self,
+        member: impl Into<Option<u64>>,
+        event: impl FnOnce() -> (Kind, String),
+    ) {
+        let Inner { story, ordinal, .. } = &mut *self.0.borrow_mut();
+        if let Some(story) = story {
+            let (kind, text) = event();
+            story.push(Event {
+                ordinal: *ordinal,
+                at: now(),
+                member: member.into(),
+                kind,
+                text,
+            });
+        }
+    }
+
+    /// Forgets the events of a round that has passed, except those from which the state of the members follows.
+    pub(crate) fn forget_round(&self) {
+        if let Some(story) = &mut self.0.borrow_mut().story {
+            story.retain(|event| event.kind.is_turning_point());
+        }
+    }
+
+    /// The events for the story. None if none is to be told.
+    pub(crate) fn take_story(&self) -> Option<Vec<Event>> {
+        self.0.borrow_mut().story.take()
     }
 
     fn count(&self) -> u64 {
@@ -96,4 +156,4 @@ pub(crate) fn now() -> Duration {
     CLOCK.with_borrow(|clock| clock.as_ref().map_or(Duration::ZERO, TimeHandle::elapsed))
 }
 
-const STORY_LINES: usize = 14;
+const RECENT_LINES: usize = 14;

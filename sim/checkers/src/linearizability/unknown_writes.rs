@@ -7,7 +7,7 @@ use super::Floors;
 use crate::Failure;
 use crate::history::Record;
 use crate::leases::{LeaseEnd, lease_ended_by};
-use crate::model::{Effect, Keys, Op};
+use crate::model::{Effect, Keys, Op, changes_in_words};
 use crate::revision_history::{Revision, RevisionHistory};
 
 /// Finds a request for each such revision, and uses no request twice. Returns the revisions that can only be the end of
@@ -56,8 +56,8 @@ pub(super) fn check_unknown_writes(
         Some(revision) => {
             let changes = revision_history.revision(revision).map(|it| &it.changes);
             let details = format!(
-                "revision {revision} is {:?}, and no request explains it",
-                changes.expect("it is in the history")
+                "revision {revision} is {}, and no request explains it",
+                changes_in_words(changes.expect("it is in the history"))
             );
             Err(Failure::new("once", details))
         }

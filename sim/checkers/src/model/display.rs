@@ -1,8 +1,8 @@
-//! Requests as text.
+//! Requests and changes as text.
 
 use std::fmt;
 
-use super::Op;
+use super::{KeyChange, Op};
 
 impl Op {
     fn fmt_lock_op(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -47,6 +47,24 @@ pub(super) fn text(bytes: &[u8]) -> String {
         0..=20 => bytes.escape_ascii().to_string(),
         length => format!("{}…({length} bytes)", bytes[..12].escape_ascii()),
     }
+}
+
+/// The changes of a revision, with all that can tell two records of a key apart.
+pub(crate) fn changes_in_words(changes: &[KeyChange]) -> String {
+    let words = |(key, record): &KeyChange| match record {
+        None => format!("delete {}", text(key)),
+        Some(record) => format!(
+            "put {}={} (version {}, created at {}, modified at {}, lease {})",
+            text(key),
+            text(&record.value),
+            record.version,
+            record.create_revision,
+            record.mod_revision,
+            record.lease
+        ),
+    };
+    let words: Vec<String> = changes.iter().map(words).collect();
+    format!("[{}]", words.join(", "))
 }
 
 impl fmt::Display for Op {

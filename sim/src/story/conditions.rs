@@ -1,0 +1,72 @@
+//! What there is in a world, in words.
+
+use std::iter;
+
+use crate::runner::world::World;
+
+/// The members and clients of a world, and its faults: one line each.
+pub(super) fn of(world: &World) -> Vec<String> {
+    let clients = clients(world).into_iter().filter(|(count, _)| *count > 0);
+    let clients = clients.map(|(count, kind)| counted(count, &format!("{kind} client")));
+    let present: Vec<String> = iter::once(counted(world.members, "member"))
+        .chain(clients)
+        .collect();
+    let mut lines = vec![present.join(", ")];
+    let random = random_faults(world).into_iter();
+    let random = random.filter(|(permille, _)| *permille > 0);
+    lines.extend(random.map(|(permille, what)| format!("{what}, with odds of {permille} in 1000")));
+    lines.extend(world.quota_bytes.map(|it| format!("a quota of {it} bytes")));
+    lines.extend((world.size_seed > 0).then(|| "small limits".to_owned()));
+    // The schedule names members by their positions. The timeline has these faults with the members that they hit.
+    let scheduled = world.schedule.len() as u64;
+    lines.extend((scheduled > 0).then(|| counted(scheduled, "scheduled fault")));
+    let injected = world.injected_fault.map(|it| it.name());
+    lines.extend(injected.map(|name| format!("the injected fault {name}")));
+    lines
+}
+
+/// What the world that the seed draws has, and this one lacks.
+pub(super) fn left_out(world: &World, drawn: &World) -> Vec<String> {
+    let mut words = Vec::new();
+    let faults = drawn.schedule.len().saturating_sub(world.schedule.len()) as u64;
+    words.extend((faults > 0).then(|| counted(faults, "scheduled fault")));
+    let members = drawn.members.saturating_sub(world.members);
+    words.extend((members > 0).then(|| counted(members, "member")));
+    let is_gone = |((now, _), (before, _)): &((u64, &str), (u64, &str))| *now == 0 && *before > 0;
+    let random = iter::zip(random_faults(world), random_faults(drawn)).filter(is_gone);
+    words.extend(random.map(|((_, what), _)| what.to_owned()));
+    let clients = iter::zip(clients(world), clients(drawn)).filter(is_gone);
+    words.extend(clients.map(|((_, kind), _)| format!("{kind} clients")));
+    words
+}
+
+fn clients(world: &World) -> [(u64, &'static str); 9] {
+    [
+        (world.key_clients, "key"),
+        (world.transfer_clients, "transfer"),
+        (world.lease_clients, "lease"),
+        (world.membership_clients, "membership"),
+        (world.lock_clients, "lock"),
+        (world.watch_clients, "watch"),
+        (world.watch_resume_clients, "watch-resume"),
+        (world.sticky_read_clients, "sticky-read"),
+        (world.auth_clients, "auth"),
+    ]
+}
+
+fn random_faults(world: &World) -> [(u64, &'static str); 6] {
+    [
+        (world.crash_permille, "crashes at disk writes"),
+        (world.start_crash_permille, "crashes during starts"),
+        (world.loss_permille, "lost messages"),
+        (world.duplicate_permille, "duplicate messages"),
+        (world.stall_permille, "stalls of clients"),
+        (world.targeted_fault_permille, "faults aimed at snapshots"),
+    ]
+}
+
+/// A number with its noun.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    let plural = if count == 1 { "" } else { "s" };
+    format!("{count} {noun}{plural}")
+}

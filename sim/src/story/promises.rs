@@ -1,0 +1,61 @@
+//! What each checker promises, in the words of somebody who uses the store.
+
+/// The promise that is broken if this checker fails.
+pub(super) fn of(checker: &str) -> Option<&'static str> {
+    let found = PROMISES.iter().find(|(name, _)| *name == checker);
+    found.map(|(_, promise)| *promise)
+}
+
+#[rustfmt::skip]
+const PROMISES: &[(&str, &str)] = &[
+    ("answers", "Every response is what a single, correct store would answer at its revision."),
+    ("auth", "A user reads, writes and watches only while it has the right, and is not denied before."),
+    ("bank", "A transaction is atomic: transfers between accounts never change their total."),
+    ("bounds", "A member needs bounded memory, and rests when there is nothing to do."),
+    ("changes", "A membership change that is acknowledged has happened, and a member list is true."),
+    ("compaction", "Revisions below a compaction are gone, and all others can be read."),
+    ("deadline", "A running member answers every request in time, if only with an error."),
+    ("disk-damage", "A member never starts from damaged data. It says where the damage is."),
+    ("durable", "An acknowledged write is never lost."),
+    ("election-safety", "A term has at most one leader."),
+    ("equal-states", "Members that have applied the same entries have the same state."),
+    ("fairness", "Expiring leases and slow watchers do not make other clients wait."),
+    ("invariant", "The assumptions of the core and of consensus hold. Nothing panics."),
+    ("leases", "A lease lives as long as it was promised, and then ends with all its keys."),
+    ("linearizable", "A request sees every write that was acknowledged before it began."),
+    ("liveness", "When the faults are over, the cluster recovers by itself."),
+    ("locks", "A lock has one owner at a time, and its owners follow each other in order."),
+    ("majority", "A majority whose members reach each other serves clients."),
+    ("membership", "Members agree on who belongs to the cluster, and only a quorum of those elects a leader."),
+    ("monotonic", "What a running member has published never goes back."),
+    ("monotonic-reads", "What a client reads from a running member never goes back."),
+    ("once", "A write is applied at most once, and a rejected one never."),
+    ("one-history", "A revision means the same changes on every member, for ever."),
+    ("quorum", "An entry is applied only when it is on the disks of a quorum."),
+    ("quota", "A write is rejected for lack of space only if the store is full."),
+    ("records", "Each version of a key follows from the one before."),
+    ("recovery", "A member starts again from whatever a crash or a stop left on its disk."),
+    ("registers", "All operations on a key can be put into one order that agrees with real time."),
+    ("replay", "After a restart a member has the state that it had before."),
+    ("revisions", "Revisions have no gaps, and each belongs to one write."),
+    ("watch", "A watcher receives every event of its keys, once and in order, or is told why not."),
+];
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::PROMISES;
+
+    #[test]
+    fn the_checkers_of_the_readme_have_a_promise_and_no_others() {
+        let readme = include_str!("../../checkers/README.md").lines();
+        let table = readme.skip_while(|line| !line.starts_with("| checker |"));
+        let rows = table.skip(2).take_while(|line| line.starts_with('|'));
+        let names = rows.filter_map(|row| row.split('|').nth(1));
+        let names = names.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+        let checkers: BTreeSet<&str> = names.filter(|name| !name.ends_with(".rs")).collect();
+        let promised: BTreeSet<&str> = PROMISES.iter().map(|(name, _)| *name).collect();
+        assert_eq!(promised, checkers);
+    }
+}
