@@ -17,7 +17,7 @@
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
 //! | [`flight_recorder`] | a member's inputs as bytes, and their replay |
 //!
-//! [`failpoint`] lies below all: the simulator injects faults there.
+//! [`failpoint`] and [`sizes`] lie below all: there the simulator injects faults and lowers constants.
 
 #![forbid(unsafe_code)]
 
@@ -33,6 +33,7 @@ pub mod flight_recorder;
 pub mod member;
 pub mod mvcc;
 pub mod raft;
+pub mod sizes;
 pub mod state;
 pub mod storage;
 pub mod watch;

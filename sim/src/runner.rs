@@ -1,6 +1,7 @@
 //! Runs worlds: one seed from its first event to its result, many seeds in processes of their own, and what is counted.
 
 pub(crate) mod child;
+pub(crate) mod constants;
 pub(crate) mod coverage;
 pub(crate) mod features;
 pub(crate) mod majority;

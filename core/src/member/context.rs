@@ -32,6 +32,7 @@ use crate::raft::proposer;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::Raft;
+use crate::sizes::Size;
 use crate::state::published::Published;
 
 /// A client that waits for a response.
@@ -117,7 +118,7 @@ impl Context {
     /// Notes the present term if this member leads.
     pub(super) fn update_led_terms(&mut self) {
         if self.is_leader() && self.led_terms.insert(self.published.term) {
-            while self.led_terms.len() > LED_TERMS_MAX {
+            while Size::LedTerms.is_exceeded(self.led_terms.len(), LED_TERMS_MAX) {
                 self.led_terms.pop_first();
             }
         }

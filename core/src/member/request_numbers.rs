@@ -2,6 +2,7 @@
 
 use crate::raft::request_id::first_request_id;
 use crate::raft::request_id::incarnation_of;
+use crate::sizes::Size;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Numbers the requests of this member, and remembers those of the others.
@@ -67,7 +68,7 @@ impl Received {
         if number <= self.floor || !self.above.insert(number) {
             return false;
         }
-        if self.above.len() > RECEIVED_MAX {
+        if Size::RequestNumbers.is_exceeded(self.above.len(), RECEIVED_MAX) {
             self.floor = self.above.pop_first().unwrap_or(self.floor);
         }
         true

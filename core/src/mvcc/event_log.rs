@@ -6,6 +6,7 @@ use std::sync::Arc;
 use im::OrdMap;
 
 use super::record::Record;
+use crate::sizes::Size;
 
 /// The records of every revision from the oldest kept to the newest. Cloning is O(1).
 ///
@@ -65,7 +66,7 @@ impl EventLog {
             .full
             .get_min()
             .map_or(self.block_of(self.next), |&(block, _)| block);
-        self.origin + block * BLOCK_REVISIONS
+        self.origin + block * block_revisions()
     }
 
     /// The records written by `revision`, in order. Empty if the revision is not in the log.
@@ -136,7 +137,7 @@ impl EventLog {
     /// Drops one block whose revisions are all below `revision`. Returns whether there was one.
     pub fn drop_block_below(&mut self, revision: i64) -> bool {
         match self.full.get_min() {
-            Some(&(block, _)) if self.origin + (block + 1) * BLOCK_REVISIONS <= revision => {
+            Some(&(block, _)) if self.origin + (block + 1) * block_revisions() <= revision => {
                 self.full.remove(&block);
                 true
             }
@@ -153,7 +154,7 @@ impl EventLog {
         }
         let tail = Arc::get_mut(&mut self.tail).expect("a new tail is not shared");
         tail.push(written);
-        if tail.len() == BLOCK {
+        if Size::BlockRevisions.is_reached(tail.len(), BLOCK) {
             let full: Arc<[RevisionRecords]> = tail.drain(..).collect();
             self.full.insert(self.block_of(self.next), full);
         }
@@ -161,11 +162,11 @@ impl EventLog {
     }
 
     fn block_of(&self, revision: i64) -> i64 {
-        (revision - self.origin) / BLOCK_REVISIONS
+        (revision - self.origin) / block_revisions()
     }
 
     fn index_in_block(&self, revision: i64) -> usize {
-        usize::try_from((revision - self.origin) % BLOCK_REVISIONS)
+        usize::try_from((revision - self.origin) % block_revisions())
             .expect("a remainder of a positive number")
     }
 }
@@ -181,7 +182,11 @@ impl RevisionRecords {
 
 /// A full block is exactly 1 KiB, with its reference counts.
 const BLOCK: usize = 63;
-const BLOCK_REVISIONS: i64 = BLOCK as i64;
+
+#[inline(always)]
+fn block_revisions() -> i64 {
+    Size::BlockRevisions.or(BLOCK) as i64
+}
 
 #[cfg(test)]
 mod tests {
@@ -211,7 +216,7 @@ mod tests {
             }
         }
         while log.drop_block_below(300) {}
-        assert_eq!(log.first_revision(), 2 + 4 * BLOCK_REVISIONS);
+        assert_eq!(log.first_revision(), 2 + 4 * block_revisions());
         for revision in 0..600 {
             let expected = if (log.first_revision()..500).contains(&revision) {
                 1 + usize::from(revision % 7 == 0)

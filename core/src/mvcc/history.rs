@@ -5,6 +5,7 @@ use std::sync::Arc;
 use im::OrdMap;
 
 use super::record::{Position, Record};
+use crate::sizes::Size;
 
 /// The records of one key, ordered by position. Never empty.
 ///
@@ -188,9 +189,10 @@ impl History {
         if records.len() < 2 {
             return records.pop().map(History::One);
         }
-        let open = records.split_off((records.len() - 1) / CHUNK_RECORDS * CHUNK_RECORDS);
+        let chunk_records = Size::ChunkRecords.or(CHUNK_RECORDS);
+        let open = records.split_off((records.len() - 1) / chunk_records * chunk_records);
         let closed = records
-            .chunks(CHUNK_RECORDS)
+            .chunks(chunk_records)
             .map(|chunk| (chunk[0].position(), Arc::from(chunk)));
         Some(History::Many(Arc::new(Chunks {
             closed: closed.collect(),
@@ -233,7 +235,7 @@ impl History {
 
 impl Chunks {
     fn push(&mut self, record: Record) {
-        if self.open.len() == CHUNK_RECORDS {
+        if Size::ChunkRecords.is_reached(self.open.len(), CHUNK_RECORDS) {
             let full: Arc<[Record]> = Arc::from(self.open.as_slice());
             self.close(full);
             self.open.clear();

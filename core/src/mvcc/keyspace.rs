@@ -14,6 +14,7 @@ use self::bound::LeafBound;
 use super::history::History;
 use super::record::Record;
 use crate::api::key::{Key, KeyRange};
+use crate::sizes::Size;
 
 /// All histories, ordered by key. Cloning is O(1) and shares everything.
 ///
@@ -161,7 +162,7 @@ impl Keyspace {
         if !keep {
             leaf.remove_at(index);
             self.keys -= 1;
-            if leaf.histories.len() <= LEAF_KEYS / 4 {
+            if leaf.histories.len() <= leaf_keys() / 4 {
                 self.join(&bound);
             }
         }
@@ -212,7 +213,10 @@ impl Keyspace {
                 index == 0 || !leaf.histories.is_empty(),
                 "only the first leaf may be empty"
             );
-            assert!(leaf.histories.len() <= LEAF_KEYS, "a leaf is not too large");
+            assert!(
+                leaf.histories.len() <= leaf_keys(),
+                "a leaf is not too large"
+            );
             let live = leaf
                 .histories
                 .iter()
@@ -259,7 +263,7 @@ impl Keyspace {
         let mut here = self.leaves.range::<_, [u8]>(from);
         let (_, leaf) = here.next().expect("the bound is present");
         let fits =
-            |other: &Arc<Leaf>| leaf.histories.len() + other.histories.len() <= LEAF_KEYS / 4 * 3;
+            |other: &Arc<Leaf>| leaf.histories.len() + other.histories.len() <= leaf_keys() * 3 / 4;
         let right = here.next().filter(|(_, right)| fits(right));
         let left = self.leaves.range::<_, [u8]>(before).next_back();
         let pair = match (right, left.filter(|(_, left)| fits(left))) {
@@ -301,7 +305,7 @@ pub(crate) struct KeyspaceBuilder {
 
 impl KeyspaceBuilder {
     pub(crate) fn push(&mut self, history: History) {
-        if self.leaf.histories.is_full() {
+        if self.leaf.histories.len() == leaf_keys() {
             let next = self.leaf.bound_before(history.key());
             let bound = std::mem::replace(&mut self.bound, next);
             let full = Arc::new(std::mem::take(&mut self.leaf));
@@ -380,7 +384,7 @@ impl Leaf {
             true => self.histories.len(),
             false => self.histories.partition_point(is_before),
         };
-        if self.histories.len() < LEAF_KEYS {
+        if !Size::LeafKeys.is_reached(self.histories.len(), LEAF_KEYS) {
             self.insert_at(index, History::One(record));
             return None;
         }
@@ -526,6 +530,11 @@ fn tag_of(key: &[u8]) -> u8 {
         .fold(0, |word, &byte| word << 8 | u64::from(byte));
     let hash = words.iter().copied().map(u64::from_be_bytes).fold(0, mix);
     mix(hash, rest).to_be_bytes()[0]
+}
+
+#[inline(always)]
+fn leaf_keys() -> usize {
+    Size::LeafKeys.or(LEAF_KEYS)
 }
 
 /// Maximum number of keys in a leaf. Most puts copy a leaf and increment a reference count for each key, each in its

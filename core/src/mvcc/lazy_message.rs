@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes};
 
 use super::encoding::{Fields, encode_field_head};
 use super::record::Record;
+use crate::sizes::Size;
 
 /// Bytes that are encoded at a time. Longer keys and values are not copied.
 const PIECE_BYTES: usize = 4 << 10;
@@ -80,12 +81,12 @@ impl LazyMessage {
         };
         let mut pieces: Vec<Bytes> = Vec::new();
         let mut bytes = Vec::with_capacity(self.remaining.min(PIECE_BYTES + PIECE_BYTES / 4));
-        while bytes.len() < PIECE_BYTES
+        while !Size::RangePieceBytes.is_reached(bytes.len(), PIECE_BYTES)
             && pieces.is_empty()
             && let Some(record) = records.next()
         {
             fields.encode(TAG_KVS, &record, &mut bytes, |content, bytes| {
-                if content.len() <= PIECE_BYTES {
+                if !Size::RangePieceBytes.is_exceeded(content.len(), PIECE_BYTES) {
                     return bytes.extend_from_slice(content);
                 }
                 pieces.push(std::mem::take(bytes).into());

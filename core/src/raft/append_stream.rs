@@ -20,6 +20,7 @@ use super::outbox::SharedOutbox;
 use super::retention::SharedLogRetention;
 use super::rpc::Call;
 use super::types::{LogId, TypeConfig};
+use crate::sizes::Size;
 
 /// The maximum number of pending requests.
 const REQUESTS_MAX: usize = 16;
@@ -134,7 +135,9 @@ where
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Appended>> {
         let this = &mut *self;
-        while this.pending.len() < REQUESTS_MAX && this.bytes < this.bytes_max {
+        while !Size::PendingAppends.is_reached(this.pending.len(), REQUESTS_MAX)
+            && this.bytes < this.bytes_max
+        {
             let Some(input) = &mut this.input else { break };
             match input.poll_next_unpin(cx) {
                 Poll::Ready(Some(request)) => this.send(request),

@@ -25,6 +25,7 @@ use crate::failpoint::{Failpoint, Failpoints};
 use crate::mvcc::work::Work;
 use crate::mvcc::{Store, txn};
 use crate::raft::request_id::first_request_id;
+use crate::sizes::Size;
 use crate::state::checkpoint::{BadMetadata, Checkpoint, EncodedMetadata, SnapshotMetadata};
 use crate::state::{Digest, LargeDelete, State, StateMetadata, StateView};
 use crate::storage::codec;
@@ -58,7 +59,7 @@ pub struct SnapshotData {
 }
 
 /// Entries between two stored hashes.
-const DIGEST_INTERVAL: u64 = 256;
+const DIGEST_INTERVAL: usize = 256;
 
 /// The maximum number of stored hashes.
 const DIGESTS_MAX: usize = 64;
@@ -162,10 +163,11 @@ impl StateMachineData {
     }
 
     fn record_digest(&mut self, index: u64) {
-        if !index.is_multiple_of(DIGEST_INTERVAL) {
+        let interval = Size::DigestInterval.or(DIGEST_INTERVAL) as u64;
+        if !Size::DigestInterval.counted(index.is_multiple_of(interval)) {
             return;
         }
-        if self.digests.len() == DIGESTS_MAX {
+        if Size::Digests.is_reached(self.digests.len(), DIGESTS_MAX) {
             self.digests.pop_front();
         }
         self.digests.push_back(StateDigest {
@@ -347,7 +349,9 @@ impl StateMachine {
         };
         let is_compaction_finished =
             |data: &RefCell<StateMachineData>| data.borrow().state.kv().is_compaction_finished();
-        if is_compaction_finished(&self.data) || txn::ranges(txn) <= RANGES_BEFORE_COMPACTION {
+        let is_large =
+            || Size::RangesBeforeCompaction.is_exceeded(txn::ranges(txn), RANGES_BEFORE_COMPACTION);
+        if is_compaction_finished(&self.data) || !is_large() {
             return;
         }
         while !is_compaction_finished(&self.data) {

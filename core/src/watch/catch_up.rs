@@ -7,6 +7,7 @@ use super::response::Parts;
 use super::watcher::Watcher;
 use crate::failpoint::Failpoint;
 use crate::mvcc::{Record, View};
+use crate::sizes::Size;
 
 /// The result of one step.
 pub(super) struct CatchUp {
@@ -100,7 +101,7 @@ fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, settings: &HubC
             }
             batch.add(view, watcher, &records[index]);
         }
-        batch.revisions += i64::from(batch.ends.len() > before);
+        batch.revisions += usize::from(batch.ends.len() > before);
     }
     view.revision() + 1
 }
@@ -110,7 +111,7 @@ fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, settings: &HubC
 struct Batch {
     bytes: Vec<u8>,
     ends: Vec<usize>,
-    revisions: i64,
+    revisions: usize,
     bytes_max: usize,
     /// Injected faults.
     newest_as_previous: bool,
@@ -119,7 +120,8 @@ struct Batch {
 
 impl Batch {
     fn is_full(&self) -> bool {
-        self.bytes.len() >= self.bytes_max || self.revisions >= BATCH_REVISIONS
+        self.bytes.len() >= self.bytes_max
+            || Size::WatchRevisions.is_reached(self.revisions, BATCH_REVISIONS)
     }
 
     fn add(&mut self, view: &View, watcher: &Watcher, record: &Record) {
@@ -161,4 +163,4 @@ impl Batch {
 }
 
 /// Maximum number of revisions in one response, as in etcd.
-const BATCH_REVISIONS: i64 = 1000;
+const BATCH_REVISIONS: usize = 1000;

@@ -12,6 +12,7 @@ use super::event::{Event, previous_of};
 use super::watcher::Watcher;
 use crate::mvcc::event_log::ManyRecords;
 use crate::mvcc::{Record, View};
+use crate::sizes::Size;
 
 /// Some records of a revision, by their indexes.
 #[derive(Clone, Debug)]
@@ -207,7 +208,8 @@ impl LargeEvents {
         let mut rest = Some(self);
         std::iter::from_fn(move || {
             let mut piece = rest.take()?;
-            rest = piece.cut(bytes_max);
+            rest = piece.cut(Size::WatchPieceBytes.or(bytes_max));
+            Size::WatchPieceBytes.counted(rest.is_some());
             let mut bytes = Vec::with_capacity(piece.bytes);
             piece.events().for_each(|it| it.encode(&mut bytes));
             Some(bytes)

@@ -130,11 +130,7 @@ impl Cluster {
             clock,
             inbox: Channel::new(),
             alive: Cell::new(true),
-            watch_streams: WatchStreams::new(
-                published.clone(),
-                self.world.fragment_bytes,
-                InjectedFault::for_core(self.world.injected_fault),
-            ),
+            watch_streams: WatchStreams::new(published.clone(), &self.world),
             published,
             last_published: RefCell::default(),
             seen_membership: Cell::default(),

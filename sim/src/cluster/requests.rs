@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
-use metastore_core::api::error::RequestError;
+use metastore_core::api::error::{KvError, RequestError};
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::validate::TxnLimits;
 use metastore_core::member::admission::{
     self, Admission, AdmissionError, AdmissionLimits, Operation,
 };
 use metastore_core::member::{Input, InputBatch, Member};
-use metastore_proto::etcdserverpb::RangeRequest;
+use metastore_core::mvcc::View;
+use metastore_core::mvcc::work::Work;
+use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use prost::Message as _;
 
 use super::driver::{Call, StateSummary};
 use super::{Cluster, PendingRequest, Process, bump};
@@ -227,9 +230,16 @@ pub(super) fn read(process: &Process, op: &Op, caller: &Caller) -> Ending {
     }
     let range = op.range().expect("only reads wait for a read index");
     match Operation::Range(&range, caller).authorize(&process.published.borrow()) {
-        Ok(()) => Ending::Read(view.range(&range)),
+        Ok(()) => Ending::Read(range_as_sent(view, &range)),
         Err(error) => Ending::Refused(RequestError::Auth(error)),
     }
+}
+
+/// The response to a range as its client decodes it. It is encoded piece by piece, as a large one is on a server.
+fn range_as_sent(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
+    let selection = view.select_range(range, &mut Work::at_most(u64::MAX))?;
+    let decoded = RangeResponse::decode(selection.into_message());
+    Ok(decoded.expect("what the store encodes can be decoded"))
 }
 
 /// An injected fault: reads the revision before the newest, if there is one.

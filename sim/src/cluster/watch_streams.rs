@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use metastore_core::api::auth::Caller;
-use metastore_core::failpoint::Failpoints;
 use metastore_core::state::published::Published;
 use metastore_core::watch::{
     self, HubConfig, Response, StreamKey, StreamsEnded, ViewQueue, ViewSource,
@@ -18,8 +17,11 @@ use metastore_core::watch::{
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 
 use crate::cluster::{Cluster, Process};
+use crate::faults::injected::InjectedFault;
+use crate::runner::constants;
 use crate::runner::rng::Rng;
 use crate::runner::trace::now;
+use crate::runner::world::World;
 use metastore_checkers::{Failure, bounds};
 
 /// What a process has published, and the views that its watch streams have not taken yet.
@@ -75,13 +77,11 @@ pub(crate) struct WatchStreams(RefCell<watch::WatchStreams<PublishedViews>>);
 
 impl WatchStreams {
     /// Of a process that has just started.
-    pub(crate) fn new(
-        views: PublishedViews,
-        fragment_bytes: usize,
-        failpoints: Failpoints,
-    ) -> Self {
-        let settings = settings(fragment_bytes, failpoints);
-        Self(RefCell::new(watch::WatchStreams::new(views, settings)))
+    pub(crate) fn new(views: PublishedViews, world: &World) -> Self {
+        Self(RefCell::new(watch::WatchStreams::new(
+            views,
+            settings(world),
+        )))
     }
 
     /// Opens a stream.
@@ -165,15 +165,17 @@ pub(crate) async fn run(cluster: Rc<Cluster>, process: Rc<Process>, mut rng: Rng
 }
 
 /// Limits that are so small that responses are fragmented and streams fall behind.
-fn settings(fragment_bytes: usize, failpoints: Failpoints) -> HubConfig {
+fn settings(world: &World) -> HubConfig {
+    let changes = constants::draw(world.constants_seed, "changes per step", [1, 2, 4]);
+    let events = constants::draw(world.constants_seed, "events per revision", [1, 2, 4]);
     HubConfig {
         progress_interval: PROGRESS_INTERVAL,
-        fragment_bytes,
+        fragment_bytes: world.fragment_bytes,
         stream_bytes_max: STREAM_BYTES_MAX,
         hub_bytes_max: 2 * STREAM_BYTES_MAX,
-        changes_per_step: 16,
-        events_per_revision_max: 12,
-        failpoints,
+        changes_per_step: changes.unwrap_or(16),
+        events_per_revision_max: events.unwrap_or(12),
+        failpoints: InjectedFault::for_core(world.injected_fault),
     }
 }
 

@@ -471,6 +471,7 @@ const LEADERS_LEAVE: &[(&str, u64)] = &[
     ("pause_ms_max", 400),
     ("fault_phase", 40_000),
     ("size_seed", 0),
+    ("constants_seed", 0),
     ("start_crash_permille", 0),
     ("sync_ms_max", 25),
 ];

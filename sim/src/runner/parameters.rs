@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 37] = [
+pub(crate) const ALL: [Parameter; 38] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -84,6 +84,7 @@ pub(crate) const ALL: [Parameter; 37] = [
     number!(catch_up_entries, None),
     number!(lease_storm_size, Some(0)),
     number!(size_seed, Some(0)),
+    number!(constants_seed, Some(0)),
     number!(election_ms, None),
     number!(slow_permille, Some(0)),
     number!(compaction_back_max, None),

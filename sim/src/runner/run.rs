@@ -12,7 +12,7 @@ use madsim::Config;
 use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
 
-use super::{majority, rounds};
+use super::{constants, majority, rounds};
 use crate::clients::client::Client;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::{Call, StateSummary};
@@ -35,6 +35,7 @@ use metastore_checkers::{
 /// that repeat the run.
 pub(crate) fn run(world: World, telling: Telling, replay: &str) -> bool {
     println!("{world}");
+    constants::lower(world.constants_seed);
     let cluster = Cluster::new(world.clone(), telling);
     keep_first_panic();
     let runtime = Runtime::with_seed_and_config(world.seed, Config::default());
@@ -49,6 +50,7 @@ pub(crate) fn run(world: World, telling: Telling, replay: &str) -> bool {
     // From here on a panic is a bug of the report, and is printed as usual.
     drop(std::panic::take_hook());
     cluster.trace.flush();
+    constants::count(&cluster.sometimes);
     if cluster.world.counts {
         cluster
             .sometimes

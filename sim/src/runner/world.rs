@@ -92,6 +92,8 @@ pub(crate) struct World {
     pub(crate) catch_up_entries: u64,
     /// The seed of the members' limits that are constants on a server. 0 leaves them at those constants.
     pub(crate) size_seed: u64,
+    /// The seed of the sizes that not even the configuration of a member has. 0 leaves them as they are.
+    pub(crate) constants_seed: u64,
     /// The election timeout. The heartbeat interval is a tenth of it.
     pub(crate) election_ms: u64,
     /// The scheduled faults.
@@ -188,10 +190,8 @@ impl World {
     /// The world of this seed. Parts with random streams of their own leave the rest of it as it is.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
         let mut rng = Rng::new(seed, "world");
-        let drawn = [1, 3, 3, 5][rng.index(4)];
-        let members = options
-            .members
-            .unwrap_or(first_members(seed, drawn, options.plain));
+        let drawn = first_members(seed, [1, 3, 3, 5][rng.index(4)], options.plain);
+        let members = options.members.unwrap_or(drawn);
         let fault_phase = Duration::from_secs(rng.between(15, 40));
         let membership_clients = membership_clients(seed, options.fixed);
         let (start_crash_permille, stall_permille) = start_crashes_and_stalls(seed);
@@ -240,6 +240,7 @@ impl World {
             snapshot_entries: [20, 100, 1000][rng.index(3)],
             catch_up_entries: [5, 50][rng.index(2)],
             size_seed: 0,
+            constants_seed: 0,
             election_ms: ELECTION_MS,
             schedule,
             counts: options.counts,
@@ -281,6 +282,8 @@ impl World {
         self.omitted = OmittedFeatures::draw(self.seed);
         let mut small = Rng::new(self.seed, "smallness");
         self.size_seed = small.between(1, 1_000_000) * u64::from(small.permille(500));
+        let mut constants = Rng::new(self.seed, "constants");
+        self.constants_seed = constants.between(1, 1_000_000) * u64::from(constants.permille(500));
         let mut haste = Rng::new(self.seed, "election timeout");
         // Only where round trips take far less, even on slow links.
         self.election_ms = match (self.message_ms_max, haste.index(8)) {
@@ -393,7 +396,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -425,6 +428,7 @@ impl fmt::Display for World {
             self.snapshot_entries,
             self.catch_up_entries,
             self.size_seed,
+            self.constants_seed,
             self.election_ms,
             self.clock_rate_ppm_max,
             self.targeted_fault_permille,
@@ -457,7 +461,7 @@ mod tests {
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries
-            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed election_ms;
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max
         );
         let mut known: Vec<&str> = parameters::ALL

@@ -17,6 +17,7 @@ pub(super) fn of(world: &World) -> Vec<String> {
     lines.extend(random.map(|(permille, what)| format!("{what}, with odds of {permille} in 1000")));
     lines.extend(world.quota_bytes.map(|it| format!("a quota of {it} bytes")));
     lines.extend((world.size_seed > 0).then(|| "small limits".to_owned()));
+    lines.extend((world.constants_seed > 0).then(|| "lowered constants".to_owned()));
     // The schedule names members by their positions. The timeline has these faults with the members that they hit.
     let scheduled = world.schedule.len() as u64;
     lines.extend((scheduled > 0).then(|| counted(scheduled, "scheduled fault")));
