@@ -65,6 +65,10 @@ pub enum Failpoint {
     SkipsAuthAtApply,
     /// A watcher goes on after its user has lost the right.
     KeepsDeniedWatchers,
+    /// The request numbers of removed members are kept.
+    KeepsRemovedSenders,
+    /// The view with a removal lists the removed member, if an operator or a peer had named it.
+    ListsRemovedMembers,
 }
 
 /// The faults that are injected into one member or watch hub. Always none in a release build.

@@ -36,6 +36,7 @@ mod divergence;
 mod input;
 mod input_batch;
 mod inspect;
+mod kept;
 mod leader_transfer;
 mod lease_requests;
 mod lessor;
@@ -56,6 +57,7 @@ mod timers;
 
 pub use input::{Input, Recovered};
 pub use input_batch::InputBatch;
+pub use kept::Kept;
 pub use output::Output;
 pub use timers::Timer;
 
@@ -353,6 +355,7 @@ impl Member {
         self.background_compaction.handle_applied(&self.cx);
         self.publish(&status, leader);
         self.cx.update_led_terms();
+        self.cx.forget_removed_senders(status.leader);
     }
 
     /// The second half of a round: the protocols react to the new state. Returns whether there is work for another round.

@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::context::Context;
+use super::kept::Kept;
 use crate::api::error::RequestError;
 use crate::failpoint::Failpoint;
 use crate::raft::message::{MessageKind, PeerMessage};
@@ -132,6 +133,11 @@ impl CheckQuorum {
         let timeouts = (cx.now - since).as_nanos() / cx.config.election_timeout.as_nanos();
         let is_injected = cx.config.failpoints().is(Failpoint::LeadsWithoutQuorum);
         SILENT.contains(&(timeouts % PERIOD)) && !is_injected
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        kept.add("the leadership", self.contact.map(|(leader, _)| leader));
     }
 
     /// A new leader sends no heartbeat at once: the first entry of its term makes it known.

@@ -23,6 +23,7 @@ use crate::api::command::Command;
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
+use crate::failpoint::Failpoint;
 use crate::member::Output;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::message::{Body, Forwarded, LeaseResponses, PeerMessage};
@@ -42,6 +43,16 @@ pub(super) enum Client {
     Local(u64),
     /// A client of another member, by the number of that member's request.
     Remote { member: u64, number: u64 },
+}
+
+impl Client {
+    /// The member that has forwarded its request.
+    pub(super) fn member(self) -> Option<u64> {
+        match self {
+            Client::Local(_) => None,
+            Client::Remote { member, .. } => Some(member),
+        }
+    }
 }
 
 /// The member's shared parts: the time, its configuration, raft, the state machine and the outputs.
@@ -121,6 +132,15 @@ impl Context {
             while Size::LedTerms.is_exceeded(self.led_terms.len(), LED_TERMS_MAX) {
                 self.led_terms.pop_first();
             }
+        }
+    }
+
+    /// Forgets the request numbers of removed members. `leader` is the one that raft knows.
+    pub(super) fn forget_removed_senders(&mut self, leader: Option<u64>) {
+        if !self.config.failpoints().is(Failpoint::KeepsRemovedSenders) {
+            let state_machine = self.state_machine.borrow();
+            self.request_numbers
+                .forget(state_machine.state.removed(), leader);
         }
     }
 

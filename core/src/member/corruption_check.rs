@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::Context;
+use super::kept::Kept;
 use crate::raft::network::Request;
 use crate::raft::state_machine::StateDigest;
 
@@ -159,6 +160,13 @@ impl CorruptionCheck {
     pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
         let stands_at = self.stands_at(cx).filter(|at| *at > cx.now);
         self.next_check.into_iter().chain(stands_at).min()
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        kept.add("hashes", self.received.keys().copied());
+        kept.add("a check", self.check.as_ref().map(|it| it.leader));
+        kept.add("a dispute", self.dispute.map(|it| it.leader));
     }
 
     fn stands_at(&self, cx: &Context) -> Option<Duration> {

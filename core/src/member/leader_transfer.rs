@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::context::Context;
+use super::kept::Kept;
 use crate::api::error::{RequestError, TransferError};
 use crate::api::response::ClientResponse;
 
@@ -99,6 +100,11 @@ impl LeaderTransfer {
     /// Whether this leader handed over in this term.
     pub(super) fn has_transferred(&self, term: u64) -> bool {
         self.transferred_in == Some(term)
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        kept.add("a leader transfer", self.requests.iter().map(|it| it.to));
     }
 
     /// Hands leadership over if the target is close. Once per term: a transfer cannot be taken back.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use metastore_proto::etcdserverpb::LeaseRevokeRequest;
 
 use super::context::{Client, Context, NOT_LEADER_PAUSE, RESEND_INTERVAL};
+use super::kept::Kept;
 use super::lessor::{Lessor, LessorProposal, Renewal};
 use crate::api::command::Request;
 use crate::api::error::RequestError;
@@ -225,6 +226,14 @@ impl LeaseRequests {
     /// sends it again.
     pub(super) fn forward(&mut self, cx: &mut Context, request: PendingLeaseRequest) {
         self.forward_after(cx, Duration::ZERO, request);
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        let waiting = self.ready.iter().chain(&self.unconfirmed);
+        let senders = waiting.filter_map(|it| it.client.member());
+        let receivers = self.forwarded.values().filter_map(|it| it.sent_to);
+        kept.add("a lease request", senders.chain(receivers));
     }
 
     fn forward_after(&mut self, cx: &mut Context, pause: Duration, request: PendingLeaseRequest) {

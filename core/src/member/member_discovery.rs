@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::context::Context;
+use super::kept::Kept;
 use crate::failpoint::Failpoint;
 use crate::raft::message::Body;
 use crate::raft::metrics;
@@ -126,6 +127,12 @@ impl MemberDiscovery {
         if self.knows(cx, from) {
             self.handle_member_message(cx);
         }
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        kept.add("the URLs", self.discovered.keys().copied());
+        kept.add("a removal notice", self.removed_by.iter().copied());
     }
 
     /// The list of an unknown sender counts only if it contains both the sender and this member.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::context::{Client, Context, NOT_LEADER_PAUSE};
+use super::kept::Kept;
 use super::membership_rules::{self, ClusterStatus, Rules};
 use super::publish::list_members;
 use crate::api::error::{MembershipError, RequestError};
@@ -168,6 +169,15 @@ impl MembershipChanges {
             .chain(waiting)
             .chain(pauses.into_iter().filter(|until| *until > cx.now))
             .min()
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        let running = self.running.iter().filter_map(|it| Some(it.client?.0));
+        let clients = self.queue.iter().map(|it| it.client).chain(running);
+        let senders = clients.filter_map(Client::member);
+        let receivers = self.forwarded.values().map(|it| it.leader);
+        kept.add("a membership change", senders.chain(receivers));
     }
 
     fn enqueue(&mut self, cx: &Context, client: Client, change: MembershipChange) {

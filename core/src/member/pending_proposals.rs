@@ -171,6 +171,16 @@ impl PendingProposals {
         self.len
     }
 
+    /// The members that have forwarded a proposal, or that one was sent to.
+    pub(super) fn members(&self) -> impl Iterator<Item = u64> {
+        let all = self.expired.values().chain(self.ring.iter().flatten());
+        all.filter_map(|proposal| match (&proposal.proposer, &proposal.state) {
+            (Proposer::Remote { member, .. }, _) => Some(*member),
+            (_, ProposalState::Sent { leader, .. }) => Some(*leader),
+            _ => None,
+        })
+    }
+
     fn slot(&self, number: u64) -> Option<usize> {
         usize::try_from(number.checked_sub(self.first)?).ok()
     }

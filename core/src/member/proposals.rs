@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::context::Context;
+use super::kept::Kept;
 use super::pending_proposals::{PendingProposal, PendingProposals, ProposalState, Proposer};
 use crate::api::auth::Caller;
 use crate::api::command::{Command, Origin, Request};
@@ -250,6 +251,12 @@ impl Proposals {
     pub(super) fn send_at(&self, cx: &Context) -> Option<Duration> {
         let can_send = !self.queue.is_empty() && cx.leader().is_some();
         can_send.then(|| self.retry_at.max(cx.now))
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        kept.add("a forwarded proposal", self.pending.members());
+        kept.add("results of proposals", self.remote_results.keys().copied());
     }
 
     /// Queues a proposal again that was not appended. Returns false if it is not repeated. Those of other members are repeated

@@ -1,6 +1,6 @@
 //! Publishing: what clients see, and when they see something new.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Member;
@@ -71,7 +71,7 @@ impl Member {
         let view = self.visible_state(&state_machine);
         let list = |it: &StoredMembership| list_members(it.membership(), &view.members);
         let mut newest = list(&raft.membership);
-        let is_complete = !self.add_discovered(&mut newest);
+        let is_complete = !self.add_discovered(&mut newest, &view.removed);
         let members = same_or_new(&old.members, newest);
         let committed_members = match state_machine.membership.log_id() {
             // Almost always: the newest membership is applied.
@@ -107,10 +107,17 @@ impl Member {
     }
 
     /// Adds the members that others have named and the log does not list. Returns whether there are any.
-    fn add_discovered(&self, members: &mut Vec<MemberInfo>) -> bool {
+    fn add_discovered(&self, members: &mut Vec<MemberInfo>, removed: &BTreeSet<u64>) -> bool {
         let listed = members.len();
+        let is_injected = self
+            .cx
+            .config
+            .failpoints()
+            .is(Failpoint::ListsRemovedMembers);
         for (id, urls) in self.member_discovery.discovered() {
-            if members.iter().all(|member| member.id != *id) {
+            // The discovery forgets a removed member only later in this step.
+            let is_removed = removed.contains(id) && !is_injected;
+            if !is_removed && members.iter().all(|member| member.id != *id) {
                 members.push(MemberInfo {
                     id: *id,
                     name: String::new(),

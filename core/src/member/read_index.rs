@@ -15,6 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::context::{Context, RESEND_INTERVAL};
+use super::kept::Kept;
 use super::lease_requests::PendingLeaseRequest;
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
@@ -288,6 +289,23 @@ impl ReadIndex {
             None => Some(self.retry_at.max(cx.now)),
         };
         next.into_iter().chain(self.client_deadline()).min()
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        let requested = self.request.iter().map(|it| (it.leader, &it.waiters));
+        let applying = self.applying.iter().map(|it| (it.leader, &it.waiters));
+        let indexes = requested.chain(applying);
+        kept.add("a read index", indexes.clone().map(|(leader, _)| leader.id));
+        let waiters = indexes
+            .flat_map(|(_, waiters)| waiters)
+            .chain(&self.waiting);
+        let members = waiters.filter_map(|waiter| match &waiter.client {
+            ReadClient::Reads(_) => None,
+            ReadClient::Member { member, .. } => Some(*member),
+            ReadClient::LeaseRequest(request) => request.client.member(),
+        });
+        kept.add("a request for a read index", members);
     }
 
     fn handle_result(

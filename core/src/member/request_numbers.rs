@@ -10,6 +10,8 @@ pub(super) struct RequestNumbers {
     next: u64,
     /// The numbers received from each other member, by incarnation, the newest last.
     received: BTreeMap<u64, Vec<(u64, Received)>>,
+    /// The number of removed members and the leader when senders were last forgotten.
+    forgotten_at: (usize, Option<u64>),
 }
 
 /// The numbers received from one incarnation. All up to the floor count as received.
@@ -31,6 +33,7 @@ impl RequestNumbers {
         Self {
             next: first_request_id(incarnation) + 1,
             received: BTreeMap::new(),
+            forgotten_at: (0, None),
         }
     }
 
@@ -60,6 +63,21 @@ impl RequestNumbers {
         all.push((incarnation, received));
         true
     }
+
+    /// Forgets removed members, whose requests are rejected anyway. Those of a removed leader are not until it has handed
+    /// over, so its duplicates have to be known until then.
+    pub(super) fn forget(&mut self, removed: &BTreeSet<u64>, leader: Option<u64>) {
+        let now = (removed.len(), leader);
+        if std::mem::replace(&mut self.forgotten_at, now) != now {
+            let may_send = |id: &u64| !removed.contains(id) || Some(*id) == leader;
+            self.received.retain(|id, _| may_send(id));
+        }
+    }
+
+    /// The members whose numbers are remembered.
+    pub(super) fn senders(&self) -> impl Iterator<Item = u64> {
+        self.received.keys().copied()
+    }
 }
 
 impl Received {
@@ -72,5 +90,22 @@ impl Received {
             self.floor = self.above.pop_first().unwrap_or(self.floor);
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_member_is_forgotten_when_it_does_not_lead() {
+        let mut numbers = RequestNumbers::new(0);
+        assert!((1..=3).all(|from| numbers.receive(from, 7)));
+        let removed = [1, 2].into();
+        numbers.forget(&removed, Some(2));
+        assert!(numbers.senders().eq([2, 3]));
+        assert!(!numbers.receive(2, 7));
+        numbers.forget(&removed, None);
+        assert!(numbers.senders().eq([3]));
     }
 }

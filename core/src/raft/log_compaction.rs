@@ -99,6 +99,11 @@ impl LogCompaction {
         drop(executor.spawn(async move { raft.trigger().purge_log(to).await }));
     }
 
+    /// The peers for which entries are kept while they receive a snapshot.
+    pub(crate) fn retained_for(&self) -> Vec<u64> {
+        self.retention.borrow().receivers()
+    }
+
     /// Requests a snapshot when the log is too large. When it exists, all but the newest few bytes should be purged.
     fn poll_size(&mut self, executor: &Executor, raft: &Raft, status: CompactionStatus) {
         match self.requested_at {

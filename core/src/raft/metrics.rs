@@ -104,6 +104,21 @@ pub(crate) fn newest_membership(raft: &Raft) -> Arc<StoredMembership> {
     Arc::clone(&raft.metrics().borrow_watched().membership_config)
 }
 
+/// The members whose progress this leader tracks, in order, including itself. None if it does not lead.
+pub(crate) fn replicated_to(raft: &Raft) -> Option<Vec<u64>> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    Some(metrics.replication.as_ref()?.keys().copied().collect())
+}
+
+/// The members whose heartbeats this leader tracks.
+pub(crate) fn heartbeats_to(raft: &Raft) -> Vec<u64> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let heartbeats = metrics.heartbeat.iter().flatten();
+    heartbeats.map(|(id, _)| *id).collect()
+}
+
 /// The last durable vote of this member.
 pub(crate) fn vote(raft: &Raft) -> Vote {
     raft.metrics().borrow_watched().vote

@@ -126,6 +126,11 @@ impl Outbox {
         receiver
     }
 
+    /// The receivers of the pending calls.
+    pub(crate) fn called(&self) -> impl Iterator<Item = u64> {
+        self.calls.values().map(|(to, _)| *to)
+    }
+
     fn write(&mut self, records: Vec<Record>, sync: bool) -> u64 {
         self.last_ticket += 1;
         self.disk.push_back(DiskOp::Write {

@@ -52,6 +52,11 @@ impl LogRetention {
     pub(crate) fn is_released(&self, index: u64) -> bool {
         Some(index) <= self.released
     }
+
+    /// The peers that receive a snapshot.
+    pub(crate) fn receivers(&self) -> Vec<u64> {
+        self.snapshots.keys().copied().collect()
+    }
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ pub mod fairness;
 pub mod history;
 pub mod leaders;
 pub mod leases;
+pub mod leftovers;
 pub mod linearizability;
 pub mod locks;
 pub mod membership_changes;

@@ -1,6 +1,7 @@
 //! Where the checkers observe members and clients while a cluster runs.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_core::member::Member;
@@ -11,6 +12,7 @@ use crate::cluster::{Cluster, Process};
 use crate::runner::trace::now;
 use metastore_checkers::Failure;
 use metastore_checkers::deadlines::{self, Unanswered};
+use metastore_checkers::leftovers;
 use metastore_checkers::model::Op;
 
 impl Cluster {
@@ -58,6 +60,25 @@ impl Cluster {
             now(),
         );
         self.fail_if(process, observed);
+        // The committed members have a checker of their own, and mostly they are all.
+        if !Arc::ptr_eq(&published.members, &published.committed_members) {
+            let memberships = &self.checkers.borrow().memberships;
+            let listed =
+                leftovers::check_listed(memberships, published.applied, &published.members);
+            self.fail_if(process, listed);
+        }
+    }
+
+    /// Checks what the members kept about members when they were last summarized, and agreed.
+    pub(crate) fn check_leftovers(&self) -> Result<(), Failure> {
+        let checkers = self.checkers.borrow();
+        let newest = checkers.memberships.newest().expect("members agree");
+        for process in newest.members.keys().filter_map(|id| self.process(*id)) {
+            let (published, kept) = (process.published.borrow(), process.kept.borrow());
+            let checked = leftovers::check_at_rest(newest, &published.members, &kept);
+            checked.map_err(|failure| on_member(&process, failure))?;
+        }
+        Ok(())
     }
 
     /// Compares the full state of a member with that of the others.
@@ -82,9 +103,8 @@ impl Cluster {
     }
 
     fn fail_if(&self, process: &Process, checked: Result<(), Failure>) {
-        if let Err(mut failure) = checked {
-            failure.details = format!("m{}: {}", process.id, failure.details);
-            self.fail(failure);
+        if let Err(failure) = checked {
+            self.fail(on_member(process, failure));
         }
     }
 
@@ -139,4 +159,9 @@ impl Cluster {
         let disk = self.nodes.borrow().disk(id);
         disk.map_or(0, |disk| disk.borrow().last_index())
     }
+}
+
+fn on_member(process: &Process, mut failure: Failure) -> Failure {
+    failure.details = format!("m{}: {}", process.id, failure.details);
+    failure
 }

@@ -11,7 +11,7 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
-use metastore_core::member::{Member, Recovered};
+use metastore_core::member::{Kept, Member, Recovered};
 use metastore_core::state::checkpoint::Checkpoint;
 
 use super::channel::Channel;
@@ -54,6 +54,8 @@ pub(crate) struct Process {
     pub(crate) vote_candidate: Cell<Option<u64>>,
     /// The newest membership in its log.
     pub(crate) newest_membership: RefCell<Option<Configuration>>,
+    /// What it kept about members when it was last summarized.
+    pub(crate) kept: RefCell<Kept>,
     /// Whether it is applying an entry that deletes many keys.
     pub(crate) is_deleting: Cell<bool>,
     /// When its last pause ended.
@@ -140,6 +142,7 @@ impl Cluster {
             applied_membership: Cell::default(),
             vote_candidate: Cell::default(),
             newest_membership: RefCell::default(),
+            kept: RefCell::default(),
             is_deleting: Cell::default(),
             last_paused: Cell::default(),
             pending: RefCell::default(),

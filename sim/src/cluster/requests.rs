@@ -85,6 +85,7 @@ pub(super) fn inputs(
             }
             Call::Summarize(answer) => {
                 member.validate();
+                process.kept.replace(member.kept());
                 answer.push(StateSummary::of(member));
             }
             Call::Nothing => {}

@@ -423,6 +423,18 @@ impl InjectedFault {
             200,
             &["majority"],
         ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::KeepsRemovedSenders),
+            "keeps-removed-senders",
+            100,
+            &["leftovers"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::ListsRemovedMembers),
+            "lists-removed-members",
+            100,
+            &["leftovers"],
+        ),
     ];
 
     /// The injected fault of this name.

@@ -302,7 +302,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     agreement(cluster).await?;
     cluster.quiescent.set(true);
     sleep(SETTLE).await;
-    let before = agreement(cluster).await?;
+    let before = agreement_without_leftovers(cluster).await?;
     for id in cluster.serving() {
         let at = "so that its recovery is checked";
         cluster.crash(id, at, cluster.down_time());
@@ -440,6 +440,19 @@ async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Failure> {
     Err(first_failure_or(cluster, Failure::new("liveness", details)))
 }
 
+/// Waits until all members agree, and keep nothing about removed ones.
+async fn agreement_without_leftovers(cluster: &Rc<Cluster>) -> Result<StateSummary, Failure> {
+    let enough = now() + LEFTOVERS_MAX;
+    loop {
+        let state = agreement(cluster).await?;
+        match cluster.check_leftovers() {
+            Ok(()) => return Ok(state),
+            Err(failure) if now() > enough => return Err(first_failure_or(cluster, failure)),
+            Err(_) => sleep(Duration::from_millis(500)).await,
+        }
+    }
+}
+
 /// Whether a member has not yet reported the outcome of a lock request.
 fn has_pending_campaign(cluster: &Cluster, id: u64) -> bool {
     let is_stake = |pending: &PendingRequest| matches!(pending.op, Op::Campaign { .. });
@@ -497,6 +510,8 @@ const SETTLE: Duration = Duration::from_secs(4);
 const WITHOUT_LEADER: Duration = Duration::from_secs(5);
 /// The longest response time while the leases of a storm expire.
 const STORM_WAIT_MAX: Duration = Duration::from_millis(500);
+/// A leader sends a removed member ten notices, each with a timeout and a pause of a second.
+const LEFTOVERS_MAX: Duration = Duration::from_secs(20);
 const AGREEMENT_TRIES: u64 = 100;
 /// Five per second, for much longer than any TTL.
 const LEASE_TRIES: u64 = 200;

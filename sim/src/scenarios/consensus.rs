@@ -15,6 +15,22 @@ use metastore_checkers::model::Op;
 
 pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario {
+        name: "nothing_is_left_of_a_removed_member",
+        bug: "A member kept the request numbers of every removed member until its process ended. And the view with a \
+              removal still listed the removed member, if an operator or a peer had named it.",
+        etcd_issues: &[],
+        seeds: 1..=4,
+        options: Options::default,
+        // Members forward requests and are removed, and no crash makes the others forget them.
+        shape: |world| {
+            bare(world);
+            world.key_clients = 3;
+            world.membership_clients = 3;
+            world.pause_ms_max = 100;
+        },
+        coverage: |cluster| cluster.counts.removed.get(),
+    },
+    Scenario {
         name: "a_cut_off_leader_rests_between_tries",
         bug: "A leader without a quorum tried to promote a reachable member, was refused at once, and retried without a \
               pause until the quorum was back. It kept a whole core busy.",

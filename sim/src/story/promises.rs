@@ -22,6 +22,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("fairness", "Expiring leases and slow watchers do not make other clients wait."),
     ("invariant", "The assumptions of the core and of consensus hold. Nothing panics."),
     ("leases", "A lease lives as long as it was promised, and then ends with all its keys."),
+    ("leftovers", "A membership change takes with it all that members keep about members."),
     ("linearizable", "A request sees every write that was acknowledged before it began."),
     ("liveness", "When the faults are over, the cluster recovers by itself."),
     ("locks", "A lock has one owner at a time, and its owners follow each other in order."),

@@ -1,0 +1,45 @@
+//! What a member keeps about members. None of it may outlive a removal for long, and the simulator checks that.
+
+use super::Member;
+use crate::raft::metrics;
+
+/// The members that a member keeps something about, by what it keeps.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Kept {
+    /// What is kept, in words, and about whom.
+    pub entries: Vec<(&'static str, u64)>,
+    /// The members that this leader replicates to, and itself. None if it does not lead.
+    pub replicated_to: Option<Vec<u64>>,
+}
+
+impl Kept {
+    pub(super) fn add(&mut self, what: &'static str, members: impl IntoIterator<Item = u64>) {
+        self.entries
+            .extend(members.into_iter().map(|id| (what, id)));
+    }
+}
+
+impl Member {
+    /// All that this member keeps about members, beside the log and the replicated state.
+    pub fn kept(&self) -> Kept {
+        let cx = &self.cx;
+        let mut kept = Kept {
+            entries: Vec::new(),
+            replicated_to: metrics::replicated_to(&cx.raft),
+        };
+        kept.add("the time of a heartbeat", metrics::heartbeats_to(&cx.raft));
+        kept.add("a pending call", cx.outbox.borrow().called());
+        kept.add("entries for a snapshot", self.log_compaction.retained_for());
+        kept.add("numbers of requests", cx.request_numbers.senders());
+        kept.add("lease responses", cx.lease_responses.keys().copied());
+        self.proposals.list_kept(&mut kept);
+        self.read_index.list_kept(&mut kept);
+        self.lease_requests.list_kept(&mut kept);
+        self.membership_changes.list_kept(&mut kept);
+        self.leader_transfer.list_kept(&mut kept);
+        self.check_quorum.list_kept(&mut kept);
+        self.member_discovery.list_kept(&mut kept);
+        self.corruption_check.list_kept(&mut kept);
+        kept
+    }
+}
