@@ -19,7 +19,7 @@ use hyper::body::{Body, Incoming};
 use metastore_core::raft::PeerMessage;
 use metastore_proto::peer::Receipt;
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
 use super::LocalMember;
@@ -56,6 +56,8 @@ struct SharedPeer {
     /// Counts how often the urgent connection was lost or replaced, or the URLs changed. After that the bulk connection
     /// is suspect, too.
     losses: Cell<u64>,
+    /// Tells the bulk connection of a loss, so that it does not wait for its next check.
+    lost: Notify,
     log_limit: RefCell<LogRateLimit>,
 }
 
@@ -121,6 +123,7 @@ impl PeerConnections {
             urls: RefCell::default(),
             permits: RefCell::new(permits),
             losses: Cell::new(0),
+            lost: Notify::new(),
             log_limit: RefCell::default(),
         });
         let [urgent, bulk] = [(); 2].map(|()| Rc::new(RefCell::new(SendQueue::new())));
@@ -192,6 +195,7 @@ impl SharedPeer {
 
     fn count_loss(&self) {
         self.losses.set(self.losses.get() + 1);
+        self.lost.notify_one();
     }
 }
 
@@ -394,6 +398,7 @@ impl PeerConnection {
                     }
                     Err(reason) => return ConnectionEnd::Lost(reason),
                 },
+                () = self.peer.lost.notified(), if self.bulk => ticks.reset_immediately(),
                 _ = ticks.tick() => match self.check_health(losses) {
                     Health::Good => replacement = None,
                     Health::Suspect => {
