@@ -154,6 +154,7 @@ impl MemberDiscovery {
 
     /// Asks for the member list if it is time. Returns whether it has sent a request.
     pub(super) fn poll(&mut self, cx: &Context) -> bool {
+        self.forget_late_calls(cx);
         let since = self.leaderless_since.unwrap_or(cx.now);
         self.leaderless_since = cx.leader().is_none().then_some(since);
         if self.deadline(cx).is_none_or(|at| at > cx.now) {
@@ -168,16 +169,19 @@ impl MemberDiscovery {
         self.is_requested = false;
         self.last_request = Some(cx.now);
         let mut outbox = cx.outbox.borrow_mut();
-        let timeout = cx.config.election_timeout * ELECTION_TIMEOUTS;
-        let is_late = |(at, _): &mut (Duration, u64)| *at + timeout <= cx.now;
-        while let Some((_, call)) = self.calls.pop_front_if(is_late) {
-            outbox.forget_call(call);
-        }
         for to in &receivers {
             let (call, _reply) = outbox.call(*to, Request::ListMembers);
             self.calls.push_back((cx.now, call));
         }
         !receivers.is_empty()
+    }
+
+    fn forget_late_calls(&mut self, cx: &Context) {
+        let timeout = || cx.config.election_timeout * ELECTION_TIMEOUTS;
+        let is_late = |(at, _): &mut (Duration, u64)| *at + timeout() <= cx.now;
+        while let Some((_, call)) = self.calls.pop_front_if(is_late) {
+            cx.outbox.borrow_mut().forget_call(call);
+        }
     }
 
     /// Forgets members that the log lists as removed. A leader also notifies them, and then returns true.
