@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use metastore_core::flight_recorder::record_input;
 use metastore_core::member::Input;
-use metastore_proto::etcdserverpb::RangeRequest;
-use metastore_test_support::cluster::{Cluster, status, status_text};
+use metastore_test_support::cluster::{Cluster, get, status};
 use metastore_test_support::eventually::eventually;
 
 use super::*;
@@ -141,15 +140,7 @@ async fn every_member_is_replayed_through_elections_and_a_snapshot() {
         .write_through_any("joined", Duration::from_secs(60))
         .await;
     for (number, member) in cluster.members.iter().enumerate() {
-        let mut kv = member.connect().await.kv;
-        eventually("a linearizable read", async || {
-            let request = RangeRequest {
-                key: "joined".into(),
-                ..RangeRequest::default()
-            };
-            kv.range(request).await.map_err(status_text)
-        })
-        .await;
+        eventually("a linearizable read", || get(member, "joined", false)).await;
         let output = replayed(&folder, &format!("r{number}"), member).await;
         assert!(output.contains("recorded results"), "{output}");
         assert!(
