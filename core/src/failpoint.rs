@@ -69,6 +69,8 @@ pub enum Failpoint {
     KeepsRemovedSenders,
     /// The view with a removal lists the removed member, if an operator or a peer had named it.
     ListsRemovedMembers,
+    /// A leader whose disk hangs goes on leading.
+    LeadsWithHungDisk,
 }
 
 /// The faults that are injected into one member or watch hub. Always none in a release build.

@@ -40,6 +40,7 @@ mod kept;
 mod leader_transfer;
 mod lease_requests;
 mod lessor;
+mod log_stall;
 mod member_discovery;
 mod membership_change;
 pub mod membership_rules;
@@ -69,6 +70,7 @@ use context::Context;
 use corruption_check::CorruptionCheck;
 use leader_transfer::LeaderTransfer;
 use lease_requests::LeaseRequests;
+use log_stall::LogStall;
 use member_discovery::MemberDiscovery;
 use membership_change::MembershipChanges;
 use pending_proposals::Proposer;
@@ -107,6 +109,7 @@ pub struct Member {
     background_compaction: BackgroundCompaction,
     checkpoints: Checkpoints,
     log_compaction: LogCompaction,
+    log_stall: LogStall,
     snapshot_install: SnapshotInstall,
 }
 
@@ -177,6 +180,7 @@ impl Member {
             background_compaction: BackgroundCompaction::new(&cx),
             checkpoints,
             log_compaction,
+            log_stall: LogStall::new(config),
             snapshot_install: SnapshotInstall::new(&cx),
             cx,
         };
@@ -204,9 +208,11 @@ impl Member {
             Input::Tick => {}
             Input::Peer { from, message } => self.handle_message(from, message),
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
-            Input::Written { up_to, result } => cx.executor.enter(|| {
-                cx.outbox.borrow_mut().confirm_writes(up_to, &result);
-            }),
+            Input::Written { up_to, result } => {
+                self.log_stall.handle_synced(up_to);
+                let confirm = || cx.outbox.borrow_mut().confirm_writes(up_to, &result);
+                cx.executor.enter(confirm);
+            }
             Input::Checkpointed { index, result } => {
                 self.checkpoints.handle_result(cx, index, result);
             }
@@ -288,7 +294,8 @@ impl Member {
     /// reads.
     fn run_raft(&mut self) {
         self.proposals.send_queued(&mut self.cx);
-        self.check_quorum.poll(&self.cx);
+        let is_blocked = self.log_stall.blocks_raft(self.cx.now);
+        self.check_quorum.poll(&self.cx, is_blocked);
         let forward = |cx: &mut Context, request| self.lease_requests.forward(cx, request);
         self.read_index.start(&mut self.cx, forward);
         // This comes before raft applies anything. Compacted revisions stay until a view with the new compact revision is
@@ -301,6 +308,7 @@ impl Member {
         self.respond_to_proposals(finished);
         self.proposals.poll(&mut self.cx);
         let confirmed = self.read_index.poll(&mut self.cx);
+        self.reject_stalled_reads();
         self.lease_requests.handle_confirmed(confirmed);
         let timeout_error = self.check_quorum.timeout_error(&self.cx);
         let contact_since = self.check_quorum.contact_since();
@@ -351,6 +359,9 @@ impl Member {
         let active = 2 * self.cx.config.election_timeout;
         let status = RaftStatus::at(&self.cx.raft, self.cx.now, active);
         let leader = self.check_quorum.update(&self.cx, &status);
+        let leader = leader.filter(|_| !self.log_stall.blocks_raft(self.cx.now));
+        self.log_stall
+            .handle_committed(self.cx.now, status.committed);
         self.compact_log(&status);
         self.background_compaction.handle_applied(&self.cx);
         self.publish(&status, leader);
@@ -413,8 +424,15 @@ impl Member {
         true
     }
 
-    /// A corrupt leader gives up leadership without a request.
+    /// A leader gives up leadership without a request if it is corrupt, or if its log is stalled.
     fn poll_leader_transfer(&mut self) -> bool {
+        if self.cx.is_leader()
+            && self.log_stall.should_hand_over(self.cx.now)
+            && self.leader_transfer.resign(&self.cx)
+        {
+            self.log_stall.handle_handover(self.cx.now);
+            return true;
+        }
         let is_corrupt = self.corruption_check.is_corrupt();
         is_corrupt && self.leader_transfer.resign(&self.cx)
             || self.leader_transfer.poll(&mut self.cx)

@@ -92,6 +92,10 @@ metrics! {
         "Bytes written to the log.");
     BATCH_RECORDS: Histogram = register_histogram!("metastore_wal_batch_records",
         "Records in one write to the log.", doubling(1.0, 14));
+    LOG_STALL_SECONDS: Gauge = register_gauge!("metastore_wal_stall_seconds",
+        "How long a write of the log has waited for its sync, in halves of an election timeout.");
+    LOG_STALLS: IntCounter = register_int_counter!("metastore_wal_stalls_total",
+        "Times that a write of the log began to wait for longer than half an election timeout.");
     CHECKPOINT_SECONDS: Histogram = register_histogram!("etcd_debugging_snap_save_total_duration_seconds",
         "Checkpoints, with their pauses.", doubling(0.001, 14));
 

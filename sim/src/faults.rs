@@ -102,6 +102,7 @@ fn begin(cluster: &Rc<Cluster>, fault: &Fault) {
         }
         FaultKind::CheckpointsFail(id) => change(cluster, *id, |node| node.checkpoints_fail += 1),
         FaultKind::SlowDisk(id, times) => change(cluster, *id, |node| node.slow.push(*times)),
+        FaultKind::HungDisk(id) => change(cluster, *id, |node| node.hangs += 1),
         FaultKind::Pause(id) => change(cluster, *id, |node| node.pauses += 1),
         FaultKind::Suspend(id) => {
             change(cluster, *id, |node| {
@@ -163,6 +164,7 @@ fn end(cluster: &Rc<Cluster>, kind: &FaultKind, elected: bool) {
             let place = node.slow.iter().position(|slow| slow == times);
             place.map(|place| node.slow.remove(place));
         }),
+        FaultKind::HungDisk(id) => change(cluster, *id, |node| node.hangs -= 1),
         FaultKind::Pause(id) | FaultKind::Suspend(id) => {
             let suspension = u64::from(matches!(kind, FaultKind::Suspend(_)));
             let mut clock_resumes = false;
@@ -194,7 +196,8 @@ pub(crate) fn is_suspended(cluster: &Cluster, id: u64) -> bool {
         .is_some_and(|node| node.suspensions > 0)
 }
 
-fn change(cluster: &Cluster, id: u64, how: impl FnOnce(&mut ActiveFaults)) {
+/// Changes the faults of a node.
+pub(crate) fn change(cluster: &Cluster, id: u64, how: impl FnOnce(&mut ActiveFaults)) {
     how(cluster.active_faults.borrow_mut().entry(id).or_default());
 }
 
@@ -203,6 +206,7 @@ fn change(cluster: &Cluster, id: u64, how: impl FnOnce(&mut ActiveFaults)) {
 pub(crate) struct ActiveFaults {
     pub(crate) checkpoints_fail: u64,
     pub(crate) slow: Vec<u64>,
+    pub(crate) hangs: u64,
     pub(crate) pauses: u64,
     /// Those of the pauses that stop the clock, too.
     pub(crate) suspensions: u64,
@@ -231,6 +235,7 @@ fn resolve_members(kind: &FaultKind, serving: &[u64]) -> Option<FaultKind> {
         FaultKind::LogWriteFails(place, error) => FaultKind::LogWriteFails(at(*place), *error),
         FaultKind::CheckpointsFail(place) => FaultKind::CheckpointsFail(at(*place)),
         FaultKind::SlowDisk(place, times) => FaultKind::SlowDisk(at(*place), *times),
+        FaultKind::HungDisk(place) => FaultKind::HungDisk(at(*place)),
         FaultKind::Pause(place) => FaultKind::Pause(at(*place)),
         FaultKind::Suspend(place) => FaultKind::Suspend(at(*place)),
         FaultKind::Transfer(place) => FaultKind::Transfer(at(*place)),

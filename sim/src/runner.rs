@@ -4,6 +4,7 @@ pub(crate) mod child;
 pub(crate) mod constants;
 pub(crate) mod coverage;
 pub(crate) mod features;
+pub(crate) mod hung_disk;
 pub(crate) mod majority;
 pub(crate) mod parameters;
 pub(crate) mod recovery;

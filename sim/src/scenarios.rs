@@ -10,6 +10,7 @@ use crate::runner::trace::Telling;
 use crate::runner::world::{Options, World};
 
 mod consensus;
+mod slow_disks;
 pub(crate) mod source;
 mod storage;
 mod watches_and_leases;
@@ -37,6 +38,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Scenario> {
     let tables = [
         storage::SCENARIOS,
         consensus::SCENARIOS,
+        slow_disks::SCENARIOS,
         watches_and_leases::SCENARIOS,
     ];
     tables.into_iter().flatten()

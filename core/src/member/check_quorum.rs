@@ -61,10 +61,13 @@ impl CheckQuorum {
         }
     }
 
-    /// Sends the heartbeats that are due.
-    pub(super) fn poll(&mut self, cx: &Context) {
+    /// Sends the heartbeats that are due, unless raft is blocked: they would pile up before it.
+    pub(super) fn poll(&mut self, cx: &Context, is_blocked: bool) {
         if let Some(due) = self.next_heartbeat.as_mut().filter(|due| **due <= cx.now) {
             *due = cx.now + cx.config.heartbeat;
+            if is_blocked {
+                return;
+            }
             let raft = cx.raft.clone();
             cx.spawn(async move { raft.trigger().heartbeat().await });
         }

@@ -72,8 +72,8 @@ impl LeaderTransfer {
         newest.is_some_and(|to| self.transfer(cx, to))
     }
 
-    /// Hands leadership over without a request, because this leader is corrupt. Returns whether it did. The next attempt
-    /// is an election timeout later: the new leader may be corrupt as well.
+    /// Hands leadership over without a request, because this leader is corrupt or its log is stalled. Returns whether it
+    /// did. The next attempt is an election timeout later: the new leader may be corrupt as well.
     pub(super) fn resign(&mut self, cx: &Context) -> bool {
         if self.resign_not_before > cx.now {
             return false;

@@ -27,6 +27,10 @@ impl Member {
         if from == self.cx.id || self.uses_up_terms(&message) || message.has_gaps() {
             return;
         }
+        // The sender takes it for lost.
+        if self.log_stall.is_hung(self.cx.now) && waits_for_disk(&message.body) {
+            return;
+        }
         let is_injected = self
             .cx
             .config
@@ -182,9 +186,17 @@ impl Member {
         loop {
             let disk_op = self.cx.outbox.borrow_mut().next_disk();
             let Some(disk_op) = disk_op else { break };
-            if let DiskOp::Write { records, .. } = &disk_op {
+            if let DiskOp::Write {
+                ticket,
+                records,
+                sync,
+            } = &disk_op
+            {
                 let bytes = records.iter().map(|record| record.encoded_len() as u64);
                 self.checkpoints.handle_log_write(bytes.sum());
+                if *sync {
+                    self.log_stall.handle_write(self.cx.now, *ticket, records);
+                }
             }
             self.cx.output(Output::Disk(disk_op));
         }
@@ -202,5 +214,14 @@ impl Member {
                 self.cx.output(Output::Send { to, message });
             }
         }
+    }
+}
+
+/// Whether a message stays in memory until the disk of its receiver works.
+fn waits_for_disk(body: &Body) -> bool {
+    match body {
+        Body::Request(Request::RemovalNotice | Request::Compare(_) | Request::ListMembers) => false,
+        Body::Request(_) | Body::Forwarded(Forwarded::Proposals { .. }) => true,
+        Body::Reply(_) | Body::Forwarded(_) => false,
     }
 }

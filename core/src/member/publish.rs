@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Member;
 use crate::api::command::MemberAttributes;
@@ -31,6 +32,7 @@ struct Status {
     leader: Option<u64>,
     reads_need_no_quorum: bool,
     rejection: Option<RequestError>,
+    log_stalled_for: Option<Duration>,
 }
 
 impl Status {
@@ -42,6 +44,7 @@ impl Status {
             leader: published.leader,
             reads_need_no_quorum: published.reads_need_no_quorum,
             rejection: published.rejection.clone(),
+            log_stalled_for: published.log_stalled_for,
         }
     }
 }
@@ -97,6 +100,7 @@ impl Member {
             leader: status.leader,
             reads_need_no_quorum: status.reads_need_no_quorum,
             rejection: status.rejection,
+            log_stalled_for: status.log_stalled_for,
             members,
             committed_members,
             compactions: Arc::clone(kv.compactions()),
@@ -177,6 +181,7 @@ impl Member {
                 && has_applied_term
                 && !self.corruption_check.is_corrupt(),
             rejection: self.error_for_all_clients(&raft.membership, leader),
+            log_stalled_for: self.log_stall.stalled_for(self.cx.now),
         }
     }
 

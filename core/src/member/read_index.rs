@@ -279,6 +279,22 @@ impl ReadIndex {
         }
     }
 
+    /// Answers with an error the reads that wait for apply, and with `all` also those that have no read index yet.
+    pub(super) fn reject_reads(&mut self, cx: &mut Context, error: &RequestError, all: bool) {
+        let applying = self.applying.iter_mut().map(|it| &mut it.waiters);
+        let request = self.request.iter_mut().map(|it| &mut it.waiters);
+        let earlier = request.chain([&mut self.waiting]).filter(|_| all);
+        let mut rejected = Vec::new();
+        for waiters in applying.chain(earlier) {
+            rejected.extend(waiters.extract_if(.., |it| matches!(it.client, ReadClient::Reads(_))));
+        }
+        self.applying.retain(|it| !it.waiters.is_empty());
+        self.request.take_if(|it| it.waiters.is_empty());
+        for waiter in rejected {
+            self.fail(cx, waiter.client, error.clone());
+        }
+    }
+
     /// When to start a request, to send one again, or to time out a client.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
         let next = match &self.request {

@@ -8,6 +8,9 @@ use super::Member;
 use crate::api::error::RequestError;
 use crate::api::request::ClientRequest;
 
+/// The error of a member whose log is stalled. Clients know that nothing was done, and that another member may serve them.
+const STALLED: RequestError = RequestError::NotLeader { leader: None };
+
 impl Member {
     /// Gives each request to its protocol. Returns false if all of them were rejected.
     pub(super) fn handle_requests(&mut self, requests: Vec<(u64, ClientRequest)>) -> bool {
@@ -53,6 +56,29 @@ impl Member {
             return Some(RequestError::Stopped);
         }
         let needs_state = matches!(request, Propose(_) | ProposeWithoutTimeout(_) | ReadIndex);
-        (needs_state && self.corruption_check.is_corrupt()).then_some(RequestError::Corrupt)
+        if needs_state && self.corruption_check.is_corrupt() {
+            return Some(RequestError::Corrupt);
+        }
+        let (stall, now) = (&self.log_stall, self.cx.now);
+        let is_stalled = match request {
+            // After a short stall a write still succeeds, and few clients repeat one that has failed.
+            Propose(_) | ProposeWithoutTimeout(_) => stall.blocks_raft(now) || stall.is_hung(now),
+            ClientRequest::Lease(_) => self.is_stalled_without_leader(),
+            _ => false,
+        };
+        is_stalled.then_some(STALLED)
+    }
+
+    /// Rejects the reads that would wait until the disk works again. Their clients can ask another member.
+    pub(super) fn reject_stalled_reads(&mut self) {
+        if self.is_stalled_without_leader() {
+            self.read_index.reject_reads(&mut self.cx, &STALLED, true);
+        } else if self.log_stall.stops_replication(self.cx.now) && !self.cx.is_leader() {
+            self.read_index.reject_reads(&mut self.cx, &STALLED, false);
+        }
+    }
+
+    fn is_stalled_without_leader(&self) -> bool {
+        self.cx.published.log_stalled_for.is_some() && self.cx.leader().is_none()
     }
 }

@@ -35,6 +35,8 @@ pub enum Timer {
     MemberDiscovery,
     /// The next corruption check is due.
     CorruptionCheck,
+    /// A write of the log has waited for another half of an election timeout.
+    LogStall,
 }
 
 impl Member {
@@ -48,7 +50,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 14] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 15] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -73,6 +75,7 @@ impl Member {
             (Timer::SnapshotInstall, self.snapshot_install.deadline()),
             (Timer::MemberDiscovery, self.member_discovery.deadline(cx)),
             (Timer::CorruptionCheck, self.corruption_check.deadline(cx)),
+            (Timer::LogStall, self.log_stall.deadline(cx.now)),
         ]
     }
 }

@@ -49,6 +49,8 @@ pub enum MessageKind {
     Change,
     /// The receiver was removed from the cluster.
     RemovalNotice,
+    /// A leader hands over.
+    Transfer,
     /// Anything else.
     Other,
 }
@@ -188,6 +190,7 @@ impl PeerMessage {
             Body::Request(Request::Append(_) | Request::AppendInOrder(_)) => MessageKind::Append,
             Body::Request(Request::Vote(_) | Request::PreVote(_)) => MessageKind::Vote,
             Body::Request(Request::Chunk(_)) => MessageKind::Chunk,
+            Body::Request(Request::Transfer(_)) => MessageKind::Transfer,
             Body::Request(Request::RemovalNotice) | Body::Reply(Reply::Removed) => {
                 MessageKind::RemovalNotice
             }

@@ -1,6 +1,7 @@
 //! The state that readers see.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::api::alarm::Alarm;
 use crate::api::auth::Caller;
@@ -44,6 +45,9 @@ pub struct Published {
     pub reads_need_no_quorum: bool,
     /// The error for all client requests, including serializable reads. `None` if they are served.
     pub rejection: Option<RequestError>,
+    /// For how long a write of the log has waited for its sync, rounded down to halves of an election timeout. `None` if
+    /// none has waited that long.
+    pub log_stalled_for: Option<Duration>,
     /// The members that this one talks to, by id: those in the newest membership of the log, committed or not, and
     /// those that others have announced before the log has them.
     pub members: Arc<[MemberInfo]>,
@@ -94,6 +98,7 @@ impl Published {
             leader: None,
             reads_need_no_quorum: false,
             rejection: None,
+            log_stalled_for: None,
             members: Arc::new([]),
             committed_members: Arc::new([]),
             compactions: Arc::new([]),

@@ -22,6 +22,7 @@ use self::call_batch::CallBatch;
 use super::compaction_hashes::CompactionHasher;
 use super::group_commit::GroupCommit;
 use super::log_queue::LogQueue;
+use super::log_stall;
 use super::outbound_queue::{OutboundMessage, OutboundQueue};
 use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
@@ -274,6 +275,7 @@ impl Driver {
             return;
         }
         self.log_leader_change(&published);
+        log_stall::report(&self.published.load(), &published);
         self.compaction_hasher
             .record(&self.published.load(), &published);
         let replaced = self.published.swap(Arc::clone(&published));

@@ -2,7 +2,11 @@
 //!
 //! Each commit is noted in a record that nobody waits for. It stays here until the next write that needs a sync, so the
 //! log thread is woken once for a batch and not twice.
+//!
+//! The member thread never waits for the log thread, whose disk may hang. If the queue is full, the writes stay here, too.
+//! The core bounds them: it takes no more when the oldest has waited for a request timeout.
 
+use std::sync::mpsc::TrySendError;
 use std::time::Duration;
 
 use metastore_core::storage::wal::Record;
@@ -20,18 +24,25 @@ const HOLD_MAX: Duration = Duration::from_millis(20);
 pub(crate) struct LogQueue {
     ops: SyncSender<LogOp>,
     held: Option<HeldWrite>,
+    /// The index of a [`LogOp::DropCovered`] that comes after the held write.
+    covered: Option<u64>,
 }
 
 struct HeldWrite {
     /// The last one. A completion stands for all earlier tickets.
     ticket: u64,
     records: Vec<Record>,
+    sync: bool,
     deadline: Duration,
 }
 
 impl LogQueue {
     pub(crate) fn new(ops: SyncSender<LogOp>) -> Self {
-        Self { ops, held: None }
+        Self {
+            ops,
+            held: None,
+            covered: None,
+        }
     }
 
     /// See [`LogOp::Write`].
@@ -41,55 +52,95 @@ impl LogQueue {
                 self.held = Some(HeldWrite {
                     ticket,
                     records,
+                    sync,
                     deadline: now + HOLD_MAX,
                 })
             }
             Some(held) => {
                 held.ticket = ticket;
                 held.records.extend(records);
+                held.sync |= sync;
             }
         }
         if sync {
-            self.send_held(true);
+            self.try_send_all();
         }
     }
 
     /// See [`LogOp::DropCovered`].
     pub(super) fn drop_covered(&mut self, index: u64) {
-        self.send_held(false);
-        self.send(LogOp::DropCovered { index });
+        self.covered = self.covered.max(Some(index));
+        self.try_send_all();
     }
 
-    /// Sends what has waited long enough, and returns when to call it again.
+    /// Sends what has waited long enough or found the queue full, and returns when to call it again.
     pub(super) fn handle_timeout(&mut self, now: Duration) -> Option<Duration> {
-        if self.held.as_ref()?.deadline <= now {
-            self.send_held(false);
+        match &self.held {
+            None if self.covered.is_none() => None,
+            Some(held) if !held.sync && held.deadline > now => Some(held.deadline),
+            _ => (!self.try_send_all()).then_some(now + HOLD_MAX),
         }
-        Some(self.held.as_ref()?.deadline)
     }
 
-    fn send_held(&mut self, sync: bool) {
-        if let Some(HeldWrite {
-            ticket, records, ..
-        }) = self.held.take()
-        {
-            self.send(LogOp::Write {
+    /// Returns false if the queue is full. Any other error means that the log has failed. Its thread has reported that
+    /// in a call, which ends the member.
+    fn try_send_all(&mut self) -> bool {
+        if let Some(held) = self.held.take() {
+            let deadline = held.deadline;
+            if let Err(TrySendError::Full(LogOp::Write {
                 ticket,
                 records,
                 sync,
-            });
+            })) = self.ops.try_send(held.into_op())
+            {
+                self.held = Some(HeldWrite {
+                    ticket,
+                    records,
+                    sync,
+                    deadline,
+                });
+                return false;
+            }
         }
+        self.covered = self.covered.filter(|&index| {
+            let sent = self.ops.try_send(LogOp::DropCovered { index });
+            matches!(sent, Err(TrySendError::Full(_)))
+        });
+        self.covered.is_none()
     }
 
-    fn send(&self, op: LogOp) {
-        // An error means that the log has failed. Its thread has reported that in a call, which ends the member.
-        let _ = self.ops.send(op);
+    /// Waits for room in the queue.
+    fn send_all(&mut self) {
+        let covered = self
+            .covered
+            .take()
+            .map(|index| LogOp::DropCovered { index });
+        for op in self
+            .held
+            .take()
+            .map(HeldWrite::into_op)
+            .into_iter()
+            .chain(covered)
+        {
+            // An error means that the log has failed, which its thread has reported.
+            let _ = self.ops.send(op);
+        }
+    }
+}
+
+impl HeldWrite {
+    fn into_op(self) -> LogOp {
+        LogOp::Write {
+            ticket: self.ticket,
+            records: self.records,
+            sync: self.sync,
+        }
     }
 }
 
 impl Drop for LogQueue {
     fn drop(&mut self) {
-        self.send_held(false);
+        self.send_all();
     }
 }
 
@@ -140,5 +191,30 @@ mod tests {
             LogOp::DropCovered { index: 9 },
             write(&[6], false),
         ]);
+    }
+
+    #[test]
+    fn a_full_queue_makes_nobody_wait_and_loses_nothing() {
+        let (ops, sent) = sync_channel(1);
+        let mut queue = LogQueue::new(ops);
+        let (now, record) = (Duration::ZERO, |index| Record::TruncateFrom { index });
+        let write = |ticket, records| LogOp::Write {
+            ticket,
+            records,
+            sync: true,
+        };
+        let assert_sent =
+            |op: LogOp| assert_eq!(format!("{:?}", sent.try_recv()), format!("Ok({op:?})"));
+
+        queue.write(now, 1, vec![record(1)], true);
+        queue.write(now, 2, vec![record(2)], true);
+        queue.drop_covered(9);
+        queue.write(now, 3, vec![record(3)], false);
+        assert_eq!(queue.handle_timeout(now), Some(HOLD_MAX));
+        assert_sent(write(1, vec![record(1)]));
+        assert_eq!(queue.handle_timeout(now), Some(HOLD_MAX));
+        assert_sent(write(3, vec![record(2), record(3)]));
+        assert_eq!(queue.handle_timeout(now), None);
+        assert_sent(LogOp::DropCovered { index: 9 });
     }
 }

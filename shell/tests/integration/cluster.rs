@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod full_disk;
+mod hung_disk;
 mod membership;
 mod no_leader;
 mod peer_port;

@@ -70,6 +70,8 @@ pub(crate) struct Process {
     pub(crate) checkpoint_delay: Cell<Duration>,
     /// How a log write fails before a time. The member then stays down until that time.
     pub(crate) log_fault: Cell<Option<(DiskError, Duration)>>,
+    /// When it last published that its log is stalled.
+    pub(crate) last_stalled: Cell<Option<Duration>>,
     /// It stops gracefully, and only finishes its log.
     pub(crate) stopping: Cell<bool>,
     /// The last entry that was given to the log task.
@@ -152,6 +154,7 @@ impl Cluster {
             unwritten_checkpoints: Cell::default(),
             checkpoint_delay: Cell::default(),
             log_fault: Cell::new(None),
+            last_stalled: Cell::default(),
             stopping: Cell::default(),
             last_log_index: Cell::default(),
             replay_end: Cell::new(replays),

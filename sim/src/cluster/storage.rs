@@ -193,6 +193,7 @@ async fn sync(cluster: &Rc<Cluster>, process: &Rc<Process>, what: &str) -> Optio
         (takes, faults.between(0, takes))
     };
     sleep(Duration::from_millis(crash_after)).await;
+    wait_while_hung(cluster, process).await;
     if !process.alive.get() {
         return None;
     }
@@ -256,6 +257,7 @@ async fn write_checkpoint(
         .between(1, 4 * cluster.world.sync_ms_max);
     let longer = process.checkpoint_delay.take();
     sleep(longer + Duration::from_millis(takes * slowness(cluster, process.id))).await;
+    wait_while_hung(cluster, process).await;
     if !process.alive.get() || crash_at(cluster, process, CrashPoint::During, "during a checkpoint")
     {
         return None;
@@ -293,6 +295,19 @@ async fn write_checkpoint(
         result: Ok(length),
     });
     Some(())
+}
+
+/// Waits while the disk of a process hangs.
+async fn wait_while_hung(cluster: &Cluster, process: &Process) {
+    let hangs = || {
+        let active_faults = cluster.active_faults.borrow();
+        active_faults
+            .get(&process.id)
+            .is_some_and(|node| node.hangs > 0)
+    };
+    while process.alive.get() && hangs() {
+        sleep(Duration::from_millis(10)).await;
+    }
 }
 
 /// By which factor syncs are slowed down.

@@ -435,6 +435,12 @@ impl InjectedFault {
             100,
             &["leftovers"],
         ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::LeadsWithHungDisk),
+            "leads-with-hung-disk",
+            100,
+            &["hung-disk"],
+        ),
     ];
 
     /// The injected fault of this name.

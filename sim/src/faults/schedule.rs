@@ -34,6 +34,8 @@ pub(crate) enum FaultKind {
     CheckpointsFail(u64),
     /// Syncs take longer by this factor.
     SlowDisk(u64, u64),
+    /// No write of the log or of a checkpoint completes before the end.
+    HungDisk(u64),
     /// The process is paused, as by a debugger.
     Pause(u64),
     /// The process is paused together with its clock, as on a suspended virtual machine.
@@ -122,6 +124,15 @@ pub(crate) fn draw_more(seed: u64, members: u64, phase: Duration, scheduled: u64
             kind: FaultKind::LostFiles(rare.between(1, members)),
         });
     }
+    let mut rng = Rng::new(seed, "hung disks");
+    for number in 1..=[0, 0, 1, 3][rng.index(4)] {
+        faults.push(Fault {
+            number: scheduled + LOST_FILES + number,
+            at: Duration::from_millis(rng.between(500, phase_ms)),
+            duration: Duration::from_millis(rng.between(300, 8000)),
+            kind: FaultKind::HungDisk(rng.between(1, members)),
+        });
+    }
     // A random stream of its own leaves the rest of the schedule as it is.
     let mut rng = Rng::new(seed, "strangers");
     for number in 1..=[0, 0, 1, 3][rng.index(4)] {
@@ -145,7 +156,7 @@ impl FaultKind {
             FaultKind::PowerLoss(_) => Feature::PowerLosses,
             FaultKind::LogWriteFails(..) => Feature::FailingLogs,
             FaultKind::CheckpointsFail(_) => Feature::FailingCheckpoints,
-            FaultKind::SlowDisk(..) => Feature::SlowDisks,
+            FaultKind::SlowDisk(..) | FaultKind::HungDisk(_) => Feature::SlowDisks,
             FaultKind::Pause(_) => Feature::Pauses,
             FaultKind::Suspend(_) => Feature::Suspensions,
             FaultKind::Transfer(_) => Feature::Transfers,
@@ -214,6 +225,7 @@ impl fmt::Display for FaultKind {
             FaultKind::SlowDisk(id, times) => {
                 write!(f, "the disk of m{id} is {times} times as slow")
             }
+            FaultKind::HungDisk(id) => write!(f, "the disk of m{id} hangs"),
             FaultKind::Pause(id) => write!(f, "m{id} is paused"),
             FaultKind::Suspend(id) => write!(f, "m{id} is suspended with its clock"),
             FaultKind::Transfer(id) => write!(f, "leadership is transferred to m{id}"),
@@ -225,7 +237,7 @@ impl fmt::Display for FaultKind {
     }
 }
 
-/// The offset of this fault's number, above the numbers of the others.
+/// The offset of this fault's number, above the numbers of the others. Those of hung disks follow it.
 const LOST_FILES: u64 = 20;
 
 #[cfg(test)]

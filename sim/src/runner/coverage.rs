@@ -40,6 +40,8 @@ pub(crate) struct Coverage {
     last_committed: Cell<(u64, u64, bool)>,
     /// The newest term in which a member considered itself the leader.
     pub(crate) newest_led: Cell<u64>,
+    /// The last term whose leader handed over while its log was stalled.
+    handed_over_in: Cell<u64>,
     /// Members whose last start crashed.
     pub(crate) crashed_during_start: RefCell<BTreeSet<u64>>,
 }
@@ -109,6 +111,9 @@ pub(crate) fn ended(
         | Ending::NoSpace
         | Ending::Lost => {}
     }
+    let is_stalled = process.published.borrow().log_stalled_for.is_some();
+    let is_refused = matches!(ending, Ending::Refused(RequestError::NotLeader { .. }));
+    some.saw_if(is_stalled && is_refused, RefusedWhileStalled);
     let change = matches!(pending.op, Op::Change(_));
     some.saw_if(change && !cluster.is_member(process.id), AnsweredByRemoved);
 }
@@ -156,6 +161,10 @@ pub(crate) fn publishes(cluster: &Cluster, process: &Process, published: &Publis
     cluster.sometimes.saw_if(alone, LeaderAlone);
     let some = &cluster.sometimes;
     some.saw_if(alone && has_promotion_due(process), AloneWithPromotionDue);
+    if published.log_stalled_for.is_some() {
+        process.last_stalled.set(Some(now()));
+        some.saw_if(before.log_stalled_for.is_none(), LogStalled);
+    }
     let (compacted, last) = process.replay_end.get();
     if published.view.compact_revision() > compacted && published.applied <= last {
         process.replay_end.set((i64::MAX, 0));
@@ -258,6 +267,15 @@ pub(crate) fn sends(cluster: &Rc<Cluster>, route: Route, message: &PeerMessage) 
             cluster
                 .sometimes
                 .saw_if(message.is_chunk_beyond_window(), ChunkWaited);
+        }
+        MessageKind::Transfer => {
+            let process = cluster.process(route.0);
+            let stalled = process.filter(|it| it.published.borrow().log_stalled_for.is_some());
+            // Each voter is told.
+            let term = stalled.map(|it| it.last_led_term.get());
+            let is_new =
+                term.is_some_and(|term| cluster.coverage.handed_over_in.replace(term) != term);
+            cluster.sometimes.saw_if(is_new, HandedOverStalled);
         }
         MessageKind::Change => cluster.sometimes.saw(ChangeForwarded),
         _ => {}

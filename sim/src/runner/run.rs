@@ -12,7 +12,7 @@ use madsim::Config;
 use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
 
-use super::{constants, majority, rounds};
+use super::{constants, hung_disk, majority, rounds};
 use crate::clients::client::Client;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::{Call, StateSummary};
@@ -224,6 +224,7 @@ fn check(cluster: &Cluster) -> Result<(), Failure> {
         let within = (began + WITHOUT_LEADER, began + cluster.world.fault_phase);
         fairness::check(&history, within, timeout)?;
     }
+    hung_disk::check_handovers(cluster)?;
     membership_changes::check(&history, &checkers.memberships)?;
     watches::check(
         &cluster.watch_sessions.borrow(),
@@ -293,6 +294,8 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let ended = leases_end(cluster).await;
     ended.map_err(|failure| first_failure_or(cluster, failure))?;
     all_voters_serve(cluster).await?;
+    let served = hung_disk::others_serve(cluster).await;
+    served.map_err(|failure| first_failure_or(cluster, failure))?;
     let served = majority::serves(cluster).await;
     served.map_err(|failure| first_failure_or(cluster, failure))?;
     if cluster.world.membership_changes() {

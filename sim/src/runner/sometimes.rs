@@ -41,6 +41,9 @@ situations! {
     LostFilesRefused = "a member refused a log with truncated, lost or swapped files",
     DamageNeverRead = "damaged data was removed before it was read",
     DamagedNodeReplaced = "a node with a damaged disk was replaced",
+    LogStalled = "a write of the log waited for half an election timeout",
+    HandedOverStalled = "a leader handed over while its log was stalled",
+    RefusedWhileStalled = "a member with a stalled log refused a request",
     // Leaders.
     DeposedWithWrites = "a leader was deposed with writes in flight",
     CrashedWithWrites = "a leader crashed with writes in flight",

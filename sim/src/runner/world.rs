@@ -54,6 +54,8 @@ pub(crate) struct World {
     pub(crate) fragment_bytes: usize,
     /// The longest response time, in worlds without faults.
     pub(crate) latency_max: Option<Duration>,
+    /// The most leaders that may hand over because of their disks, in worlds whose disks are equally slow.
+    pub(crate) handovers_max: Option<u64>,
     /// Counts the situation of a scenario, which the result then shows.
     pub(crate) coverage: Option<fn(&Cluster) -> u64>,
     /// Clients that watch.
@@ -102,6 +104,8 @@ pub(crate) struct World {
     pub(crate) clock_rate_ppm_max: u64,
     /// Odds of a fault exactly when a snapshot is sent or installed, in thousandths.
     pub(crate) targeted_fault_permille: u64,
+    /// For how long one disk hangs in the recovery phase. Only in worlds whose links and disks are fast.
+    pub(crate) hung_disk_ms: u64,
     /// The features that this seed omits.
     pub(crate) omitted: OmittedFeatures,
     /// The least duration of the run, in as many rounds as that takes. Zero for one round.
@@ -221,6 +225,7 @@ impl World {
             slow_permille: 200,
             fragment_bytes: 4096,
             latency_max: None,
+            handovers_max: None,
             coverage: None,
             watch_clients: rng.between(0, 3),
             keys: rng.between(2, 10),
@@ -246,6 +251,7 @@ impl World {
             counts: options.counts,
             clock_rate_ppm_max: CLOCK_RATE_PPM_MAX,
             targeted_fault_permille: 0,
+            hung_disk_ms: 0,
             omitted: OmittedFeatures::default(),
             duration: Duration::from_secs(3600 * options.hours.unwrap_or(0)),
             without: options.without.clone(),
@@ -291,6 +297,9 @@ impl World {
             (0..=5, 1) => 500,
             _ => ELECTION_MS,
         };
+        let is_fast = self.message_ms_max == 1 && self.election_ms == ELECTION_MS;
+        let mut hung = Rng::new(self.seed, "a hung disk");
+        self.hung_disk_ms = [2500, 5000][hung.index(2)] * u64::from(is_fast);
         let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
         let scheduled = scheduled.max(SCHEDULED_MAX);
         let more = schedule::draw_more(self.seed, seats, self.fault_phase, scheduled);
@@ -396,7 +405,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -432,6 +441,7 @@ impl fmt::Display for World {
             self.election_ms,
             self.clock_rate_ppm_max,
             self.targeted_fault_permille,
+            self.hung_disk_ms,
             self.omitted,
         )?;
         self.schedule
@@ -461,8 +471,8 @@ mod tests {
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries
-            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms;
-            beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms;
+            beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL
             .iter()

@@ -20,6 +20,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("election-safety", "A term has at most one leader."),
     ("equal-states", "Members that have applied the same entries have the same state."),
     ("fairness", "Expiring leases and slow watchers do not make other clients wait."),
+    ("hung-disk", "A leader whose disk hangs hands over, and no client waits for that disk."),
     ("invariant", "The assumptions of the core and of consensus hold. Nothing panics."),
     ("leases", "A lease lives as long as it was promised, and then ends with all its keys."),
     ("leftovers", "A membership change takes with it all that members keep about members."),

@@ -19,7 +19,7 @@ fn payload(ticket: u64) -> Vec<u8> {
     format!("{ticket:.>300}").into_bytes()
 }
 
-/// A log thread for which the sender has to wait. Each completion is checked on that thread, when it is reported.
+/// A log thread whose queue is often full. Each completion is checked on that thread, when it is reported.
 fn start(dir: &Path) -> (Arc<ScheduledFiles>, LogThread, Receiver<Result<u64, ()>>) {
     let files = Arc::<ScheduledFiles>::default();
     let limits = LogLimits {
@@ -65,6 +65,7 @@ fn writes_are_reported_in_order_when_they_are_durable_and_a_stop_writes_the_rest
         let (files, log, completions) = start(dir.path());
         let mut queue = LogQueue::new(log.ops());
         write_all(&mut queue);
+        queue.send_all();
         while completions.recv() != Ok(Ok(WRITES)) {}
         write(&mut queue, WRITES + 1, false);
         drop(queue);

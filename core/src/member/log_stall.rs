@@ -1,0 +1,216 @@
+//! Log stalls: what a member does while a write of its log is not synced.
+//!
+//! The log is *stalled* when a write has waited for half an election timeout. Raft goes on meanwhile as far as it can: a
+//! leader commits with the disks of its followers. But it holds in memory all that it cannot write, and with one follower
+//! less it commits nothing. So it hands over, if that helps: a quorum has synced the same write without it, and much faster.
+//!
+//! Raft does nothing else while it waits for the sync of a vote. So a member whose disk hangs is not elected: it asks for
+//! votes only when its own is durable. But it does not follow the next leader either. Its clients are sent elsewhere.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::config::MemberConfig;
+use crate::failpoint::Failpoint;
+use crate::storage::wal::Record;
+
+/// A leader hands over if it has waited this many times as long as a quorum without it. If all disks are equally slow,
+/// another leader would be no better.
+const TIMES_SLOWER: u32 = 4;
+
+/// For this many election timeouts after a handover, a member hands over again only after the second number of them. So
+/// disks that take turns in being slow do not pass the leadership round.
+const PAUSE_TIMEOUTS: u32 = 60;
+const PAUSE_WAIT_TIMEOUTS: u32 = 2;
+
+/// The writes that wait for a sync.
+pub(super) struct LogStall {
+    election_timeout: Duration,
+    request_timeout: Duration,
+    /// Oldest first.
+    writes: VecDeque<UnsyncedWrite>,
+    /// The number of writes at the front whose entries are committed.
+    committed_writes: usize,
+    /// The ticket of the newest vote among them.
+    vote: Option<u64>,
+    handed_over_at: Option<Duration>,
+    keeps_leading: bool,
+}
+
+struct UnsyncedWrite {
+    ticket: u64,
+    began: Duration,
+    /// Its last entry. None for a vote.
+    index: Option<u64>,
+    /// How long the other members took to commit it.
+    committed_after: Option<Duration>,
+}
+
+impl LogStall {
+    pub(super) fn new(config: &MemberConfig) -> Self {
+        Self {
+            election_timeout: config.election_timeout,
+            request_timeout: config.request_timeout,
+            writes: VecDeque::new(),
+            committed_writes: 0,
+            vote: None,
+            handed_over_at: None,
+            keeps_leading: config.failpoints().is(Failpoint::LeadsWithHungDisk),
+        }
+    }
+
+    /// These records go to the disk, and raft waits for their sync.
+    pub(super) fn handle_write(&mut self, now: Duration, ticket: u64, records: &[Record]) {
+        let index = match records.last() {
+            Some(Record::Entry { index, .. }) => Some(*index),
+            Some(Record::Vote(_)) => {
+                self.vote = Some(ticket);
+                None
+            }
+            _ => None,
+        };
+        self.writes.push_back(UnsyncedWrite {
+            ticket,
+            began: now,
+            index,
+            committed_after: None,
+        });
+    }
+
+    /// All writes up to this ticket are synced.
+    pub(super) fn handle_synced(&mut self, up_to: u64) {
+        while self.writes.pop_front_if(|it| it.ticket <= up_to).is_some() {
+            self.committed_writes = self.committed_writes.saturating_sub(1);
+        }
+        self.vote.take_if(|ticket| *ticket <= up_to);
+    }
+
+    /// The log is committed up to this index. What is still unsynced here, a quorum without this member has synced.
+    pub(super) fn handle_committed(&mut self, now: Duration, committed: u64) {
+        while let Some(write) = self.writes.get_mut(self.committed_writes)
+            && write.index.is_some_and(|index| index <= committed)
+        {
+            write.committed_after = Some(now - write.began);
+            self.committed_writes += 1;
+        }
+    }
+
+    /// For how long the log has been stalled, in whole halves of an election timeout. None if it is not.
+    pub(super) fn stalled_for(&self, now: Duration) -> Option<Duration> {
+        let (waited, step) = (self.waited(now), self.step());
+        let steps = || u32::try_from(waited.as_nanos() / step.as_nanos()).unwrap_or(u32::MAX);
+        (waited >= step).then(|| step.saturating_mul(steps()))
+    }
+
+    /// Whether the log is stalled and raft waits for a vote. Then what raft says about the leader is out of date.
+    pub(super) fn blocks_raft(&self, now: Duration) -> bool {
+        self.vote.is_some() && self.waited(now) >= self.step()
+    }
+
+    /// Whether a write has waited for an election timeout. By then no leader sends this member new entries.
+    pub(super) fn stops_replication(&self, now: Duration) -> bool {
+        self.waited(now) >= self.election_timeout
+    }
+
+    /// Whether a write has waited for as long as a client does. From then on this member takes nothing that would have to
+    /// wait for the disk, so that its memory is bounded.
+    pub(super) fn is_hung(&self, now: Duration) -> bool {
+        self.waited(now) >= self.request_timeout
+    }
+
+    /// Whether another leader would be better than this one.
+    pub(super) fn should_hand_over(&self, now: Duration) -> bool {
+        let Some(others) = self.writes.front().and_then(|it| it.committed_after) else {
+            return false;
+        };
+        let pause = self.election_timeout * PAUSE_TIMEOUTS;
+        let least = match self.handed_over_at.is_some_and(|at| now < at + pause) {
+            true => self.election_timeout * PAUSE_WAIT_TIMEOUTS,
+            false => self.step(),
+        };
+        let is_slower = self.waited(now) >= least.max(others * TIMES_SLOWER);
+        (is_slower || self.is_hung(now)) && !self.keeps_leading
+    }
+
+    /// This leader has handed over because of its disk.
+    pub(super) fn handle_handover(&mut self, now: Duration) {
+        self.handed_over_at = Some(now);
+    }
+
+    /// When [`LogStall::stalled_for`] changes.
+    pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {
+        let began = self.writes.front()?.began;
+        Some(began + self.stalled_for(now).unwrap_or_default() + self.step())
+    }
+
+    fn waited(&self, now: Duration) -> Duration {
+        self.writes
+            .front()
+            .map_or(Duration::ZERO, |it| now - it.began)
+    }
+
+    fn step(&self) -> Duration {
+        self.election_timeout / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    fn write_entry(stall: &mut LogStall, at: u64, index: u64) {
+        let payload = Vec::new();
+        stall.handle_write(ms(at), index, &[Record::Entry { index, payload }]);
+    }
+
+    /// The first millisecond at which a leader hands over, if the others commit its write after so many.
+    fn hands_over_after(stall: &mut LogStall, began: u64, others: Option<u64>) -> Option<u64> {
+        write_entry(stall, began, 1);
+        let found = (0..20_000).find(|waited| {
+            let committed = others.is_some_and(|others| *waited >= others);
+            stall.handle_committed(ms(began + waited), committed.into());
+            stall.should_hand_over(ms(began + waited))
+        });
+        stall.handle_synced(1);
+        found
+    }
+
+    #[test]
+    fn a_leader_hands_over_only_if_a_quorum_without_it_is_much_faster() {
+        let stall = &mut LogStall::new(&MemberConfig::usual(1));
+        assert_eq!(hands_over_after(stall, 0, Some(2)), Some(500));
+        assert_eq!(hands_over_after(stall, 0, Some(250)), Some(1000));
+        assert_eq!(hands_over_after(stall, 0, Some(600)), Some(2400));
+        assert_eq!(hands_over_after(stall, 0, Some(10_000)), Some(10_000));
+        assert_eq!(hands_over_after(stall, 0, None), None);
+    }
+
+    #[test]
+    fn for_a_minute_after_a_handover_a_leader_waits_longer() {
+        let stall = &mut LogStall::new(&MemberConfig::usual(1));
+        stall.handle_handover(ms(0));
+        assert_eq!(hands_over_after(stall, 50_000, Some(2)), Some(2000));
+        assert_eq!(hands_over_after(stall, 60_000, Some(2)), Some(500));
+    }
+
+    #[test]
+    fn a_stall_counts_from_the_oldest_unsynced_write() {
+        let stall = &mut LogStall::new(&MemberConfig::usual(1));
+        assert_eq!(stall.deadline(ms(0)), None);
+        write_entry(stall, 100, 1);
+        stall.handle_write(ms(400), 2, &[Record::Vote(Vec::new())]);
+        assert_eq!(stall.stalled_for(ms(599)), None);
+        assert!(!stall.blocks_raft(ms(599)) && stall.blocks_raft(ms(600)));
+        assert_eq!(stall.stalled_for(ms(1599)), Some(ms(1000)));
+        assert_eq!(stall.deadline(ms(1599)), Some(ms(1600)));
+        assert!(!stall.is_hung(ms(7099)) && stall.is_hung(ms(7100)));
+        stall.handle_synced(1);
+        assert_eq!(stall.stalled_for(ms(1399)), Some(ms(500)));
+        stall.handle_synced(2);
+        assert!(!stall.blocks_raft(ms(9000)) && !stall.is_hung(ms(9000)));
+    }
+}
