@@ -71,6 +71,12 @@ pub enum Failpoint {
     ListsRemovedMembers,
     /// A leader whose disk hangs goes on leading.
     LeadsWithHungDisk,
+    /// The history of another watcher may be read between two fragments.
+    InterruptsFragments,
+    /// The request to cancel a compacted watcher has no answer.
+    CancelsCompactedSilently,
+    /// Live events overtake the last queued ones of another watcher.
+    OvertakesOtherWatchers,
 }
 
 /// The faults that are injected into one member or watch hub. Always none in a release build.

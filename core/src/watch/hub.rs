@@ -179,7 +179,12 @@ impl Hub {
         let open = &mut self.streams[stream.0];
         if let Some(&watcher) = open.watchers.get(&watch_id) {
             self.remove(watcher);
-        } else if !open.compacted_ids.remove(&watch_id) {
+        } else if !open.compacted_ids.remove(&watch_id)
+            || self
+                .settings
+                .failpoints()
+                .is(Failpoint::CancelsCompactedSilently)
+        {
             return;
         }
         self.respond(stream, watch_id, Content::Canceled);
@@ -482,6 +487,13 @@ impl Hub {
         {
             let rest = Response::new(response.watch_id, response.revision, Content::Events(rest));
             self.streams[stream.0].put_back(rest);
+            if self
+                .settings
+                .failpoints()
+                .is(Failpoint::InterruptsFragments)
+            {
+                self.streams[stream.0].allow_interruption();
+            }
         }
         Next::Response(response)
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::response::Response;
+use super::response::{Content, Response};
 
 /// The watchers of a stream and its queued responses.
 #[derive(Debug)]
@@ -84,6 +84,21 @@ impl Stream {
             .expect("the response to the creation was taken before");
         self.continues_last = true;
         self.queue.push_front(response);
+    }
+
+    /// Lets the history come before the rest of a fragmented response. An injected fault.
+    pub(super) fn allow_interruption(&mut self) {
+        self.continues_last = false;
+    }
+
+    /// Swaps the last response with the events of another watcher before it. An injected fault.
+    pub(super) fn overtake_other_watcher(&mut self) {
+        if let Some(at) = self.queue.len().checked_sub(2).filter(|at| *at > 0)
+            && matches!(self.queue[at].content, Content::Events(_))
+            && self.queue[at].watch_id != self.queue[at + 1].watch_id
+        {
+            self.queue.swap(at, at + 1);
+        }
     }
 
     /// Takes the next response. `None` if an unsynced watcher comes next.

@@ -30,6 +30,7 @@ pub mod quota;
 pub mod registers;
 pub mod revision_history;
 pub mod state_hashes;
+pub mod stream_order;
 pub mod watches;
 
 use leaders::Leaders;

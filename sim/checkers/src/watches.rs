@@ -10,6 +10,7 @@ use metastore_proto::mvccpb::{Event, KeyValue};
 use super::Failure;
 use super::revision_history::RevisionHistory;
 use crate::model::KeyChange;
+use crate::stream_order::StreamRequest;
 
 /// What one watcher received from one process of a member.
 pub struct WatchSession {
@@ -66,6 +67,10 @@ pub struct Notes {
     pub silences: Vec<Silence>,
     /// The number of watchers that had been requested when the last silence began.
     pub requested_in_time: usize,
+    /// All requests, in order.
+    pub requests: Vec<StreamRequest>,
+    /// How many of them had been made when the last silence began.
+    pub requests_in_time: usize,
     /// The number of responses when the client requested progress in quiescence.
     pub final_progress_request: Option<usize>,
     /// The time at the end during which there were no faults.
@@ -155,7 +160,7 @@ impl Notes {
 }
 
 /// Whether a response is progress.
-fn is_progress(response: &WatchResponse) -> bool {
+pub(crate) fn is_progress(response: &WatchResponse) -> bool {
     !response.created && !response.canceled && response.events.is_empty()
 }
 

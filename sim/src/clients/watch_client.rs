@@ -18,9 +18,11 @@ use crate::clients::client::Client;
 use crate::cluster::watch_streams::{DELAY_MAX, PROGRESS_MAX};
 use crate::cluster::{Cluster, Process, bump};
 use crate::faults::injected::InjectedFault;
+use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use crate::story::sentences;
 use metastore_checkers::Failure;
+use metastore_checkers::stream_order::{RequestKind, StreamRequest};
 use metastore_checkers::watches::{Notes, QuietPeriod};
 
 /// A client's end of one watch stream.
@@ -92,6 +94,10 @@ impl WatchClient {
     /// Requests a watcher. Returns the revision that the member had published then.
     pub(crate) fn create(&mut self, create: &WatchCreateRequest) -> i64 {
         let shown = self.shown();
+        self.record_request(RequestKind::Create {
+            watch_id: create.watch_id,
+            start_revision: create.start_revision,
+        });
         let at = self.process.clock.at(now());
         self.process.watch_streams.create(at, self.stream, create);
         sentences::watches(&self.cluster.trace, (self.client, self.process.id), create);
@@ -104,12 +110,14 @@ impl WatchClient {
     }
 
     /// Cancels a watcher.
-    pub(crate) fn cancel(&self, watch_id: i64) {
+    pub(crate) fn cancel(&mut self, watch_id: i64) {
+        self.record_request(RequestKind::Cancel(watch_id));
         self.process.watch_streams.cancel(self.stream, watch_id);
     }
 
     /// Requests the progress of the stream.
-    pub(crate) fn request_progress(&self) {
+    pub(crate) fn request_progress(&mut self) {
+        self.record_request(RequestKind::Progress);
         self.process.watch_streams.request_progress(self.stream);
     }
 
@@ -133,6 +141,10 @@ impl WatchClient {
         if let Err(failure) = self.process.watch_streams.is_bounded(self.stream) {
             self.cluster.fail(failure);
         }
+        let is_full = self.requested > 1 && self.process.watch_streams.is_full(self.stream);
+        self.cluster
+            .sometimes
+            .saw_if(is_full, Situation::SharedStreamFull);
         self.cluster.wait_while_paused(&self.process).await;
         let (began, shown) = (now(), self.shown());
         if !self.cluster.faults_enabled.get() {
@@ -198,10 +210,32 @@ impl WatchClient {
     fn silent(&mut self, revision: i64) {
         let after = self.responses.len();
         self.notes.requested_in_time = self.requested;
+        self.notes.requests_in_time = self.notes.requests.len();
         match self.notes.silences.last_mut() {
             Some(last) if last.after == after => last.revision = last.revision.max(revision),
             _ => self.notes.silences.push(Silence { after, revision }),
         }
+    }
+
+    fn record_request(&mut self, kind: RequestKind) {
+        let (received, revision) = (self.responses.len(), self.shown());
+        let is_in_fragments = self.responses.last().is_some_and(|last| last.fragment);
+        self.cluster
+            .sometimes
+            .saw_if(is_in_fragments, Situation::RequestBetweenFragments);
+        let notes = &mut self.notes;
+        let was_idle = notes.requests_in_time == notes.requests.len()
+            && notes.silences.last()
+                == Some(&Silence {
+                    after: received,
+                    revision,
+                });
+        notes.requests.push(StreamRequest {
+            kind,
+            received,
+            revision,
+            was_idle,
+        });
     }
 
     fn record(&mut self, response: WatchResponse) {
@@ -219,6 +253,10 @@ impl WatchClient {
             (self.client, self.process.id),
             &response,
         );
+        let is_shared = self.requested > 1 && response.fragment;
+        self.cluster
+            .sometimes
+            .saw_if(is_shared, Situation::FragmentOnSharedStream);
         self.responses.push(response);
         self.notes.times.push(now());
         let compact_revision = self.process.published.borrow().view.compact_revision();

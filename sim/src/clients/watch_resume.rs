@@ -1,6 +1,7 @@
 //! Clients that put several watchers on one stream, and start them at revisions where watches have had bugs: at the
 //! compact revision, just below it, in the future, in the past, or where an earlier stream on another member ended.
-//! They also request progress, cancel watchers, reuse watch ids, and move on to other members.
+//! They also request progress, cancel watchers, reuse watch ids, and move on to other members. Some make several
+//! requests at once, and some read so slowly that the buffer of their stream is full.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -84,9 +85,13 @@ impl OpenStream {
                 ReadResult::Received | ReadResult::Silent => {}
             }
             client.cluster.wait_while_paused(&self.process).await;
-            self.disturb(client);
+            let requests = if client.rng.permille(30) { 20 } else { 1 };
+            for _ in 0..requests {
+                self.disturb(client);
+            }
             if slow && client.cluster.faults_enabled.get() {
-                sleep(Duration::from_millis(client.rng.between(1, 200))).await;
+                let most = if client.rng.permille(50) { 3000 } else { 100 };
+                sleep(Duration::from_millis(client.rng.between(1, most))).await;
             }
         }
         self.watch.close();
@@ -199,7 +204,7 @@ impl OpenStream {
             progress_notify: rng.permille(500),
             filters,
             prev_kv: rng.permille(500),
-            fragment: rng.permille(300),
+            fragment: rng.permille(500),
             // A chosen id may be in use already.
             watch_id: if rng.permille(200) { 3 } else { 0 },
         }

@@ -129,6 +129,11 @@ impl WatchStreams {
         bounds::check_stream_buffer(bytes, STREAM_BYTES_MAX)
     }
 
+    /// Whether a stream's buffer takes no more events.
+    pub(crate) fn is_full(&self, stream: StreamKey) -> bool {
+        self.0.borrow().waiting_bytes(stream) >= STREAM_BYTES_MAX
+    }
+
     /// When periodic progress is due.
     pub(crate) fn poll_timeout(&self) -> Option<Duration> {
         self.0.borrow().poll_timeout()

@@ -441,6 +441,24 @@ impl InjectedFault {
             100,
             &["hung-disk"],
         ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::InterruptsFragments),
+            "interrupts-fragments",
+            100,
+            &["stream-order"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::CancelsCompactedSilently),
+            "cancels-compacted-silently",
+            100,
+            &["stream-order"],
+        ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::OvertakesOtherWatchers),
+            "overtakes-other-watchers",
+            100,
+            &["stream-order"],
+        ),
     ];
 
     /// The injected fault of this name.

@@ -28,7 +28,7 @@ use metastore_checkers::history::Ending;
 use metastore_checkers::linearizability::check_history;
 use metastore_checkers::model::Op;
 use metastore_checkers::{
-    Failure, fairness, leases, locks, membership_changes, quota, registers, watches,
+    Failure, fairness, leases, locks, membership_changes, quota, registers, stream_order, watches,
 };
 
 /// Runs a world. Prints it first and the result last. Returns whether all checks passed. `replay` are the arguments
@@ -226,11 +226,7 @@ fn check(cluster: &Cluster) -> Result<(), Failure> {
     }
     hung_disk::check_handovers(cluster)?;
     membership_changes::check(&history, &checkers.memberships)?;
-    watches::check(
-        &cluster.watch_sessions.borrow(),
-        &cluster.streams.borrow(),
-        revision_history,
-    )?;
+    check_watches(cluster)?;
     let at_first = revision_history
         .keys(revision_history.base())
         .unwrap_or_default();
@@ -243,6 +239,26 @@ fn check(cluster: &Cluster) -> Result<(), Failure> {
     let found = Situation::OrderFound;
     cluster.sometimes.saw_times(found, searched.decided);
     quota::check(&history, revision_history, cluster.world.quota_bytes)
+}
+
+/// Checks each watcher, and each stream as a whole.
+fn check_watches(cluster: &Cluster) -> Result<(), Failure> {
+    let (sessions, streams) = (cluster.watch_sessions.borrow(), cluster.streams.borrow());
+    let history = &cluster.checkers.borrow().revision_history;
+    watches::check(&sessions, &streams, history)?;
+    let single = sessions
+        .iter()
+        .map(|it| ((it.client, it.member), &it.responses, &it.notes));
+    let shared = streams
+        .iter()
+        .map(|it| ((it.client, it.member), &it.responses, &it.notes));
+    for (ends, responses, notes) in single.chain(shared) {
+        let ordered = stream_order::check(ends, responses, notes, history)?;
+        cluster
+            .sometimes
+            .saw_times(Situation::OrderedAcrossWatchers, ordered);
+    }
+    Ok(())
 }
 
 async fn safety(cluster: &Rc<Cluster>) -> Result<(), Failure> {

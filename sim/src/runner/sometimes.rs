@@ -80,6 +80,10 @@ situations! {
     OvertakenByCompaction = "a watcher was cancelled because its start was compacted",
     ResumedAcrossLeaders = "a watcher resumed on another member under another leader",
     CaughtUp = "a watcher began in the past and caught up",
+    FragmentOnSharedStream = "a response was fragmented on a stream with several watchers",
+    RequestBetweenFragments = "a request was made between two fragments",
+    SharedStreamFull = "the buffer of a stream with several watchers was full",
+    OrderedAcrossWatchers = "a client that kept up had revisions of several watchers to compare",
     // Snapshots.
     Installed = "a snapshot was installed",
     InstalledInChange = "a snapshot was installed during a membership change",

@@ -272,6 +272,10 @@ impl World {
         self.watch_resume_clients = [0, 0, 1][more.index(3)];
         self.quota_bytes = [None, None, None, Some(40_000), Some(15_000)][more.index(5)];
         self.auth_clients = more.permille(200).into();
+        let mut streams = Rng::new(self.seed, "shared streams");
+        self.watch_resume_clients += u64::from(streams.permille(250));
+        self.fragment_bytes = [64, 300, 4096][streams.index(3)];
+        self.slow_permille = [200, 600][streams.index(2)];
         self.mixed_txn_permille = 30;
         self.read_txn_permille = 40;
     }

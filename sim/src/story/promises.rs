@@ -40,6 +40,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("registers", "All operations on a key can be put into one order that agrees with real time."),
     ("replay", "After a restart a member has the state that it had before."),
     ("revisions", "Revisions have no gaps, and each belongs to one write."),
+    ("stream-order", "A watch stream keeps fragments together, answers its requests in order, and keeps revisions in order for a client that keeps up."),
     ("watch", "A watcher receives every event of its keys, once and in order, or is told why not."),
 ];
 
