@@ -77,6 +77,8 @@ pub enum Failpoint {
     CancelsCompactedSilently,
     /// Live events overtake the last queued ones of another watcher.
     OvertakesOtherWatchers,
+    /// A proposal without a result is repeated, though a snapshot may have replaced its entry.
+    RetriesBehindSnapshot,
 }
 
 /// The faults that are injected into one member or watch hub. Always none in a release build.

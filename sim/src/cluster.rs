@@ -9,6 +9,8 @@ use madsim::time::sleep;
 
 use crate::clients::leases;
 use crate::faults::ActiveFaults;
+use crate::faults::coincidences::Coincidences;
+use crate::faults::lost_answer;
 use crate::faults::schedule::Fault;
 use crate::faults::targeted::TargetedFaults;
 use crate::runner::coverage::Coverage;
@@ -71,6 +73,7 @@ pub(crate) struct Cluster {
     pub(crate) sometimes: Sometimes,
     pub(crate) coverage: Coverage,
     pub(crate) targeted_faults: TargetedFaults,
+    pub(crate) coincidences: Coincidences,
     /// Failed checks. The first one ends the run.
     pub(crate) failures: Channel<Failure>,
     /// The scheduled faults of a later round. Those of the first round are in the world.
@@ -131,6 +134,7 @@ impl Cluster {
             + world.sticky_read_clients
             + 2 * world.auth_clients
             + leases::lease_query_clients(&world)
+            + lost_answer::CLIENTS * u64::from(world.coincidence_permille > 0)
             + operators;
         Rc::new(Self {
             nodes: RefCell::new(Nodes::new(&world)),
@@ -156,6 +160,7 @@ impl Cluster {
             sometimes: Sometimes::default(),
             coverage: Coverage::default(),
             targeted_faults: TargetedFaults::new(seed),
+            coincidences: Coincidences::new(seed),
             failures: Channel::new(),
             scheduled: RefCell::default(),
             acknowledged: Cell::new(1),

@@ -20,8 +20,10 @@ use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use crate::story::event::Kind;
 
+pub(crate) mod coincidences;
 pub(crate) mod effects;
 pub(crate) mod injected;
+pub(crate) mod lost_answer;
 pub(crate) mod maintenance;
 pub(crate) mod schedule;
 pub(crate) mod targeted;
@@ -58,6 +60,7 @@ pub(crate) async fn run_fault(cluster: &Rc<Cluster>, fault: &Fault) {
         )
     });
     let led = cluster.coverage.newest_led.get();
+    coincidences::count(cluster, kind);
     begin(cluster, fault);
     let over = now() + fault.duration;
     while now() < over && cluster.faults_enabled.get() {

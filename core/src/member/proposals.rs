@@ -479,7 +479,7 @@ impl Proposals {
             true => cx.term(),
             false => applied_term,
         };
-        if has_installed_snapshot {
+        if has_installed_snapshot && !cx.config.failpoints().is(Failpoint::RetriesBehindSnapshot) {
             self.unknown_before = self.pending.next_number();
         }
         if term <= self.applied_term {

@@ -19,6 +19,7 @@ use crate::cluster::channel::Channel;
 use crate::cluster::requests::{inputs, read};
 use crate::cluster::storage::{LogOp, vote};
 use crate::cluster::{Cluster, PendingRequest, Process};
+use crate::faults::coincidences::{self, Trigger};
 use crate::faults::effects::corrupt_response;
 use crate::faults::injected::InjectedFault;
 use crate::faults::targeted;
@@ -209,8 +210,10 @@ fn written_to_log(cluster: &Rc<Cluster>, process: &Process, records: &[Record]) 
         coverage::installs(cluster, process.id);
     }
     let takes_back = |it: &Record| matches!(it, Record::TruncateFrom { .. });
-    let some = &cluster.sometimes;
-    some.saw_if(records.iter().any(takes_back), Situation::EntriesTruncated);
+    if records.iter().any(takes_back) {
+        cluster.sometimes.saw(Situation::EntriesTruncated);
+        coincidences::entered(cluster, process.id, Trigger::TruncatedLog);
+    }
     let handed = records.iter().fold(process.last_log_index.get(), handed);
     process.last_log_index.set(handed);
 }
@@ -252,7 +255,7 @@ fn publish(cluster: &Cluster, process: &Process, member: &Member, published: Arc
 }
 
 /// Shows the checkers what a member knows of the membership, if that has changed.
-fn observe_membership(cluster: &Cluster, process: &Process, member: &Member) {
+fn observe_membership(cluster: &Rc<Cluster>, process: &Process, member: &Member) {
     let published = member.published();
     let leads = member.leads();
     if process.leads.get() != leads {
@@ -283,6 +286,10 @@ fn observe_membership(cluster: &Cluster, process: &Process, member: &Member) {
     let before = process.newest_membership.replace(newest);
     let after = process.newest_membership.borrow();
     coverage::membership_known(cluster, before.as_ref(), after.as_ref());
+    let index = |it: &Option<Configuration>| it.as_ref().map(|it| it.index);
+    if leads && before.is_some() && index(&after) > index(&before) {
+        coincidences::entered(cluster, process.id, Trigger::ChangesMembership);
+    }
     coverage::promotes_while_leaving(cluster, process, leads);
     if let Err(failure) = checked {
         cluster.fail(failure);

@@ -11,6 +11,7 @@ use super::disk::{Damage, HALF_TRUNCATED};
 use super::driver::Call;
 use super::nodes::NodeState;
 use super::{Cluster, Process, bump, storage};
+use crate::faults::coincidences::{self, Trigger};
 use crate::faults::injected::InjectedFault;
 use crate::runner::coverage;
 use crate::runner::sometimes::Situation;
@@ -81,6 +82,9 @@ impl Cluster {
         self.trace
             .keep(id, || (Kind::Started, start_in_words(id, &recovered)));
         self.run(id, incarnation, recovered);
+        if incarnation > 1 {
+            coincidences::entered(self, id, Trigger::Restarted);
+        }
     }
 
     fn count_start(&self, id: u64, recovered: &Recovered) {

@@ -459,6 +459,12 @@ impl InjectedFault {
             100,
             &["stream-order"],
         ),
+        Mutant::new(
+            InjectedFault::Core(CoreFault::RetriesBehindSnapshot),
+            "retries-behind-snapshot",
+            200,
+            &["once"],
+        ),
     ];
 
     /// The injected fault of this name.

@@ -65,7 +65,8 @@ pub(crate) enum DiskError {
 }
 
 impl DiskError {
-    const ALL: [DiskError; 3] = [DiskError::Io, DiskError::Full, DiskError::Sync];
+    /// All kinds.
+    pub(crate) const ALL: [DiskError; 3] = [DiskError::Io, DiskError::Full, DiskError::Sync];
 }
 
 /// Draws the faults of a phase of this length.

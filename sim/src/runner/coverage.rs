@@ -16,6 +16,7 @@ use metastore_proto::etcdserverpb::WatchCreateRequest;
 
 use crate::cluster::network::Route;
 use crate::cluster::{Cluster, PendingRequest, Process};
+use crate::faults::coincidences::{self, Trigger};
 use crate::faults::targeted;
 use crate::runner::sometimes::Situation::*;
 use crate::runner::sometimes::Sometimes;
@@ -44,6 +45,13 @@ pub(crate) struct Coverage {
     handed_over_in: Cell<u64>,
     /// Members whose last start crashed.
     pub(crate) crashed_during_start: RefCell<BTreeSet<u64>>,
+}
+
+impl Coverage {
+    /// When a member installed its last snapshot.
+    pub(crate) fn installed_at(&self, id: u64) -> Option<Duration> {
+        self.installed.borrow().get(&id).copied()
+    }
 }
 
 /// A member, its leader, and its compact revision.
@@ -179,7 +187,7 @@ pub(crate) fn publishes(cluster: &Cluster, process: &Process, published: &Publis
 }
 
 /// A member becomes the leader, or ceases to be.
-pub(crate) fn leads(cluster: &Cluster, process: &Process, term: u64, leads: bool) {
+pub(crate) fn leads(cluster: &Rc<Cluster>, process: &Process, term: u64, leads: bool) {
     let led = process.leads.replace(leads);
     if leads {
         process.last_led_term.set(term);
@@ -190,6 +198,7 @@ pub(crate) fn leads(cluster: &Cluster, process: &Process, term: u64, leads: bool
         cluster
             .sometimes
             .saw_if(cluster.others_lead(process.id), TwoLeaders);
+        coincidences::entered(cluster, process.id, Trigger::Elected);
     }
     if led && !leads {
         cluster
@@ -324,6 +333,7 @@ pub(crate) fn installs(cluster: &Rc<Cluster>, id: u64) {
         .borrow_mut()
         .retain(|(_, to), _| *to != id);
     targeted::installed(cluster, id);
+    coincidences::entered(cluster, id, Trigger::InstalledSnapshot);
 }
 
 /// A member crashes.

@@ -98,6 +98,7 @@ impl OmittedFeatures {
             (Duplicates, &mut world.duplicate_permille),
             (Stalls, &mut world.stall_permille),
             (TargetedFaults, &mut world.targeted_fault_permille),
+            (TargetedFaults, &mut world.coincidence_permille),
             (TransferClients, &mut world.transfer_clients),
             (LeaseClients, &mut world.lease_clients),
             (MembershipClients, &mut world.membership_clients),

@@ -87,7 +87,7 @@ pub(crate) async fn serves(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 }
 
 /// The voters of the newest membership.
-pub(super) fn voters(cluster: &Cluster) -> Vec<u64> {
+pub(crate) fn voters(cluster: &Cluster) -> Vec<u64> {
     let checkers = cluster.checkers.borrow();
     let newest = checkers.memberships.newest();
     let voters = newest.map(|newest| newest.voters.iter().flatten().copied().collect());

@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 39] = [
+pub(crate) const ALL: [Parameter; 40] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -62,6 +62,7 @@ pub(crate) const ALL: [Parameter; 39] = [
     number!(read_txn_permille, Some(0)),
     number!(targeted_fault_permille, Some(0)),
     number!(hung_disk_ms, Some(0)),
+    number!(coincidence_permille, Some(0)),
     number!(clock_rate_ppm_max, Some(0)),
     Parameter {
         name: "quota_bytes",

@@ -104,6 +104,14 @@ situations! {
     NotInSync = "a promotion was rejected because the learner lagged",
     NodeReplaced = "a destroyed node was replaced",
     ChangeForwarded = "a membership change was forwarded to the leader",
+    // Coincidences.
+    ThreeFaults = "faults of three kinds began within an election timeout",
+    ThreeAfterElection = "three faults followed an election",
+    ThreeAfterSnapshot = "three faults followed the installation of a snapshot",
+    ThreeInChange = "three faults followed a new membership in the leader's log",
+    ThreeAfterTruncation = "three faults followed the truncation of a log",
+    ThreeAfterRestart = "three faults followed a restart",
+    AnswerLostBehindSnapshot = "a write lost its answer and was retried, and its member got a snapshot from a new leader",
     // Transactions and registers.
     TookFailureBranch = "a transaction took its failure branch",
     ReadTxnByFollower = "a read-only transaction was answered by a follower",

@@ -106,6 +106,8 @@ pub(crate) struct World {
     pub(crate) targeted_fault_permille: u64,
     /// For how long one disk hangs in the recovery phase. Only in worlds whose links and disks are fast.
     pub(crate) hung_disk_ms: u64,
+    /// Odds of three faults at once when a member has entered a new state, in thousandths.
+    pub(crate) coincidence_permille: u64,
     /// The features that this seed omits.
     pub(crate) omitted: OmittedFeatures,
     /// The least duration of the run, in as many rounds as that takes. Zero for one round.
@@ -252,6 +254,7 @@ impl World {
             clock_rate_ppm_max: CLOCK_RATE_PPM_MAX,
             targeted_fault_permille: 0,
             hung_disk_ms: 0,
+            coincidence_permille: 0,
             omitted: OmittedFeatures::default(),
             duration: Duration::from_secs(3600 * options.hours.unwrap_or(0)),
             without: options.without.clone(),
@@ -289,6 +292,7 @@ impl World {
             _ => CLOCK_RATE_PPM_MAX,
         };
         self.targeted_fault_permille = [0, 0, 100, 400][rare.index(4)];
+        self.coincidence_permille = [0, 0, 100, 700][rare.index(4)];
         self.omitted = OmittedFeatures::draw(self.seed);
         let mut small = Rng::new(self.seed, "smallness");
         self.size_seed = small.between(1, 1_000_000) * u64::from(small.permille(500));
@@ -409,7 +413,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -446,6 +450,7 @@ impl fmt::Display for World {
             self.clock_rate_ppm_max,
             self.targeted_fault_permille,
             self.hung_disk_ms,
+            self.coincidence_permille,
             self.omitted,
         )?;
         self.schedule
@@ -475,7 +480,7 @@ mod tests {
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries
-            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms;
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

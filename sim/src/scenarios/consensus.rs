@@ -31,6 +31,21 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         coverage: |cluster| cluster.counts.removed.get(),
     },
     Scenario {
+        name: "a_write_whose_answer_a_snapshot_replaced_is_not_repeated",
+        bug: "None so far. A follower that missed the answer to a forwarded write, and then got a snapshot from a new \
+              leader, could take the write for lost and send it again.",
+        etcd_issues: &[],
+        seeds: 1..=8,
+        options: Options::default,
+        shape: |world| {
+            bare(world);
+            world.key_clients = 1;
+            world.snapshot_entries = 20;
+            world.coincidence_permille = 1000;
+        },
+        coverage: |cluster| cluster.sometimes.count(Situation::AnswerLostBehindSnapshot),
+    },
+    Scenario {
         name: "a_cut_off_leader_rests_between_tries",
         bug: "A leader without a quorum tried to promote a reachable member, was refused at once, and retried without a \
               pause until the quorum was back. It kept a whole core busy.",
