@@ -8,7 +8,9 @@ use madsim::task::spawn_local;
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
 
+pub(crate) mod alarms;
 pub(crate) mod auth;
+pub(crate) mod backups;
 pub(crate) mod client;
 pub(crate) mod keys;
 pub(crate) mod leases;
@@ -68,6 +70,13 @@ pub(crate) fn begin(cluster: &Rc<Cluster>) {
             client(650 + number),
             client(675 + number),
         )));
+    }
+    // Alarms of two operators could not be told apart.
+    if world.alarm_clients > 0 {
+        spawn(Box::pin(alarms::run(client(901))));
+    }
+    for number in 1..=world.backup_clients {
+        spawn(Box::pin(backups::run(client(950 + number))));
     }
     for number in 1..=world.sticky_read_clients {
         spawn(Box::pin(sticky_reads::run(client(600 + number))));

@@ -21,6 +21,7 @@ use crate::runner::world::World;
 use crate::story::event::Kind;
 use channel::Channel;
 use disk::Disk;
+use metastore_checkers::alarms::AlarmPeriod;
 use metastore_checkers::bounds::Bounds;
 use metastore_checkers::history::{Moment, Record};
 use metastore_checkers::locks::{Ownership, PositionReport};
@@ -56,6 +57,9 @@ pub(crate) struct Cluster {
     pub(crate) streams: RefCell<Vec<Stream>>,
     pub(crate) position_reports: RefCell<Vec<PositionReport>>,
     pub(crate) ownerships: RefCell<Vec<Ownership>>,
+    pub(crate) alarms: RefCell<Vec<AlarmPeriod>>,
+    /// When members rejected requests because of a NOSPACE alarm.
+    pub(crate) alarm_rejections: RefCell<Vec<Duration>>,
     /// Whether this is the fault phase: faults happen and clients work.
     pub(crate) faults_enabled: Cell<bool>,
     /// Whether no client writes any more, so that watchers stop once they have all events.
@@ -132,6 +136,7 @@ impl Cluster {
             + world.membership_clients
             + world.lock_clients
             + world.sticky_read_clients
+            + world.alarm_clients
             + 2 * world.auth_clients
             + leases::lease_query_clients(&world)
             + lost_answer::CLIENTS * u64::from(world.coincidence_permille > 0)
@@ -148,6 +153,8 @@ impl Cluster {
             streams: RefCell::default(),
             position_reports: RefCell::default(),
             ownerships: RefCell::default(),
+            alarms: RefCell::default(),
+            alarm_rejections: RefCell::default(),
             faults_enabled: Cell::new(true),
             quiescent: Cell::new(false),
             round: Cell::new(0),

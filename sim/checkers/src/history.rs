@@ -109,6 +109,7 @@ impl Ending {
                         | RequestError::Membership(_)
                         | RequestError::Auth(_)
                         | RequestError::NotLeader { .. }
+                        | RequestError::Corrupt
                         | RequestError::TooManyRequests
                         | RequestError::DeadlineExceeded
                 )

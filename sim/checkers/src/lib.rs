@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use metastore_core::state::published::Published;
 
+pub mod alarms;
 pub mod auth;
+pub mod backups;
 pub mod bank;
 pub mod bounds;
 pub mod deadlines;

@@ -199,7 +199,9 @@ async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
     trace.detail(words);
     trace.keep(member, || (Kind::AuthChange, words.to_string()));
     let answer = Channel::new();
-    process.inbox.push(Call::Auth(change, answer.clone()));
+    process
+        .inbox
+        .push(Call::Command(change.into(), answer.clone()));
     match answer
         .recv_until(Some(now() + Duration::from_secs(2)))
         .await??

@@ -118,7 +118,10 @@ pub(crate) async fn add(client: &mut Client) -> bool {
         client.cluster.add_node(id);
     }
     let learner = client.rng.permille(400);
-    let peer_urls = vec![url(client, id)];
+    let new_urls = vec![url(client, id)];
+    let old_urls = urls_of_removed(&client.cluster).filter(|_| id.is_multiple_of(2));
+    let is_at_old_address = old_urls.is_some();
+    let peer_urls = old_urls.unwrap_or(new_urls);
     let ending = change_membership(
         client,
         MembershipChange::Add {
@@ -129,6 +132,10 @@ pub(crate) async fn add(client: &mut Client) -> bool {
     )
     .await;
     let added = matches!(ending, Ending::Changed(_));
+    client
+        .cluster
+        .sometimes
+        .saw_if(added && is_at_old_address, Situation::AddedAtOldAddress);
     if learner && added && client.rng.permille(300) {
         change_membership(client, MembershipChange::Promote { id }).await;
     }
@@ -136,6 +143,20 @@ pub(crate) async fn add(client: &mut Client) -> bool {
         client.cluster.add_node(id);
     }
     added
+}
+
+/// The peer URLs of the member that was removed last, unless another one has them.
+fn urls_of_removed(cluster: &Cluster) -> Option<Vec<String>> {
+    let memberships = &cluster.checkers.borrow().memberships;
+    let members = &memberships.newest()?.members;
+    let earlier = memberships.committed().rev();
+    let (_, removed) = earlier
+        .flat_map(|it| &it.configuration.members)
+        .find(|(id, _)| !members.contains_key(id))?;
+    members
+        .values()
+        .all(|it| it.urls != removed.urls)
+        .then(|| removed.urls.clone())
 }
 
 /// Requests a change that must be rejected in any state.

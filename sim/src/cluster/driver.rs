@@ -3,7 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use metastore_core::api::auth::{AuthChange, Caller};
+use metastore_core::api::auth::Caller;
+use metastore_core::api::command::Request;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::lease::LeaseResponse;
 use metastore_core::api::response::{ClientResponse, CommandResponse};
@@ -12,6 +13,7 @@ use metastore_core::member::Member;
 use metastore_core::member::Output;
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::raft::{MessageKind, PeerMessage};
+use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
 use metastore_core::storage::wal::Record;
 
@@ -37,8 +39,10 @@ use metastore_checkers::model::Op;
 pub(crate) enum Call {
     /// A client's request, and where its response goes.
     Client(Op, Caller, Channel<Ending>),
-    /// A change of users and roles. An error is sent as `None`.
-    Auth(AuthChange, Channel<Option<ClientResponse>>),
+    /// A change of users, roles or alarms. An error is sent as `None`.
+    Command(Request, Channel<Option<ClientResponse>>),
+    /// Requests the state, for a backup.
+    State(Channel<StateView>),
     Peer {
         from: u64,
         message: PeerMessage,
@@ -350,7 +354,7 @@ fn respond(
     token: u64,
     result: Result<ClientResponse, RequestError>,
 ) {
-    if let Some(answer) = process.auth_changes.borrow_mut().remove(&token) {
+    if let Some(answer) = process.commands.borrow_mut().remove(&token) {
         return answer.push(result.ok());
     }
     let pending = process.pending.borrow_mut().remove(&token);

@@ -62,7 +62,7 @@ pub(crate) struct Process {
     pub(crate) last_paused: Cell<Option<Duration>>,
     /// The clients' requests without a response, by token.
     pub(crate) pending: RefCell<BTreeMap<u64, PendingRequest>>,
-    pub(crate) auth_changes: RefCell<BTreeMap<u64, Channel<Option<ClientResponse>>>>,
+    pub(crate) commands: RefCell<BTreeMap<u64, Channel<Option<ClientResponse>>>>,
     pub(crate) log: Channel<storage::LogOp>,
     pub(crate) checkpoints: Channel<Option<Checkpoint>>,
     pub(crate) unwritten_checkpoints: Cell<u64>,
@@ -148,7 +148,7 @@ impl Cluster {
             is_deleting: Cell::default(),
             last_paused: Cell::default(),
             pending: RefCell::default(),
-            auth_changes: RefCell::default(),
+            commands: RefCell::default(),
             log: Channel::new(),
             checkpoints: Channel::new(),
             unwritten_checkpoints: Cell::default(),

@@ -13,6 +13,7 @@ use metastore_core::member::admission::{
 use metastore_core::member::{Input, InputBatch, Member};
 use metastore_core::mvcc::View;
 use metastore_core::mvcc::work::Work;
+use metastore_core::state::quota::QuotaError;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
 
@@ -21,6 +22,8 @@ use super::{Cluster, PendingRequest, Process, bump};
 use crate::faults::effects::evaluate_guards_early;
 use crate::faults::injected::InjectedFault;
 use crate::runner::coverage;
+use crate::runner::sometimes::Situation;
+use crate::runner::trace::now;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 
@@ -60,15 +63,12 @@ pub(super) fn inputs(
                     PendingRequest::new(process, op, caller, answer),
                 );
             }
-            Call::Auth(change, answer) => {
+            Call::Command(request, answer) => {
                 *next_token += 1;
-                process
-                    .auth_changes
-                    .borrow_mut()
-                    .insert(*next_token, answer);
+                process.commands.borrow_mut().insert(*next_token, answer);
                 batch.request(
                     *next_token,
-                    ClientRequest::Propose(Command::new(change.into(), Caller::Server)),
+                    ClientRequest::Propose(Command::new(request, Caller::Server)),
                 );
             }
             Call::StepDown(answer) => {
@@ -88,6 +88,7 @@ pub(super) fn inputs(
                 process.kept.replace(member.kept());
                 answer.push(StateSummary::of(member));
             }
+            Call::State(answer) => answer.push(member.state_view()),
             Call::Nothing => {}
         }
     }
@@ -163,6 +164,12 @@ fn admit(cluster: &Cluster, process: &Process, operation: Operation<'_>) -> Opti
     };
     match admission::admit(operation, &process.published.borrow(), &limits, 0) {
         Ok(admission) => Some(admission),
+        Err(AdmissionError::NoSpace(QuotaError::Alarm)) => {
+            cluster.alarm_rejections.borrow_mut().push(now());
+            cluster.sometimes.saw(Situation::StoppedByNoSpace);
+            let is_ignored = cluster.world.injected_fault == Some(InjectedFault::IgnoresAlarms);
+            is_ignored.then_some(Admission::Propose)
+        }
         Err(AdmissionError::NoSpace(_)) => None,
         Err(error) => panic!("a valid request is rejected: {operation:?}: {error:?}"),
     }

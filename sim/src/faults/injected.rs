@@ -57,6 +57,10 @@ pub(crate) enum InjectedFault {
     StopsWithoutFlush,
     /// A truncated log file is read as if its end had never been written.
     AcceptsTruncatedFiles,
+    /// A NOSPACE alarm stops no write.
+    IgnoresAlarms,
+    /// A backup of changes lacks its last record.
+    BackupLosesRecord,
 }
 
 /// An injected fault, and who must find it.
@@ -464,6 +468,18 @@ impl InjectedFault {
             "retries-behind-snapshot",
             200,
             &["once"],
+        ),
+        Mutant::new(
+            InjectedFault::IgnoresAlarms,
+            "ignores-alarms",
+            100,
+            &["alarms"],
+        ),
+        Mutant::new(
+            InjectedFault::BackupLosesRecord,
+            "backup-loses-record",
+            100,
+            &["backups"],
         ),
     ];
 

@@ -141,6 +141,7 @@ fn refused(some: &Sometimes, op: &Op, rejection: &RequestError) {
         | RequestError::TimedOutDisconnected => {
             some.saw(TimedOut);
         }
+        RequestError::Corrupt => some.saw(StoppedByCorrupt),
         RequestError::Transfer(TransferError::TooLong) => some.saw(TransferTimedOut),
         RequestError::Membership(MembershipError::NotInSync) => some.saw(NotInSync),
         RequestError::Kv(KvError::LeaseNotFound) => some.saw(AttachedTooLate),

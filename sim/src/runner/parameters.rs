@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 40] = [
+pub(crate) const ALL: [Parameter; 42] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -63,6 +63,8 @@ pub(crate) const ALL: [Parameter; 40] = [
     number!(targeted_fault_permille, Some(0)),
     number!(hung_disk_ms, Some(0)),
     number!(coincidence_permille, Some(0)),
+    number!(alarm_clients, Some(0)),
+    number!(backup_clients, Some(0)),
     number!(clock_rate_ppm_max, Some(0)),
     Parameter {
         name: "quota_bytes",

@@ -24,11 +24,12 @@ use crate::runner::world::World;
 use crate::story::Story;
 use crate::story::event::Kind;
 use crate::{clients, faults};
-use metastore_checkers::history::Ending;
+use metastore_checkers::history::{Ending, Record};
 use metastore_checkers::linearizability::check_history;
 use metastore_checkers::model::Op;
 use metastore_checkers::{
-    Failure, fairness, leases, locks, membership_changes, quota, registers, stream_order, watches,
+    Failure, alarms, fairness, leases, locks, membership_changes, quota, registers, stream_order,
+    watches,
 };
 
 /// Runs a world. Prints it first and the result last. Returns whether all checks passed. `replay` are the arguments
@@ -238,7 +239,28 @@ fn check(cluster: &Cluster) -> Result<(), Failure> {
     more(&counts.registers_cut, searched.cut);
     let found = Situation::OrderFound;
     cluster.sometimes.saw_times(found, searched.decided);
-    quota::check(&history, revision_history, cluster.world.quota_bytes)
+    check_space(cluster)
+}
+
+/// Checks the requests that alarms and the quota have stopped, and those that they have not.
+fn check_space(cluster: &Cluster) -> Result<(), Failure> {
+    let (history, by_alarm) = (cluster.history.borrow(), cluster.alarm_rejections.borrow());
+    alarms::check(&history, &cluster.alarms.borrow(), &by_alarm)?;
+    // What needs no space stays in, since no alarm may reject it either.
+    let is_explained = |record: &&Record| match &record.ended {
+        Some((ended, Ending::NoSpace)) if record.op.quota_cost() > 0 => {
+            let first = by_alarm.partition_point(|at| *at < record.begun.time);
+            by_alarm.get(first).is_some_and(|at| *at <= ended.time)
+        }
+        _ => false,
+    };
+    let revisions = &cluster.checkers.borrow().revision_history;
+    let rest: Vec<Record> = history
+        .iter()
+        .filter(|it| !is_explained(it))
+        .cloned()
+        .collect();
+    quota::check(&rest, revisions, cluster.world.quota_bytes)
 }
 
 /// Checks each watcher, and each stream as a whole.
@@ -290,6 +312,8 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         let repaired = repair_membership(cluster).await;
         repaired.map_err(|failure| first_failure_or(cluster, failure))?;
     }
+    let disarmed = clients::alarms::disarm_all(cluster).await;
+    disarmed.map_err(|failure| first_failure_or(cluster, failure))?;
     if cluster.world.quota_bytes.is_some() {
         make_room(cluster).await;
     }

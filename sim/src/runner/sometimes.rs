@@ -104,6 +104,13 @@ situations! {
     NotInSync = "a promotion was rejected because the learner lagged",
     NodeReplaced = "a destroyed node was replaced",
     ChangeForwarded = "a membership change was forwarded to the leader",
+    AddedAtOldAddress = "a member was added at the peer URL of a removed one",
+    // Alarms and backups.
+    StoppedByNoSpace = "a NOSPACE alarm stopped a write",
+    StoppedByCorrupt = "a CORRUPT alarm stopped a write",
+    AlarmOfRemovedMember = "the alarm of a removed member was disarmed",
+    RestoredCompacted = "a backup of a compacted store was restored",
+    RestoredChanges = "a snapshot and later changes were restored",
     // Coincidences.
     ThreeFaults = "faults of three kinds began within an election timeout",
     ThreeAfterElection = "three faults followed an election",

@@ -108,6 +108,10 @@ pub(crate) struct World {
     pub(crate) hung_disk_ms: u64,
     /// Odds of three faults at once when a member has entered a new state, in thousandths.
     pub(crate) coincidence_permille: u64,
+    /// Operators who raise alarms. More than one count as one.
+    pub(crate) alarm_clients: u64,
+    /// Clients that take backups and restore them.
+    pub(crate) backup_clients: u64,
     /// The features that this seed omits.
     pub(crate) omitted: OmittedFeatures,
     /// The least duration of the run, in as many rounds as that takes. Zero for one round.
@@ -255,6 +259,8 @@ impl World {
             targeted_fault_permille: 0,
             hung_disk_ms: 0,
             coincidence_permille: 0,
+            alarm_clients: 0,
+            backup_clients: 0,
             omitted: OmittedFeatures::default(),
             duration: Duration::from_secs(3600 * options.hours.unwrap_or(0)),
             without: options.without.clone(),
@@ -279,6 +285,9 @@ impl World {
         self.watch_resume_clients += u64::from(streams.permille(250));
         self.fragment_bytes = [64, 300, 4096][streams.index(3)];
         self.slow_permille = [200, 600][streams.index(2)];
+        let mut operators = Rng::new(self.seed, "alarms and backups");
+        self.alarm_clients = operators.permille(200).into();
+        self.backup_clients = operators.permille(300).into();
         self.mixed_txn_permille = 30;
         self.read_txn_permille = 40;
     }
@@ -413,7 +422,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -451,6 +460,8 @@ impl fmt::Display for World {
             self.targeted_fault_permille,
             self.hung_disk_ms,
             self.coincidence_permille,
+            self.alarm_clients,
+            self.backup_clients,
             self.omitted,
         )?;
         self.schedule
@@ -480,7 +491,7 @@ mod tests {
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries
-            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille;
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

@@ -8,8 +8,10 @@ pub(super) fn of(checker: &str) -> Option<&'static str> {
 
 #[rustfmt::skip]
 const PROMISES: &[(&str, &str)] = &[
+    ("alarms", "An alarm stops the writes that it should, from when it is raised until it is disarmed."),
     ("answers", "Every response is what a single, correct store would answer at its revision."),
     ("auth", "A user reads, writes and watches only while it has the right, and is not denied before."),
+    ("backups", "A restore gives the keys with their history, the leases and the rights that were backed up."),
     ("bank", "A transaction is atomic: transfers between accounts never change their total."),
     ("bounds", "A member needs bounded memory, and rests when there is nothing to do."),
     ("changes", "A membership change that is acknowledged has happened, and a member list is true."),

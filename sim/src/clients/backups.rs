@@ -1,0 +1,106 @@
+//! A client that backs up any member in etcd's format, as a snapshot or as the changes since its last backup, and restores
+//! each backup at once.
+
+use std::collections::BTreeMap;
+use std::io::{self, Cursor};
+use std::time::Duration;
+
+use madsim::time::sleep;
+use metastore_checkers::{Failure, backups};
+use metastore_core::backend::{Contents, Database, Export, Import, LeaseTime, RevisionCheck};
+use metastore_core::mvcc::Record;
+use metastore_core::raft::{self, RecoveredLog};
+use metastore_core::state::StateView;
+use metastore_core::storage::snapshot;
+
+use crate::clients::client::Client;
+use crate::cluster::channel::Channel;
+use crate::cluster::driver::Call;
+use crate::faults::injected::InjectedFault;
+use crate::runner::sometimes::Situation;
+use crate::runner::trace::now;
+
+/// Runs until the fault phase ends.
+pub(crate) async fn run(mut client: Client) {
+    // A snapshot, the files with the changes after it, and the revision that they reach.
+    let (mut files, mut reached) = (Vec::new(), 0);
+    while client.is_active() {
+        sleep(Duration::from_millis(client.rng.between(100, 4000))).await;
+        client.pick_member();
+        let (cluster, answer) = (&client.cluster, Channel::new());
+        let Some(process) = cluster.process(client.member) else {
+            continue;
+        };
+        process.inbox.push(Call::State(answer.clone()));
+        let Some(state) = answer
+            .recv_until(Some(now() + Duration::from_secs(1)))
+            .await
+        else {
+            continue;
+        };
+        let (revision, compacted) = (state.kv.revision(), state.kv.compact_revision());
+        let continues = !files.is_empty() && (compacted..revision).contains(&reached);
+        if continues && client.rng.permille(800) {
+            let mut records: Vec<Record> = (reached + 1..=revision)
+                .flat_map(|it| state.kv.records(it))
+                .cloned()
+                .collect();
+            if cluster.world.injected_fault == Some(InjectedFault::BackupLosesRecord) {
+                records.pop();
+            }
+            files.push(bytes_of(Export::changes(&state, &records)));
+        } else {
+            files = vec![bytes_of(Export::snapshot(&state, LeaseTime::Remaining))];
+        }
+        reached = revision;
+        let some = &cluster.sometimes;
+        some.saw_if(compacted > 0, Situation::RestoredCompacted);
+        some.saw_if(files.len() > 1, Situation::RestoredChanges);
+        let history = &cluster.checkers.borrow().revision_history;
+        let checked = restore(&files)
+            .map_err(|error| Failure::new("backups", format!("a restore fails: {error}")))
+            .and_then(|restored| backups::check(&restored, &state, history));
+        if let Err(mut failure) = checked {
+            failure.details = format!(
+                "{} files, the last of m{}: {}",
+                files.len(),
+                process.id,
+                failure.details
+            );
+            return cluster.fail(failure);
+        }
+    }
+}
+
+fn bytes_of(export: Export<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    export.write(&mut bytes).expect("memory takes all bytes");
+    bytes
+}
+
+/// The state that a member starts with after a restore of these files.
+fn restore(files: &[Vec<u8>]) -> io::Result<StateView> {
+    let (mut records, mut newest, mut reached) = (Vec::new(), None, None);
+    for file in files {
+        let contents = reached.map_or(Contents::Snapshot, |_| Contents::Changes);
+        let (database, metadata) = Database::open(file, contents)?;
+        let mut check = reached.map_or(
+            RevisionCheck::new(metadata.compact_revision),
+            RevisionCheck::of_changes,
+        );
+        database.records(|record| check.push(&record).map(|()| records.push(record)))?;
+        reached = Some(check.revision().max(metadata.compact_revision));
+        newest = Some(metadata);
+    }
+    records.sort_by(|one, other| one.key().cmp(other.key()));
+    let mut checkpoint = Cursor::new(Vec::new());
+    let mut import = Import::new(&mut checkpoint, newest.expect("there is a snapshot"), 1)?;
+    records
+        .into_iter()
+        .try_for_each(|record| import.push(record))?;
+    import.finish(&BTreeMap::from([(1, Vec::new())]))?;
+    let decoded = snapshot::decode(checkpoint.get_ref()).map_err(io::Error::other)?;
+    let state = raft::replay(Some(decoded), RecoveredLog::default()).map_err(io::Error::other)?;
+    state.validate();
+    Ok(state.view())
+}
