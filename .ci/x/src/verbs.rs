@@ -41,6 +41,7 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
 pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     none(arguments)?;
     sim(&words("--seeds 10000"))?;
+    crate::mutants::mutants(&words("--seeds 300"))?;
     tools::etcd()?;
     Child::cargo("test --workspace --exclude x --test differential --test crash --test chaos -- --include-ignored --nocapture")
         .variable("METASTORE_TEST_OPS", "100000")
