@@ -40,6 +40,7 @@ mod messages;
 pub(crate) mod network;
 pub(crate) mod nodes;
 mod process;
+mod recording;
 mod requests;
 pub(crate) mod storage;
 pub(crate) mod watch_streams;

@@ -73,7 +73,7 @@ async fn raise_and_disarm(client: &mut Client) -> Result<(), String> {
     }
     if raised.is_some() {
         check_stops_puts(client, &alarm).await?;
-        sleep(Duration::from_millis(client.rng.between(1, 1500))).await;
+        check_stops_revision(client, &alarm).await?;
     }
     // The recovery phase disarms it.
     if !client.is_active() {
@@ -139,6 +139,30 @@ async fn check_stops_puts(client: &mut Client, alarm: &AlarmPeriod) -> Result<()
         )),
         _ => Ok(()),
     }
+}
+
+/// Waits for a while. During a CORRUPT alarm the revision stands still: not even a lease expires.
+async fn check_stops_revision(client: &mut Client, alarm: &AlarmPeriod) -> Result<(), String> {
+    // Expiries that were proposed before the alarm was applied are in the log before this entry.
+    let before = revision_after_entry(client, alarm).await;
+    sleep(Duration::from_millis(client.rng.between(1, 2500))).await;
+    match before.zip(revision_after_entry(client, alarm).await) {
+        Some((before, after))
+            if alarm.kind == AlarmType::Corrupt && before != after && client.is_active() =>
+        {
+            Err(format!(
+                "during {alarm:?} the revision went from {before} to {after}"
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The revision after an entry that changes nothing: it disarms an alarm that was never raised.
+async fn revision_after_entry(client: &mut Client, like: &AlarmPeriod) -> Option<i64> {
+    change(client, &AlarmPeriod { member: 0, ..*like }, false).await?;
+    let process = client.cluster.process(client.member)?;
+    Some(process.published.borrow().view.revision())
 }
 
 /// Returns whether the alarm was raised before, if the change is acknowledged.

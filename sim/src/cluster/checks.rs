@@ -9,6 +9,7 @@ use metastore_core::raft::types::Vote;
 use metastore_core::state::published::Published;
 
 use crate::cluster::{Cluster, Process};
+use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use metastore_checkers::Failure;
 use metastore_checkers::deadlines::{self, Unanswered};
@@ -100,6 +101,16 @@ impl Cluster {
             .states
             .incarnation_ended(applied, hash);
         self.fail_if(process, checked);
+    }
+
+    /// Replays what a process has recorded, when it ends.
+    pub(crate) fn check_recording(&self, process: &Process, member: &Member) {
+        match process.recording.borrow().check(member) {
+            Ok(segments) => self
+                .sometimes
+                .saw_if(segments > 1, Situation::ReplayedFromLaterBase),
+            Err(failure) => self.fail(failure),
+        }
     }
 
     fn fail_if(&self, process: &Process, checked: Result<(), Failure>) {

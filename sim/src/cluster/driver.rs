@@ -106,6 +106,7 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             calls.push(process.inbox.recv().await);
         }
         if !process.alive.get() || process.stopping.get() {
+            cluster.check_recording(&process, &member);
             return cluster.record_final_state_hash(&process, &member);
         }
         calls.extend(process.inbox.take_all());
@@ -117,7 +118,9 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             let applied = process.seen_membership.get().applied();
             process.applied_membership.set(applied);
             process.vote_candidate.set(asks_for_vote(&input));
-            member.handle(process.clock.at(now()), input);
+            let at = process.clock.at(now());
+            process.recording.borrow_mut().input(at, &input);
+            member.handle(at, input);
             process.is_deleting.set(member.is_deleting());
             observe_membership(&cluster, &process, &member);
             removed |= perform(&cluster, &process, &mut member);
@@ -145,6 +148,7 @@ fn asks_for_vote(input: &Input) -> Option<u64> {
 fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) -> bool {
     let mut removed = false;
     while let Some(output) = member.poll_output() {
+        process.recording.borrow_mut().output(&output);
         match output {
             Output::Disk(op) => perform_disk(cluster, process, op),
             Output::Send { to, message } => {
@@ -170,6 +174,10 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::CorruptionCleared => unreachable!("no member was corrupt"),
         }
     }
+    process
+        .recording
+        .borrow_mut()
+        .end_step(process.clock.at(now()), member);
     removed
 }
 

@@ -11,12 +11,14 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
+use metastore_core::flight_recorder::Base;
 use metastore_core::member::{Kept, Member, Recovered};
 use metastore_core::state::checkpoint::Checkpoint;
 
 use super::channel::Channel;
 use super::clock::Clock;
 use super::driver::{self, Call};
+use super::recording::Recording;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
 use super::{Cluster, storage};
 use crate::clients::membership;
@@ -79,6 +81,7 @@ pub(crate) struct Process {
     /// The compact revision of the checkpoint that it started from, and the last entry that it replayed.
     pub(crate) replay_end: Cell<(i64, u64)>,
     pub(crate) watch_streams: WatchStreams,
+    pub(crate) recording: RefCell<Recording>,
     /// Wakes the task of the watch streams.
     pub(crate) views: Channel<()>,
 }
@@ -122,7 +125,9 @@ impl Cluster {
         let compacted = compacted.map_or(0, |(store, _)| store.compact_revision());
         let last = recovered.log.entries.last();
         let replays = (compacted, last.map_or(0, |entry| entry.log_id.index()));
-        let member = match Member::new(settings, recovered, clock.at(now())) {
+        let started = clock.at(now());
+        let recording = self.recording(&settings, &recovered, started);
+        let member = match Member::new(settings, recovered, started) {
             Ok(member) => member,
             Err(error) => return self.fail(Failure::new("recovery", error.to_string())),
         };
@@ -159,8 +164,13 @@ impl Cluster {
             last_log_index: Cell::default(),
             replay_end: Cell::new(replays),
             views: Channel::new(),
+            recording: RefCell::new(recording),
         });
         self.processes.borrow_mut().insert(id, Rc::clone(&process));
+        self.spawn_tasks(process, member, rng);
+    }
+
+    fn spawn_tasks(self: &Rc<Self>, process: Rc<Process>, member: Member, rng: Rng) {
         spawn_local(driver::drive(Rc::clone(self), Rc::clone(&process), member));
         spawn_local(storage::write_log(Rc::clone(self), Rc::clone(&process)));
         spawn_local(storage::write_checkpoints(
@@ -174,6 +184,20 @@ impl Cluster {
         {
             spawn_local(watch_streams::run(Rc::clone(self), process, rng));
         }
+    }
+
+    /// A replay knows nothing of injected faults, so worlds with one record nothing.
+    fn recording(
+        &self,
+        settings: &MemberConfig,
+        recovered: &Recovered,
+        now: Duration,
+    ) -> Recording {
+        let mut recording = Recording::default();
+        if self.world.flight_recorder > 0 && self.world.injected_fault.is_none() {
+            recording.begin_segment(Base::at_start(settings, recovered, now));
+        }
+        recording
     }
 
     fn settings(&self, id: u64, incarnation: u32, seed: u64, bootstraps: bool) -> MemberConfig {

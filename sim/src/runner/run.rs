@@ -11,6 +11,7 @@ use std::time::Duration;
 use madsim::Config;
 use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
+use metastore_core::state::cluster::VERSION;
 
 use super::{constants, hung_disk, majority, rounds};
 use crate::clients::client::Client;
@@ -343,6 +344,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         told.map_err(|failure| first_failure_or(cluster, failure))?;
     }
     agreement(cluster).await?;
+    check_version(cluster)?;
     cluster.quiescent.set(true);
     sleep(SETTLE).await;
     let before = agreement_without_leftovers(cluster).await?;
@@ -359,6 +361,19 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     }
     let last = cluster.failures.recv_until(Some(now())).await;
     last.map_or(Ok(()), Err)
+}
+
+/// Members that publish their attributes raise the cluster version to theirs.
+fn check_version(cluster: &Cluster) -> Result<(), Failure> {
+    let leader = cluster.leader().and_then(|id| cluster.process(id));
+    match leader.map(|it| it.published.borrow().cluster.version) {
+        Some(version) if version != VERSION && cluster.world.membership_changes() => {
+            let details =
+                format!("all members have version {VERSION}, and the cluster has {version}");
+            Err(Failure::new("liveness", details))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Frees space: a full store accepts deletions and compactions, and then everything else again.

@@ -111,6 +111,7 @@ situations! {
     AlarmOfRemovedMember = "the alarm of a removed member was disarmed",
     RestoredCompacted = "a backup of a compacted store was restored",
     RestoredChanges = "a snapshot and later changes were restored",
+    ReplayedFromLaterBase = "a recording was replayed from its start and from a later base",
     // Coincidences.
     ThreeFaults = "faults of three kinds began within an election timeout",
     ThreeAfterElection = "three faults followed an election",

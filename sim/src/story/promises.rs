@@ -37,6 +37,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("one-history", "A revision means the same changes on every member, for ever."),
     ("quorum", "An entry is applied only when it is on the disks of a quorum."),
     ("quota", "A write is rejected for lack of space only if the store is full."),
+    ("recording", "The flight recorder replays what a member did."),
     ("records", "Each version of a key follows from the one before."),
     ("recovery", "A member starts again from whatever a crash or a stop left on its disk."),
     ("registers", "All operations on a key can be put into one order that agrees with real time."),

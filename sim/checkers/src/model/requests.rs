@@ -2,6 +2,7 @@
 
 use metastore_core::api::command::{MemberAttributes, Request};
 use metastore_core::api::lease::LeaseRequestKind;
+use metastore_core::state::cluster::VERSION;
 use metastore_core::state::concurrency;
 use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::request_op::Request as OpRequest;
@@ -28,6 +29,7 @@ impl Op {
             Op::Publish { id } => Request::Publish(MemberAttributes {
                 member_id: *id,
                 name: format!("m{id}"),
+                version: VERSION,
                 ..MemberAttributes::default()
             }),
             Op::Put { key, value, lease } => Request::Put(put_request(key, value, *lease)),
