@@ -12,6 +12,7 @@ pub(crate) mod alarms;
 pub(crate) mod auth;
 pub(crate) mod backups;
 pub(crate) mod client;
+pub(crate) mod invalid;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
@@ -71,6 +72,16 @@ pub(crate) fn begin(cluster: &Rc<Cluster>) {
             client(675 + number),
         )));
     }
+    begin_operators(cluster, spawn);
+    for number in 1..=world.sticky_read_clients {
+        spawn(Box::pin(sticky_reads::run(client(600 + number))));
+    }
+}
+
+/// Starts the clients that hardly touch any key.
+fn begin_operators(cluster: &Rc<Cluster>, spawn: impl Fn(BoxFuture)) {
+    let world = &cluster.world;
+    let client = |number| Client::new(Rc::clone(cluster), number);
     // Alarms of two operators could not be told apart.
     if world.alarm_clients > 0 {
         spawn(Box::pin(alarms::run(client(901))));
@@ -78,8 +89,8 @@ pub(crate) fn begin(cluster: &Rc<Cluster>) {
     for number in 1..=world.backup_clients {
         spawn(Box::pin(backups::run(client(950 + number))));
     }
-    for number in 1..=world.sticky_read_clients {
-        spawn(Box::pin(sticky_reads::run(client(600 + number))));
+    for number in 1..=world.invalid_clients {
+        spawn(Box::pin(invalid::run(client(920 + number))));
     }
 }
 

@@ -14,6 +14,7 @@ use crate::faults::lost_answer;
 use crate::faults::schedule::Fault;
 use crate::faults::targeted::TargetedFaults;
 use crate::runner::coverage::Coverage;
+use crate::runner::overload;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Sometimes;
 use crate::runner::trace::{Telling, Trace, now};
@@ -137,6 +138,7 @@ impl Cluster {
             + world.membership_clients
             + world.lock_clients
             + world.sticky_read_clients
+            + overload::clients(&world)
             + world.alarm_clients
             + 2 * world.auth_clients
             + leases::lease_query_clients(&world)

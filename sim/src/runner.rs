@@ -6,6 +6,7 @@ pub(crate) mod coverage;
 pub(crate) mod features;
 pub(crate) mod hung_disk;
 pub(crate) mod majority;
+pub(crate) mod overload;
 pub(crate) mod parameters;
 pub(crate) mod recovery;
 pub(crate) mod rng;

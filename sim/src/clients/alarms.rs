@@ -184,7 +184,7 @@ async fn change(client: &mut Client, alarm: &AlarmPeriod, is_active: bool) -> Op
     process
         .inbox
         .push(Call::Command(Request::Alarm(change), answer.clone()));
-    match answer.recv_until(Some(now() + TIMEOUT)).await?? {
+    match answer.recv_until(Some(now() + TIMEOUT)).await?.ok()? {
         // A process that has ended since may come back without the alarm, until it has caught up.
         ClientResponse::Applied(CommandResponse::AlarmChanged { was_active }) => {
             process.alive.get().then_some(was_active)

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use madsim::time::{sleep, timeout};
+use metastore_checkers::Failure;
 use metastore_checkers::auth::{self, Attempt, Revocation};
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
@@ -33,13 +34,8 @@ const KEY: &[u8] = b"user";
 
 /// Runs until the fault phase ends.
 pub(crate) async fn run(mut admin: Client, mut user: Client) {
-    while admin.is_active()
-        && change(&mut admin, AuthChange::SetEnabled(true))
-            .await
-            .is_none()
-    {
-        change(&mut admin, AuthChange::UserAdd(password(ROOT))).await;
-        change(&mut admin, grant_role(ROOT)).await;
+    if let Err(failure) = enable(&mut admin).await {
+        return admin.cluster.fail(failure);
     }
     while admin.is_active() {
         // A change with an unknown result may be applied at any time, so no name is used twice.
@@ -53,25 +49,57 @@ pub(crate) async fn run(mut admin: Client, mut user: Client) {
     }
 }
 
+/// Auth can be enabled as soon as root has its role. Otherwise nothing else here would ever be checked.
+async fn enable(admin: &mut Client) -> Result<(), Failure> {
+    let mut has_root = false;
+    while admin.is_active() {
+        match try_change(admin, AuthChange::SetEnabled(true)).await {
+            Some(Ok(_)) => break,
+            Some(Err(error @ RequestError::Auth(_))) if has_root => {
+                return Err(Failure::new(
+                    "auth",
+                    format!("root has its role, and auth cannot be enabled: {error}"),
+                ));
+            }
+            _ => {}
+        }
+        change(admin, AuthChange::UserAdd(password(ROOT))).await;
+        has_root |= change(admin, grant_role(ROOT)).await.is_some();
+    }
+    Ok(())
+}
+
 /// Returns the auth revision at which the user has the right.
 async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
     change(admin, AuthChange::UserAdd(password(name))).await?;
     change(admin, AuthChange::RoleAdd(name.into())).await?;
     change(admin, grant_role(name)).await?;
-    let perm = Some(Permission {
-        perm_type: permission::Type::Readwrite.into(),
-        key: KEY.into(),
-        range_end: Vec::new(),
-    });
-    let grant = AuthRoleGrantPermissionRequest {
-        name: name.into(),
-        perm,
-    };
-    Some(
-        change(admin, AuthChange::RoleGrantPermission(grant))
-            .await?
-            .0,
-    )
+    let mut auth_revision = None;
+    for (key, range_end) in ranges(name) {
+        let perm = Some(Permission {
+            perm_type: permission::Type::Readwrite.into(),
+            key: key.to_vec(),
+            range_end: range_end.to_vec(),
+        });
+        let grant = AuthRoleGrantPermissionRequest {
+            name: name.into(),
+            perm,
+        };
+        auth_revision = Some(
+            change(admin, AuthChange::RoleGrantPermission(grant))
+                .await?
+                .0,
+        );
+    }
+    auth_revision
+}
+
+/// The ranges that a user may use. Only the last one has the key. For half of the users it overlaps another.
+fn ranges(name: &str) -> &'static [(&'static [u8], &'static [u8])] {
+    match name.ends_with(['0', '2', '4', '6', '8']) {
+        true => &[(KEY, b"")],
+        false => &[(b"u", b"us"), (b"ur", b"v")],
+    }
 }
 
 async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Client {
@@ -83,6 +111,7 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
     ));
     let using = spawn_local(use_key(user, Rc::clone(&is_over)));
     sleep(Duration::from_millis(admin.rng.between(1, 1000))).await;
+    let (key, range_end) = ranges(name).last().expect("a range has the key");
     let revoke = match admin.rng.index(5) {
         0 => AuthChange::UserDelete(name.into()),
         1 => AuthChange::RoleDelete(name.into()),
@@ -93,8 +122,8 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
         }),
         _ => AuthChange::RoleRevokePermission(AuthRoleRevokePermissionRequest {
             role: name.into(),
-            key: KEY.into(),
-            range_end: Vec::new(),
+            key: key.to_vec(),
+            range_end: range_end.to_vec(),
         }),
     };
     let (begun, revoked, ended) = (now(), change(admin, revoke).await, now());
@@ -188,6 +217,14 @@ async fn watch(
 
 /// The auth revision and the revision of the keys, if the change is acknowledged.
 async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
+    try_change(admin, change).await?.ok()
+}
+
+/// The same with the error. None without a response.
+async fn try_change(
+    admin: &mut Client,
+    change: AuthChange,
+) -> Option<Result<(u64, i64), RequestError>> {
     sleep(Duration::from_millis(20)).await;
     admin.pick_member();
     let process = admin
@@ -202,16 +239,16 @@ async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
     process
         .inbox
         .push(Call::Command(change.into(), answer.clone()));
-    match answer
+    let result = answer
         .recv_until(Some(now() + Duration::from_secs(2)))
-        .await??
-    {
+        .await?;
+    Some(result.map(|response| match response {
         ClientResponse::Applied(CommandResponse::AuthChanged {
             auth_revision,
             revision,
-        }) => Some((auth_revision, revision)),
+        }) => (auth_revision, revision),
         other => panic!("a change of auth has the response {other:?}"),
-    }
+    }))
 }
 
 fn password(name: &str) -> UserPassword {

@@ -41,7 +41,10 @@ pub(crate) async fn run(mut client: Client) {
             })
             .await;
         match claim {
-            Some(claim) => hold_lock(&mut client, &mut session, &name, claim).await,
+            Some(claim) => {
+                hold_lock(&mut client, &mut session, &name, claim.clone()).await;
+                look_back(&client, &claim);
+            }
             None => maybe_revoke(&mut client, &session).await,
         }
     }
@@ -169,6 +172,16 @@ impl Session {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let (claim, _) = LockKey::from_response(name, self.lease, revision, response);
         Some((process?, claim))
+    }
+}
+
+/// Asks for the position of a key that the client has given up. Waiting clients hardly ever lose theirs.
+fn look_back(client: &Client, claim: &LockKey) {
+    let process = client.cluster.process(client.member);
+    if let Some(process) =
+        process.filter(|it| it.published.borrow().view.revision() >= claim.revision)
+    {
+        position(client, &process, claim);
     }
 }
 

@@ -30,6 +30,8 @@ pub(crate) struct Disk {
     segment_bytes: usize,
     rng: Rng,
     segments: Vec<Segment>,
+    /// One for all batches, as on a server.
+    encoder: Encoder,
     next_batch: u64,
     /// One more than the highest index of any entry that the log ever had.
     next_index: u64,
@@ -100,6 +102,7 @@ impl Disk {
             head: Head::default(),
             pending: None,
             checkpoints: BTreeMap::new(),
+            encoder: Encoder::new(),
             pending_checkpoint: None,
             found: Found::default(),
             damage: None,
@@ -183,7 +186,7 @@ impl Disk {
     /// Begins to write a batch. If it does not fit, a new segment has to be begun and completed first.
     pub(crate) fn begin_write(&mut self, records: &[Record]) {
         assert!(self.pending.is_none(), "one write at a time");
-        let mut encoder = Encoder::new();
+        let mut encoder = std::mem::take(&mut self.encoder);
         let mut head = self.head.clone();
         let mut last_index = self.current().last_index;
         for record in records {
@@ -208,6 +211,8 @@ impl Disk {
         current.bytes.resize(current.bytes.len().max(needed), 0);
         let file_bytes = current.bytes.len() as u64;
         let bytes = encoder.seal(sequence, &current.header, file_bytes).to_vec();
+        encoder.clear();
+        self.encoder = encoder;
         self.pending = Some(Pending::Batch {
             bytes,
             head,

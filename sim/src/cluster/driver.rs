@@ -39,8 +39,8 @@ use metastore_checkers::model::Op;
 pub(crate) enum Call {
     /// A client's request, and where its response goes.
     Client(Op, Caller, Channel<Ending>),
-    /// A change of users, roles or alarms. An error is sent as `None`.
-    Command(Request, Channel<Option<ClientResponse>>),
+    /// A command that is not in the client history: about users, roles or alarms, or one that must be rejected.
+    Command(Request, Channel<Result<ClientResponse, RequestError>>),
     /// Requests the state, for a backup.
     State(Channel<StateView>),
     Peer {
@@ -363,7 +363,7 @@ fn respond(
     result: Result<ClientResponse, RequestError>,
 ) {
     if let Some(answer) = process.commands.borrow_mut().remove(&token) {
-        return answer.push(result.ok());
+        return answer.push(result);
     }
     let pending = process.pending.borrow_mut().remove(&token);
     let pending = pending.expect("one response per token, and only for a pending request");

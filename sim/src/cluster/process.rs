@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use metastore_core::api::auth::Caller;
+use metastore_core::api::error::RequestError;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
@@ -64,7 +65,7 @@ pub(crate) struct Process {
     pub(crate) last_paused: Cell<Option<Duration>>,
     /// The clients' requests without a response, by token.
     pub(crate) pending: RefCell<BTreeMap<u64, PendingRequest>>,
-    pub(crate) commands: RefCell<BTreeMap<u64, Channel<Option<ClientResponse>>>>,
+    pub(crate) commands: RefCell<BTreeMap<u64, Channel<Result<ClientResponse, RequestError>>>>,
     pub(crate) log: Channel<storage::LogOp>,
     pub(crate) checkpoints: Channel<Option<Checkpoint>>,
     pub(crate) unwritten_checkpoints: Cell<u64>,

@@ -243,10 +243,19 @@ pub(super) fn read(process: &Process, op: &Op, caller: &Caller) -> Ending {
     }
 }
 
-/// The response to a range as its client decodes it. It is encoded piece by piece, as a large one is on a server.
+/// The response to a range as its client decodes it. At every other revision it is encoded piece by piece, as a large one is
+/// on a server.
 fn range_as_sent(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
     let selection = view.select_range(range, &mut Work::at_most(u64::MAX))?;
-    let decoded = RangeResponse::decode(selection.into_message());
+    let decoded = match view.revision() % 2 {
+        0 => RangeResponse::decode(selection.into_message()),
+        _ => {
+            let mut bytes = Vec::new();
+            selection.encode(&mut bytes);
+            assert_eq!(bytes.len(), selection.encoded_len(), "the announced length");
+            RangeResponse::decode(bytes.as_slice())
+        }
+    };
     Ok(decoded.expect("what the store encodes can be decoded"))
 }
 

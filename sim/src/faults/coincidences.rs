@@ -58,14 +58,17 @@ pub(crate) fn entered(cluster: &Rc<Cluster>, id: u64, trigger: Trigger) {
         true => (3 * world.coincidence_permille, PAUSE / 2),
         false => (world.coincidence_permille, Duration::ZERO),
     };
-    if !cluster.faults_enabled.get()
-        || now() + early < coincidences.not_before.get()
-        || !rng.permille(odds)
-    {
+    // Its steps need a cluster that works, which is most likely after the first election.
+    let is_first = coincidences.not_before.get().is_zero() && trigger == Trigger::Elected;
+    let loses_answer = odds > 0
+        && lost_answer::is_possible(cluster)
+        && (is_first || !is_rare && rng.permille(300));
+    let is_drawn = is_first && loses_answer || rng.permille(odds);
+    if !cluster.faults_enabled.get() || now() + early < coincidences.not_before.get() || !is_drawn {
         return;
     }
     coincidences.not_before.set(now() + PAUSE);
-    if !is_rare && lost_answer::is_possible(cluster) && rng.permille(500) {
+    if loses_answer {
         let rng = Rng::new(rng.next_u64(), "lost answer");
         return drop(spawn_local(lost_answer::run(Rc::clone(cluster), rng)));
     }

@@ -31,7 +31,8 @@ use metastore_checkers::model::Op;
 /// Whether a follower of this world can come to need a snapshot before its request times out.
 pub(super) fn is_possible(cluster: &Cluster) -> bool {
     let world = &cluster.world;
-    world.snapshot_entries <= 100
+    cluster.serving().len() >= 3
+        && world.snapshot_entries <= 100
         && world.message_ms_max <= 5
         && !world.omitted.holds(Feature::OneWayCuts)
 }

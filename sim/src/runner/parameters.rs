@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 43] = [
+pub(crate) const ALL: [Parameter; 44] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -66,6 +66,7 @@ pub(crate) const ALL: [Parameter; 43] = [
     number!(alarm_clients, Some(0)),
     number!(backup_clients, Some(0)),
     number!(flight_recorder, Some(0)),
+    number!(invalid_clients, Some(0)),
     number!(clock_rate_ppm_max, Some(0)),
     Parameter {
         name: "quota_bytes",

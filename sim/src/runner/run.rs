@@ -13,7 +13,7 @@ use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
 use metastore_core::state::cluster::VERSION;
 
-use super::{constants, hung_disk, majority, rounds};
+use super::{constants, hung_disk, majority, overload, rounds};
 use crate::clients::client::Client;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::{Call, StateSummary};
@@ -335,9 +335,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let ended = leases_end(cluster).await;
     ended.map_err(|failure| first_failure_or(cluster, failure))?;
     all_voters_serve(cluster).await?;
-    let served = hung_disk::others_serve(cluster).await;
-    served.map_err(|failure| first_failure_or(cluster, failure))?;
-    let served = majority::serves(cluster).await;
+    let served = serves_under_stress(cluster).await;
     served.map_err(|failure| first_failure_or(cluster, failure))?;
     if cluster.world.membership_changes() {
         let told = check_removed_are_told(cluster).await;
@@ -361,6 +359,13 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     }
     let last = cluster.failures.recv_until(Some(now())).await;
     last.map_or(Ok(()), Err)
+}
+
+/// The recovered cluster gets too many writes, then a disk that hangs, then cut links.
+async fn serves_under_stress(cluster: &Rc<Cluster>) -> Result<(), Failure> {
+    overload::is_answered(cluster).await?;
+    hung_disk::others_serve(cluster).await?;
+    majority::serves(cluster).await
 }
 
 /// Members that publish their attributes raise the cluster version to theirs.

@@ -57,6 +57,7 @@ situations! {
     ElectedBesideLeader = "a majority elected a leader while it received messages of one without a quorum",
     SuspendedLeader = "a leader was suspended with its clock",
     // Proposals.
+    Overloaded = "a write was rejected because there were too many",
     SurvivedLeaderChange = "a write was requested under one leader and acknowledged under the next",
     ForwardedSurvived = "a forwarded proposal survived a leader change",
     OutcomeUnknown = "a client was told that the outcome of its write is unknown",
@@ -121,6 +122,7 @@ situations! {
     ThreeAfterRestart = "three faults followed a restart",
     AnswerLostBehindSnapshot = "a write lost its answer and was retried, and its member got a snapshot from a new leader",
     // Transactions and registers.
+    InvalidRejected = "an invalid transaction was rejected",
     TookFailureBranch = "a transaction took its failure branch",
     ReadTxnByFollower = "a read-only transaction was answered by a follower",
     OrderFound = "a register search found an order",

@@ -114,6 +114,8 @@ pub(crate) struct World {
     pub(crate) backup_clients: u64,
     /// If not 0, each process is recorded, and replayed when it ends.
     pub(crate) flight_recorder: u64,
+    /// Clients whose requests are mostly wrong.
+    pub(crate) invalid_clients: u64,
     /// The features that this seed omits.
     pub(crate) omitted: OmittedFeatures,
     /// The least duration of the run, in as many rounds as that takes. Zero for one round.
@@ -264,6 +266,7 @@ impl World {
             alarm_clients: 0,
             backup_clients: 0,
             flight_recorder: 0,
+            invalid_clients: 0,
             omitted: OmittedFeatures::default(),
             duration: Duration::from_secs(3600 * options.hours.unwrap_or(0)),
             without: options.without.clone(),
@@ -292,6 +295,7 @@ impl World {
         self.alarm_clients = operators.permille(200).into();
         self.backup_clients = operators.permille(300).into();
         self.flight_recorder = operators.permille(100).into();
+        self.invalid_clients = operators.permille(200).into();
         self.mixed_txn_permille = 30;
         self.read_txn_permille = 40;
     }
@@ -426,7 +430,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} invalid-clients={} omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -467,6 +471,7 @@ impl fmt::Display for World {
             self.alarm_clients,
             self.backup_clients,
             self.flight_recorder,
+            self.invalid_clients,
             self.omitted,
         )?;
         self.schedule
@@ -496,7 +501,7 @@ mod tests {
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries
-            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder;
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

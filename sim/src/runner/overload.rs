@@ -1,0 +1,70 @@
+//! A leader that has too many proposals says so, also to the clients of its followers.
+//!
+//! In the recovery phase of worlds with a small limit, each of two followers gets as many writes at once as one member takes. No
+//! fault is active, so none may be left to time out.
+
+use std::rc::Rc;
+
+use madsim::task::spawn_local;
+use metastore_checkers::Failure;
+use metastore_checkers::history::Ending;
+use metastore_checkers::model::Op;
+use metastore_core::api::error::RequestError;
+
+use super::majority::voters;
+use super::sometimes::Situation;
+use super::world::World;
+use crate::clients::client::Client;
+use crate::cluster::Cluster;
+
+/// The clients of each follower. None where slow links may make a request time out, or the limit is out of reach.
+pub(crate) fn clients(world: &World) -> u64 {
+    match world.limits().proposals_max as u64 {
+        limit if limit <= 10 && world.message_ms_max <= 5 => limit,
+        _ => 0,
+    }
+}
+
+/// Sends the writes, and checks that each is acknowledged or rejected.
+pub(crate) async fn is_answered(cluster: &Rc<Cluster>) -> Result<(), Failure> {
+    let (leader, term) = (cluster.leader(), cluster.newest_term_shown.get());
+    let followers = voters(cluster)
+        .into_iter()
+        .filter(|id| Some(*id) != leader)
+        .take(2);
+    let members = followers.flat_map(|id| (0..clients(&cluster.world)).map(move |_| id));
+    let write = |(number, member)| {
+        let mut client = Client::new(Rc::clone(cluster), number);
+        client.member = member;
+        let (key, end) = (b"k99".to_vec(), Vec::new());
+        spawn_local(async move {
+            (
+                number,
+                member,
+                client.perform(Op::Delete { key, end }).await,
+            )
+        })
+    };
+    let writes: Vec<_> = (FIRST_CLIENT..).zip(members).map(write).collect();
+    let mut verdict = Ok(());
+    for write in writes {
+        match write.await.expect("no panic") {
+            (.., Ending::Wrote(_)) => {}
+            (.., Ending::Refused(RequestError::TooManyRequests)) => {
+                cluster.sometimes.saw(Situation::Overloaded)
+            }
+            (number, member, ending) => {
+                let details = format!(
+                    "without faults and under one leader, client {number} gets from m{member}: {ending}"
+                );
+                verdict = Err(Failure::new("liveness", details));
+            }
+        }
+    }
+    match cluster.newest_term_shown.get() == term {
+        true => verdict,
+        false => Ok(()),
+    }
+}
+
+const FIRST_CLIENT: u64 = 1100;
