@@ -169,6 +169,10 @@ async fn revision_after_entry(client: &mut Client, like: &AlarmPeriod) -> Option
 async fn change(client: &mut Client, alarm: &AlarmPeriod, is_active: bool) -> Option<bool> {
     sleep(Duration::from_millis(20)).await;
     client.pick_member();
+    // A node that was never added would only let the request time out.
+    if !client.cluster.is_member(client.member) {
+        return None;
+    }
     let process = client.cluster.process(client.member)?;
     let alarm = Alarm {
         member_id: alarm.member,

@@ -17,10 +17,11 @@ use super::world::World;
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
 
-/// The clients of each follower. None where slow links may make a request time out, or the limit is out of reach.
+/// The clients of each follower. None where the limit is out of reach, or a request may time out without a fault: on slow
+/// links, and where so few request numbers are remembered that a message that was overtaken counts as a duplicate.
 pub(crate) fn clients(world: &World) -> u64 {
     match world.limits().proposals_max as u64 {
-        limit if limit <= 10 && world.message_ms_max <= 5 => limit,
+        limit if limit <= 10 && world.message_ms_max <= 5 && world.constants_seed == 0 => limit,
         _ => 0,
     }
 }
