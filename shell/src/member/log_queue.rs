@@ -6,13 +6,12 @@
 //! The member thread never waits for the log thread, whose disk may hang. If the queue is full, the writes stay here, too.
 //! The core bounds them: it takes no more when the oldest has waited for a request timeout.
 
-use std::sync::mpsc::TrySendError;
 use std::time::Duration;
 
 use metastore_core::storage::wal::Record;
 
 use crate::disk::log_thread::LogOp;
-use crate::sync::mpsc::SyncSender;
+use crate::sync::mpsc::{SyncSender, TrySendError};
 
 #[cfg(test)]
 mod interleavings;

@@ -1,7 +1,7 @@
 //! Channels: the scheduler's if they are made in a model, else the standard library's.
 
-pub(crate) use std::sync::mpsc::RecvTimeoutError;
-use std::sync::mpsc::{self as real, RecvError, SendError, TryRecvError, TrySendError};
+use std::sync::mpsc::{self as real, RecvError, SendError, TryRecvError};
+pub(crate) use std::sync::mpsc::{RecvTimeoutError, TrySendError};
 use std::time::Duration;
 
 use shuttle::sync::mpsc as scheduled;

@@ -209,13 +209,10 @@ impl World {
         let fault_phase = Duration::from_secs(rng.between(15, 40));
         let membership_clients = membership_clients(seed, options.fixed);
         let (start_crash_permille, stall_permille) = start_crashes_and_stalls(seed);
-        let seats = match membership_clients {
-            0 => members,
-            _ => members.max(SEATS),
-        };
+        let seats = seats(members, membership_clients);
         let mut schedule = schedule::draw(seed, seats, fault_phase, [0, 3, 8, 16][rng.index(4)]);
         schedule.retain(|fault| !options.without.contains(&fault.number));
-        let mut world = Self {
+        let world = Self {
             seed,
             injected_fault: options.injected_fault,
             members,
@@ -272,11 +269,16 @@ impl World {
             without: options.without.clone(),
             fixed: options.fixed,
         };
+        world.completed(seats, options)
+    }
+
+    /// With the rarer clients and faults, and with what the command line sets.
+    fn completed(mut self, seats: u64, options: &Options) -> Self {
         if !options.plain {
-            world.draw_more_clients();
-            world.draw_more_faults(seats, options);
+            self.draw_more_clients();
+            self.draw_more_faults(seats, options);
         }
-        parameters::with_parameters(world, &options.set)
+        parameters::with_parameters(self, &options.set)
     }
 
     /// Draws the clients that few worlds have, and the quota.
@@ -396,6 +398,14 @@ impl World {
             |fault: &Fault| matches!(fault.kind, FaultKind::BitRot(_) | FaultKind::LostFiles(_));
         let later = !self.fixed && !self.duration.is_zero();
         self.membership_clients > 0 || later || self.schedule.iter().any(rots)
+    }
+}
+
+/// The positions that a schedule names.
+fn seats(members: u64, membership_clients: u64) -> u64 {
+    match membership_clients {
+        0 => members,
+        _ => members.max(SEATS),
     }
 }
 

@@ -14,6 +14,7 @@ pub(crate) const DOCUMENTS: &[&str] = &[
     "sim/FAULTS.md",
     "sim/README.md",
     "sim/checkers/README.md",
+    "sim/mutants/README.md",
 ];
 /// Words that a document may have, counted as `wc -w` does. Details belong to the docs of the modules.
 const WORDS_MAX: &[(&str, usize)] = &[("ARCHITECTURE.md", 1500)];
