@@ -296,10 +296,11 @@ mod tests {
             set: vec![("key_clients", 6), ("crash_permille", 15), ("members", 5)],
             ..Options::default()
         };
-        let schedule = |seed: &u64| World::draw(*seed, &options).schedule.len();
-        let seed = (1..100)
-            .find(|seed| schedule(seed) == 16)
-            .expect("a full plan");
+        let is_full = |seed: &u64| {
+            let schedule = World::draw(*seed, &options).schedule;
+            (1..=16).all(|number| schedule.iter().any(|it| it.number == number))
+        };
+        let seed = (1..100).find(is_full).expect("a full plan");
         let run = |options: &Options| Ok(report_of(seed, options));
         let found = Shrinking::begin(seed, &options, &run).expect("runs are made");
         let found = found.expect("it fails").finish().expect("runs are made");
