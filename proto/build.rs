@@ -5,7 +5,7 @@ use std::{env, error::Error, fs, path::Path};
 use protox::prost::Message;
 
 /// The roots of the API's import graph; together they reach every file of `PROTO_DIR` but the next.
-const ROOTS: [&str; 7] = [
+const ROOTS: [&str; 8] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -13,6 +13,7 @@ const ROOTS: [&str; 7] = [
     "election.proto",
     "health.proto",
     "batch.proto",
+    "admin.proto",
 ];
 /// What members say to each other, which is no part of the API.
 const PEER: &str = "peer.proto";
@@ -31,23 +32,20 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-changed={PROTO_DIR}");
 
-    let mut descriptors = protox::compile(ROOTS, [PROTO_DIR])?;
-    let peer = protox::compile([PEER], [PROTO_DIR])?;
-    for descriptors in [descriptors.clone(), peer] {
-        tonic_prost_build::configure()
-            .build_server(true)
-            .build_client(true)
-            .build_transport(false)
-            .server_mod_attribute(".", "#[cfg(feature = \"server\")]")
-            .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
-            // An ordered map encodes equal messages to equal bytes.
-            .btree_map(".")
-            // A message is read where it arrived, and nothing of it is kept.
-            .bytes(".metastore.peer.v1.MessageBatch")
-            .skip_debug(WITH_SECRETS)
-            .compile_fds(descriptors)?;
-    }
+    tonic_prost_build::configure()
+        .build_server(true)
+        .build_client(true)
+        .build_transport(false)
+        .server_mod_attribute(".", "#[cfg(feature = \"server\")]")
+        .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
+        // An ordered map encodes equal messages to equal bytes.
+        .btree_map(".")
+        // A message is read where it arrived, and nothing of it is kept.
+        .bytes(".metastore.peer.v1.MessageBatch")
+        .skip_debug(WITH_SECRETS)
+        .compile_fds(protox::compile(ROOTS.iter().chain(&[PEER]), [PROTO_DIR])?)?;
 
+    let mut descriptors = protox::compile(ROOTS, [PROTO_DIR])?;
     // Comments and positions became Rust docs above; at run time nobody asks for them.
     for file in &mut descriptors.file {
         file.source_code_info = None;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use metastore_proto::metastorepb::Quotas;
 use sha1::{Digest as _, Sha1};
 
 use crate::api::auth::AuthRequest;
@@ -24,6 +25,7 @@ pub mod cluster;
 pub mod concurrency;
 mod digest;
 mod large_delete;
+pub mod prefix_quota;
 pub mod published;
 pub mod quota;
 
@@ -38,6 +40,7 @@ pub struct State {
     kv: Store,
     auth: Arc<AuthStore>,
     cluster: ClusterState,
+    quotas: Arc<Quotas>,
     members: BTreeMap<u64, MemberAttributes>,
     /// The ids of all removed members. Shared with the views.
     removed: Arc<BTreeSet<u64>>,
@@ -61,6 +64,8 @@ pub struct StateView {
     pub auth: Arc<AuthStore>,
     /// The cluster version and the alarms.
     pub cluster: ClusterState,
+    /// The quotas of prefixes and the rate limits of users, both sorted.
+    pub quotas: Arc<Quotas>,
     /// The published attributes of the members, by member id.
     pub members: BTreeMap<u64, MemberAttributes>,
     /// The ids of all removed members.
@@ -79,6 +84,8 @@ pub struct StateMetadata<'a> {
     pub auth: AuthStore,
     /// The cluster version and the alarms.
     pub cluster: ClusterState,
+    /// The quotas of prefixes and the rate limits of users.
+    pub quotas: Quotas,
     /// The ids of all removed members.
     pub removed: Vec<u64>,
     /// The checksum of the effects of all entries so far.
@@ -98,6 +105,7 @@ impl State {
             kv: Store::new(),
             auth: Arc::default(),
             cluster: ClusterState::default(),
+            quotas: Arc::default(),
             members: BTreeMap::new(),
             removed: Arc::default(),
             digest: Digest::default(),
@@ -109,18 +117,22 @@ impl State {
     /// Restores the state from a checkpoint.
     ///
     /// # Errors
-    /// A description, if the leases do not match the keys.
+    /// A description, if the leases do not match the keys, or there are too many quotas.
     pub fn restore(
         mut kv: Store,
         applied: Option<u64>,
         rest: StateMetadata<'_>,
     ) -> Result<Self, &'static str> {
         kv.restore_leases(rest.leases)?;
+        let quotas =
+            prefix_quota::changed(&Quotas::default(), &rest.quotas).ok_or("too many quotas")?;
+        kv.count_prefixes(prefixes(&quotas));
         let members = rest.members.into_iter().map(|m| (m.member_id, m));
         Ok(Self {
             kv,
             auth: Arc::new(rest.auth),
             cluster: rest.cluster,
+            quotas: Arc::new(quotas),
             members: members.collect(),
             removed: Arc::new(rest.removed.into_iter().collect()),
             digest: rest.digest,
@@ -133,10 +145,12 @@ impl State {
     pub fn from_view(view: &StateView, applied: u64) -> Self {
         let mut kv = Store::from_view(view.kv.clone(), view.bytes_in_use);
         kv.leases = view.leases.clone();
+        kv.count_prefixes(prefixes(&view.quotas));
         Self {
             kv,
             auth: Arc::clone(&view.auth),
             cluster: view.cluster.clone(),
+            quotas: Arc::clone(&view.quotas),
             members: view.members.clone(),
             removed: Arc::clone(&view.removed),
             digest: view.digest,
@@ -250,6 +264,7 @@ impl State {
             Request::Alarm(change) => Ok(CommandResponse::AlarmChanged {
                 was_active: self.cluster.change_alarm(change),
             }),
+            Request::Quotas(change) => Ok(self.change_quotas(change)),
             Request::Login(_) => Ok(CommandResponse::LoggedIn { index }),
         }
     }
@@ -277,6 +292,18 @@ impl State {
             auth_revision: self.auth.revision(),
             revision: self.kv.revision(),
         })
+    }
+
+    fn change_quotas(&mut self, change: &Quotas) -> CommandResponse {
+        let changed = prefix_quota::changed(&self.quotas, change);
+        let is_accepted = changed.is_some();
+        if let Some(quotas) = changed {
+            self.kv.count_prefixes(prefixes(&quotas));
+            self.quotas = Arc::new(quotas);
+            // It may have read the whole store.
+            self.work += Work::ENTRY_MAX;
+        }
+        CommandResponse::QuotasChanged { is_accepted }
     }
 
     /// Skips an entry without a command, such as a blank or membership entry.
@@ -348,6 +375,7 @@ impl State {
             leases: self.kv.leases().clone(),
             auth: Arc::clone(&self.auth),
             cluster: self.cluster.clone(),
+            quotas: Arc::clone(&self.quotas),
             members: self.members.clone(),
             removed: Arc::clone(&self.removed),
             digest: self.digest,
@@ -370,6 +398,7 @@ impl State {
                 .flat_map(prost::Message::encode_to_vec),
         );
         bytes.extend(prost::Message::encode_to_vec(&self.cluster));
+        bytes.extend(prost::Message::encode_to_vec(&*self.quotas));
         bytes.extend(self.removed.iter().flat_map(|id| id.to_le_bytes()));
         bytes.extend(self.digest.value().to_le_bytes());
         let digest = Sha1::digest(&bytes);
@@ -382,6 +411,11 @@ impl State {
     /// If an invariant is broken.
     pub fn validate(&self) {
         self.kv.validate();
+        let counted = self.kv.prefix_sizes().iter().map(|(it, _)| it.as_bytes());
+        assert!(
+            counted.eq(prefixes(&self.quotas)),
+            "the prefixes with a quota are counted"
+        );
         for (id, lease) in self.kv.leases().iter() {
             assert!(id != 0, "no lease has the id 0");
             let seconds = 1..=crate::api::lease::TTL_SECONDS_MAX;
@@ -402,4 +436,8 @@ impl State {
             );
         }
     }
+}
+
+fn prefixes(quotas: &Quotas) -> impl Iterator<Item = &[u8]> {
+    quotas.prefixes.iter().map(|it| &*it.prefix)
 }

@@ -99,7 +99,8 @@ fn admitted(command: &Command) -> bool {
         | Request::LeaseRemaining(_)
         | Request::Auth(_)
         | Request::Login(_)
-        | Request::Alarm(_) => true,
+        | Request::Alarm(_)
+        | Request::Quotas(_) => true,
     }
 }
 

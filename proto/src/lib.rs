@@ -52,10 +52,17 @@ pub mod metastorepb {
     include!(concat!(env!("OUT_DIR"), "/metastorepb.rs"));
 }
 
-/// What members say to each other.
-#[allow(missing_docs, clippy::all, clippy::clone_on_ref_ptr)]
-pub mod peer {
-    include!(concat!(env!("OUT_DIR"), "/metastore.peer.v1.rs"));
+pub use metastore::peer::v1 as peer;
+
+/// The generated code finds other packages by the depth of its own.
+mod metastore {
+    pub(crate) mod peer {
+        /// What members say to each other.
+        #[allow(missing_docs, clippy::all, clippy::clone_on_ref_ptr)]
+        pub mod v1 {
+            include!(concat!(env!("OUT_DIR"), "/metastore.peer.v1.rs"));
+        }
+    }
 }
 
 /// An encoded `google.protobuf.FileDescriptorSet` of every package of the API, imports before their

@@ -1,4 +1,4 @@
-//! The commands that work on data and run no member. Where etcdctl or etcdutl has the command, the flags are theirs.
+//! The commands that work on data or on a running cluster, and run no member. Where etcdctl or etcdutl has the command, the flags are theirs.
 
 /// Prints a line on standard output. A reader that has left must not end a command halfway.
 macro_rules! say {
@@ -9,11 +9,16 @@ macro_rules! say {
 
 mod check;
 mod client;
+mod drain;
 mod migrate;
+mod quota;
 mod replay;
 mod restore;
 mod save;
 mod status;
+mod text;
+mod top;
+mod who;
 
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
@@ -36,6 +41,10 @@ enum Command {
     Migrate(migrate::Migrate),
     Check(check::Check),
     Replay(replay::Replay),
+    Top(top::Top),
+    Who(who::Who),
+    Quota(quota::Quota),
+    Drain(drain::Drain),
 }
 
 #[derive(Subcommand)]
@@ -57,10 +66,11 @@ pub fn is_command(argument: &OsStr) -> bool {
 /// What is wrong and what to do. `{:#}` prints it as one line.
 pub fn run() -> Result<()> {
     let command = Command::parse();
-    // These have nothing to clean up, so a signal may end them at once.
-    if !matches!(
+    // The others have nothing to clean up, so a signal may end them at once.
+    if matches!(
         command,
-        Command::Check(_) | Command::Replay(_) | Command::Snapshot(Snapshot::Status(_))
+        Command::Migrate(_)
+            | Command::Snapshot(Snapshot::Save(_) | Snapshot::Restore(_) | Snapshot::List(_))
     ) {
         progress::catch_signals()?;
     }
@@ -76,6 +86,10 @@ pub fn run() -> Result<()> {
             Command::Migrate(it) => it.run().await,
             Command::Check(it) => it.run(),
             Command::Replay(it) => it.run().await,
+            Command::Top(it) => it.run().await,
+            Command::Who(it) => it.run().await,
+            Command::Quota(it) => it.run().await,
+            Command::Drain(it) => it.run().await,
         }
     })
 }
@@ -88,6 +102,14 @@ async fn until_signal<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
         if let Ok(result) = tokio::time::timeout(POLL_INTERVAL, &mut work).await {
             return result;
         }
+    }
+}
+
+/// The value of a flag such as `--timeout 1m30s`.
+fn positive_duration(text: &str) -> Result<Duration> {
+    match u64::try_from(config::duration::parse_nanoseconds(text)?) {
+        Ok(nanoseconds @ 1..) => Ok(Duration::from_nanos(nanoseconds)),
+        _ => bail!("it has to be above zero"),
     }
 }
 
@@ -105,5 +127,15 @@ fn member_config(
     {
         Action::Run(config) => Ok(*config),
         _ => bail!("these flags start no member"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_flags_of_all_commands_fit_together() {
+        super::Command::command().debug_assert();
     }
 }

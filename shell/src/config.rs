@@ -154,6 +154,12 @@ pub struct Config {
     pub backup: Option<BackupConfig>,
     /// `None` if it is off.
     pub flight_recorder: Option<FlightRecorderConfig>,
+    /// `None` if it is off.
+    pub access_log: Option<AccessLogConfig>,
+    /// What `/console` offers.
+    pub console: Console,
+    /// What long lists are promised.
+    pub pages: PagesConfig,
     /// Interval of watch progress notifications, at least 100 ms.
     pub watch_progress_notify_interval: Duration,
     /// The interval of the corruption check; `None` is never.
@@ -173,6 +179,35 @@ pub struct FlightRecorderConfig {
     pub dir: PathBuf,
     /// The bytes of events that it keeps, unless the store is larger. At least 1 MiB.
     pub bytes: u64,
+}
+
+/// The record of all calls for keys.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AccessLogConfig {
+    /// Its directory.
+    pub dir: PathBuf,
+    /// The bytes of all its files. At least 64 KiB.
+    pub bytes: u64,
+}
+
+/// What `/console` offers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Console {
+    /// There is no such page, and nothing is recorded for it.
+    Off,
+    /// It only shows.
+    ReadOnly,
+    /// It also has buttons that change something.
+    ReadWrite,
+}
+
+/// What holds for ranges with a limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PagesConfig {
+    /// How long after a compaction they can still read its revisions; `None` is not at all.
+    pub retention: Option<Duration>,
+    /// The most bytes of their keys and values; `None` is no limit.
+    pub bytes_max: Option<u64>,
 }
 
 /// Whether the cluster exists already when the member starts without data.

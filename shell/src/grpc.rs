@@ -1,6 +1,7 @@
 //! The gRPC services. A handler checks what is cheap to check, calls the member, and completes the header of the
 //! response.
 
+pub(crate) mod admin;
 mod admission;
 mod alarms;
 mod auth;
@@ -23,8 +24,10 @@ mod lock;
 mod maintenance;
 mod metadata;
 pub mod methods;
+mod pages;
 mod quota;
 mod range_chunks;
+mod rate_limits;
 mod request_body;
 mod require_leader;
 mod response_body;
@@ -33,6 +36,7 @@ pub(crate) mod status;
 mod status_encoding;
 mod until_stopped;
 mod watch;
+mod watch_move;
 pub(crate) mod watch_streams;
 mod write_turn;
 mod yielding_stream;
@@ -47,6 +51,7 @@ use metastore_proto::etcdserverpb::kv_server::KvServer;
 use metastore_proto::etcdserverpb::lease_server::LeaseServer;
 use metastore_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use metastore_proto::health::health_server::HealthServer;
+use metastore_proto::metastorepb::admin_server::AdminServer;
 use metastore_proto::metastorepb::batch_server::BatchServer;
 use metastore_proto::v3electionpb::election_server::ElectionServer;
 use metastore_proto::v3lockpb::lock_server::LockServer;
@@ -84,6 +89,7 @@ pub(crate) const MESSAGE_OVERHEAD_BYTES: u64 = 512 * 1024;
 pub(crate) struct Services(Arc<ServiceTable>);
 
 struct ServiceTable {
+    admin: AdminServer<admin::AdminService>,
     auth: AuthServer<auth::AuthService>,
     batch: BatchServer<batch::BatchService>,
     kv: KvServer<kv::KvService>,
@@ -168,6 +174,7 @@ impl Services {
         }
         let own = || context.clone();
         Self(Arc::new(ServiceTable {
+            admin: configure!(AdminServer, admin::AdminService::new(own())),
             auth: configure!(AuthServer, auth::AuthService::new(own())),
             batch: configure!(BatchServer, batch::BatchService::new(own())),
             kv: configure!(KvServer, kv::KvService::new(own())),
@@ -243,6 +250,7 @@ impl Services {
             "etcdserverpb.Auth" => self.0.auth.clone().call(request).await,
             "etcdserverpb.Watch" => Ok(self.0.watch.call(request).await),
             "metastorepb.Batch" => self.0.batch.clone().call(request).await,
+            "metastorepb.Admin" => self.0.admin.clone().call(request).await,
             "v3lockpb.Lock" => self.0.lock.clone().call(request).await,
             "v3electionpb.Election" => self.0.election.clone().call(request).await,
             "grpc.health.v1.Health" => self.0.health.clone().call(request).await,

@@ -1,6 +1,7 @@
-//! Plain HTTP beside gRPC: the JSON gateway, probes, metrics and the version.
+//! Plain HTTP beside gRPC: the JSON gateway, the console, probes, metrics and the version.
 
 mod access;
+mod console;
 pub(crate) mod gateway;
 mod json_input;
 mod json_output;
@@ -58,9 +59,13 @@ pub(crate) async fn serve(
         // Browsers send this before a call, and proxies to check that the server is there, on any path.
         (&Method::OPTIONS, _) => Response::new(Body::empty()),
         (_, "/version") => method_error(&request).unwrap_or_else(version),
+        (_, "/console" | "/console/") => console::serve(client, &request),
         (_, path) if client.access.has_gateway && gateway::inner_path(path).is_some() => {
             // A browser sends a simple POST, and opens a WebSocket, without asking first.
-            match origin.is_none() && request.headers().contains_key(header::ORIGIN) {
+            let is_foreign = origin.is_none()
+                && request.headers().contains_key(header::ORIGIN)
+                && !client.access.is_own_page(&request, client.is_tls);
+            match is_foreign {
                 true => text(StatusCode::FORBIDDEN, "this origin is not in --cors\n"),
                 false => gateway::serve(client, call, request).await,
             }

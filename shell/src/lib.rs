@@ -2,9 +2,9 @@
 //!
 //! | folder | what is in it | may use |
 //! |---|---|---|
-//! | `commands` | `snapshot`, `migrate`, `check` and `replay`, which serve no client | all but `server` |
+//! | `commands` | the commands, which serve no client | all but `server` |
 //! | `server` | start and stop, the threads, the connections of clients | all |
-//! | `grpc`, `http` | the services for clients | `cluster`, `peers`, `member`, `overload`, `auth`, `snapshot` |
+//! | `grpc`, `http` | the services for clients | all below but `backup` |
 //! | `backup` | backups by interval | `member`, `snapshot` |
 //! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
 //! | `peers` | the connections from and to other members | `member`, `transport`, `tls` |
@@ -13,7 +13,9 @@
 //! | `snapshot` | etcd's snapshot files, out and in | |
 //! | `auth` | passwords and tokens | |
 //! | `tls` | certificates and handshakes | `transport`, `disk` |
-//! | `overload` | the shares of each connection and call | |
+//! | `access_log` | who has read or changed which key | `overload`, `disk` |
+//! | `clients` | the open connections of clients, and their drain | `overload` |
+//! | `overload` | the shares of each connection and call | `transport` |
 //! | `disk` | the data directory, the log, checkpoints | |
 //! | `transport` | sockets and their limits | |
 //! | `metrics` | what all other parts count | |
@@ -32,9 +34,11 @@ pub mod server;
 pub mod signals;
 pub mod transport;
 
+mod access_log;
 mod auth;
 mod background;
 mod backup;
+mod clients;
 mod cluster;
 mod flight_recorder;
 mod grpc;

@@ -1,5 +1,6 @@
 //! The thread that runs the core, and the queues to it and from it.
 
+pub(crate) mod compacted_views;
 pub(crate) mod compaction_hashes;
 pub(crate) mod driver;
 pub(crate) mod group_commit;

@@ -11,7 +11,7 @@ use prometheus::{
     register_int_counter, register_int_counter_vec, register_int_gauge, register_int_gauge_vec,
 };
 
-pub(crate) use self::rpc::{Rpc, RpcMetrics};
+pub(crate) use self::rpc::{Rpc, RpcMetrics, code_name};
 use crate::config::{Config, MetricsLevel};
 
 const METHOD: &[&str] = &["grpc_type", "grpc_service", "grpc_method"];
@@ -54,6 +54,10 @@ metrics! {
         "The revision of users and roles.");
     ALARMS: IntGaugeVec = register_int_gauge_vec!("etcd_debugging_server_alarms",
         "1 for each alarm.", &["server_id", "alarm_type"]);
+    PREFIX_BYTES: IntGaugeVec = register_int_gauge_vec!("metastore_prefix_used_bytes",
+        "The size of each prefix with a quota, history included.", &["prefix"]);
+    PREFIX_QUOTA: IntGaugeVec = register_int_gauge_vec!("metastore_prefix_quota_bytes",
+        "Its quota.", &["prefix"]);
     SERVER_ID: IntGaugeVec = register_int_gauge_vec!("etcd_server_id",
         "1 for the id of this member.", &["server_id"]);
     SERVER_VERSION: IntGaugeVec = register_int_gauge_vec!("etcd_server_version",
@@ -132,6 +136,10 @@ metrics! {
         "Bytes of messages from clients.");
     SENT_BYTES: IntCounter = register_int_counter!("etcd_network_client_grpc_sent_bytes_total",
         "Bytes of messages to clients.");
+    OVER_QUOTA: IntCounterVec = register_int_counter_vec!("metastore_quota_rejections_total",
+        "Calls beyond the quota of a prefix, or the rate limit of a user.", &["quota"]);
+    LOST_ACCESS_RECORDS: IntCounter = register_int_counter!("metastore_access_log_lost_records_total",
+        "Records that the access log could not write.");
     HEALTH_SUCCESSES: IntCounter = register_int_counter!("etcd_server_health_success",
         "Good answers of /health.");
     HEALTH_FAILURES: IntCounter = register_int_counter!("etcd_server_health_failures",

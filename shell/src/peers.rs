@@ -10,6 +10,7 @@
 //! example to tell a former member that it was removed.
 
 mod address_check;
+pub(crate) mod admin;
 mod connection;
 mod connectivity;
 pub(crate) mod dial;
@@ -58,6 +59,8 @@ pub(crate) struct LocalMember {
     /// How long a leader may be silent.
     pub(crate) election_timeout: Duration,
     pub(crate) tls: Option<Tls>,
+    /// Gets their questions for the Admin service.
+    pub(crate) admin: admin::AdminQueue,
 }
 
 /// The running thread.

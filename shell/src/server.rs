@@ -14,6 +14,7 @@
 //! | `snapshot` | encodes one snapshot, see `snapshot/stream.rs` |
 //! | `drop` | frees replaced views |
 //! | `hashes` | hashes the history before each compaction, see `member/compaction_hashes.rs` |
+//! | `access-log` | writes the access log, see `access_log.rs` |
 //! | `conn-N` | serve the connections of clients, see `server/connections.rs` |
 //! | tokio's own | run expensive reads, see `grpc/blocking_read.rs`, and DNS lookups |
 //! | `peers` | has the connections from and to other members, see `peers.rs` |
@@ -43,6 +44,7 @@ use metastore_core::state::published::Published;
 
 use self::connections::{Connections, ThreadQueues};
 use self::threads::MemberThread;
+use crate::access_log::AccessLog;
 use crate::auth::Authenticator;
 use crate::backup::Backups;
 use crate::backup::location::Location;
@@ -56,14 +58,17 @@ use crate::disk::log_thread::LogThread;
 use crate::disk::recovery::{self, DataPaths, OpenedData, RecoveryError};
 use crate::flight_recorder::FlightRecorder;
 use crate::flight_recorder::ring::Recording;
+use crate::grpc::admin::AdminState;
 use crate::grpc::{Context, HeaderIds, KeyCleanup};
+use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::driver::Readiness;
 use crate::member::handle::{MemberCall, MemberHandle};
 use crate::member::queue::{self, CallQueue};
 use crate::memory::MemoryBudget;
 use crate::metrics;
-use crate::peers::PeerThread;
+use crate::peers::admin::AdminQueue;
+use crate::peers::{PeerConnectivity, PeerThread};
 use crate::sync::Instant;
 use crate::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
 use crate::sync::thread::JoinHandle;
@@ -95,6 +100,9 @@ pub enum StartError {
     /// The directory of the flight recorder cannot be used.
     #[error("--flight-recorder: cannot record in {0}: {1}")]
     FlightRecorder(PathBuf, io::Error),
+    /// The directory of the access log cannot be used.
+    #[error("--access-log: cannot write in {0}: {1}")]
+    AccessLog(PathBuf, io::Error),
     /// The system allows too few open files.
     #[error(transparent)]
     FileLimit(#[from] TooFewFiles),
@@ -137,6 +145,7 @@ pub struct Server {
     calls: CallQueue,
     member: JoinHandle<()>,
     log: LogThread,
+    access_log: AccessLog,
     stopped: Receiver<Stopped>,
     signals_end_at_once: Arc<AtomicBool>,
     /// Kept for its lock.
@@ -196,16 +205,16 @@ impl Server {
         let (bootstrap, opened) = open_data(config, &mut data, peer_tls.as_ref())?;
         let identity = &bootstrap.identity;
         let backups = Backups::new(config, identity).map_err(StartError::Backup)?;
+        let shared = Shared::new(config, identity.member_id, auth, peer_tls.clone())?;
         let (calls, receiver) = queue::new();
         let peers = PeerThread::start(
-            options::local_member(config, identity, peer_tls),
+            options::local_member(config, identity, peer_tls, shared.questions.clone()),
             peer_listeners,
             limits.peers,
             calls.clone(),
             Arc::clone(&bootstrap.known_members),
         )?;
         let log = threads::spawn_log(opened.wal, calls.clone())?;
-        let compaction_hashes = CompactionHashes::default();
         let queues = ThreadQueues::for_threads(options::connection_threads());
         let (ready, readiness) = sync_channel(2);
         let member = MemberThread {
@@ -216,28 +225,20 @@ impl Server {
             log: log.ops(),
             checkpoints: threads::spawn_checkpoints(opened.checkpoints, calls.clone())?,
             replaced: threads::spawn_dropper()?,
-            compaction_hasher: compaction_hashes.spawn()?,
+            compaction_hasher: shared.compaction_hashes.spawn()?,
+            compacted_views: shared.compacted_views.clone(),
             compactions: backups.as_ref().and_then(|it| it.compaction_sender.clone()),
             recorder: start_recorder(config, origin, identity.member_id)?,
             queues: queues.clone(),
             outbound: peers.outbound(),
             attributes: options::member_attributes(config, identity, memory.state_bytes),
-            tokens: Arc::clone(&auth.tokens),
+            tokens: Arc::clone(&shared.auth.tokens),
             ready,
         }
         .spawn(stop)?;
         let published = wait_until_ready(config, &readiness, &stopped)?;
-        let context = Context {
-            auth: Arc::new(auth),
-            member: MemberHandle::new(calls.clone(), published),
-            ids: HeaderIds::new(identity),
-            limits: options::request_limits(config),
-            quota: Arc::default(),
-            joins_as_learner: bootstrap.joins_as_learner(),
-            connectivity: peers.connectivity(),
-            compaction_hashes,
-            key_cleanup: KeyCleanup::default(),
-        };
+        let handle = MemberHandle::new(calls.clone(), published);
+        let context = shared.into_context(config, &bootstrap, handle, peers.connectivity());
         let options = options::connection_options(config, memory, client_tls);
         let connections = Connections::start(client_listeners, limits, queues, &context, &options)?;
         backups.map_or(Ok(()), |it| it.spawn(context.member))?;
@@ -248,6 +249,7 @@ impl Server {
             calls,
             member,
             log,
+            access_log: context.access_log,
             stopped,
             signals_end_at_once,
             _data: data,
@@ -276,6 +278,7 @@ impl Server {
         let stats = self.log.stats();
         self.log.stop();
         log_stats(&stats);
+        self.access_log.flush();
         tracing::info!("closed etcd server");
         stopped
     }
@@ -287,6 +290,66 @@ impl Server {
             && stepped_down.recv_timeout(STEP_DOWN_TIMEOUT).is_err()
         {
             tracing::warn!(waited = ?STEP_DOWN_TIMEOUT, "nobody took over leadership; stopping nevertheless");
+        }
+    }
+}
+
+/// The parts of the context that are there before the member runs.
+struct Shared {
+    auth: Authenticator,
+    peer_tls: Option<Tls>,
+    questions: AdminQueue,
+    compaction_hashes: CompactionHashes,
+    compacted_views: Option<CompactedViews>,
+    access_log: AccessLog,
+}
+
+impl Shared {
+    fn new(
+        config: &Config,
+        member_id: u64,
+        auth: Authenticator,
+        peer_tls: Option<Tls>,
+    ) -> Result<Self, StartError> {
+        let access_log = AccessLog::start(config, member_id).map_err(|error| {
+            let dir = config.access_log.as_ref().map(|it| it.dir.clone());
+            StartError::AccessLog(dir.unwrap_or_default(), error)
+        })?;
+        Ok(Self {
+            auth,
+            peer_tls,
+            questions: AdminQueue::default(),
+            compaction_hashes: CompactionHashes::default(),
+            compacted_views: config.pages.retention.map(CompactedViews::new),
+            access_log,
+        })
+    }
+
+    fn into_context(
+        self,
+        config: &Config,
+        bootstrap: &Bootstrap,
+        member: MemberHandle,
+        connectivity: PeerConnectivity,
+    ) -> Context {
+        Context {
+            auth: Arc::new(self.auth),
+            member,
+            ids: HeaderIds::new(&bootstrap.identity),
+            limits: options::request_limits(config),
+            quota: Arc::default(),
+            rate_limits: Arc::default(),
+            joins_as_learner: bootstrap.joins_as_learner(),
+            connectivity,
+            compaction_hashes: self.compaction_hashes,
+            compacted_views: self.compacted_views,
+            key_cleanup: KeyCleanup::default(),
+            access_log: self.access_log,
+            admin: Arc::new(AdminState::new(
+                config.console,
+                self.peer_tls,
+                self.questions,
+            )),
         }
     }
 }

@@ -5,5 +5,6 @@ mod frames;
 pub(crate) mod incoming;
 pub mod listeners;
 pub(crate) mod preface;
+pub(crate) mod shutdown;
 pub(crate) mod socket;
 pub(crate) mod write_buffer;

@@ -15,7 +15,7 @@ mod tls;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use crate::command::{Failure, Outcome, at_root};
+use crate::command::{Child, Failure, Outcome, at_root};
 use results::{Ended, Expectations};
 
 /// `cargo x clients`, with the name of one suite or without.
@@ -77,6 +77,12 @@ impl Place {
             kept: at_root(KEPT).join(suite),
             built: at_root(BUILT).join(suite),
         }
+    }
+
+    /// Tells tests that start their own members which program that is.
+    fn with_program(&self, tests: Child) -> Child {
+        let program = std::path::absolute(&self.program).unwrap_or_else(|_| self.program.clone());
+        tests.variable("METASTORE_CLIENTS_PROGRAM", program.display().to_string())
     }
 }
 
@@ -146,6 +152,14 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "node-etcd3",
         run: node_suite::run,
+    },
+    Suite {
+        name: "drain",
+        run: go_suite::drain,
+    },
+    Suite {
+        name: "console",
+        run: node_suite::console,
     },
 ];
 

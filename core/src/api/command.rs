@@ -11,6 +11,7 @@ use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     TxnRequest,
 };
+use metastore_proto::metastorepb::Quotas;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_varint, encoded_len_varint};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -60,6 +61,9 @@ pub enum Request {
     /// Raises or disarms an alarm.
     #[prost(message, tag = "12")]
     Alarm(AlarmChange),
+    /// Sets or removes quotas of prefixes and rate limits of users.
+    #[prost(message, tag = "13")]
+    Quotas(Quotas),
 }
 
 impl From<AuthChange> for Request {
@@ -220,6 +224,7 @@ impl Command {
             10 => AuthRequest::decode(rest).map(Request::Auth),
             11 => Login::decode(rest).map(Request::Login),
             12 => AlarmChange::decode(rest).map(Request::Alarm),
+            13 => Quotas::decode(rest).map(Request::Quotas),
             _ => return Err(CommandError::Unknown),
         };
         let request = request.map_err(CommandError::Malformed)?;
@@ -333,6 +338,7 @@ impl fmt::Display for Command {
             Request::Auth(_) => "auth",
             Request::Login(_) => "login",
             Request::Alarm(_) => "alarm",
+            Request::Quotas(_) => "quotas",
         })
     }
 }

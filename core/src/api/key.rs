@@ -70,6 +70,15 @@ impl<'a> KeyRange<'a> {
         }
     }
 
+    /// The `range_end` of a request for it.
+    pub fn end(&self) -> &'a [u8] {
+        match self {
+            KeyRange::One(_) => &[],
+            KeyRange::Between(_, end) => end,
+            KeyRange::From(_) => &[0],
+        }
+    }
+
     /// Whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
@@ -78,6 +87,16 @@ impl<'a> KeyRange<'a> {
             KeyRange::From(start) => *start <= key,
         }
     }
+}
+
+/// The `range_end` for all keys that begin with a prefix. A single zero byte if no key is after them.
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    let Some(last) = prefix.iter().rposition(|byte| *byte < u8::MAX) else {
+        return vec![0];
+    };
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    end
 }
 
 /// The keys of a lease, in byte order. Cloning is O(1).

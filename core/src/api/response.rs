@@ -80,6 +80,11 @@ pub enum CommandResponse {
         /// Whether it was raised before.
         was_active: bool,
     },
+    /// A change of quotas was applied.
+    QuotasChanged {
+        /// If not, nothing has changed: there would be too many.
+        is_accepted: bool,
+    },
     /// A login was applied.
     LoggedIn {
         /// The index of its entry, which is a part of the token.

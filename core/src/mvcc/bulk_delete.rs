@@ -74,6 +74,8 @@ impl Store {
         let store = Store {
             view: self.view.clone(),
             bytes_in_use: self.bytes_in_use,
+            removed_bytes: self.removed_bytes,
+            prefix_sizes: self.prefix_sizes.clone(),
             packer: RecordPacker::default(),
             cursor: self.cursor,
             leases: self.leases.clone(),
@@ -149,6 +151,7 @@ impl BulkDelete {
             packer,
             leases,
             bytes_in_use,
+            prefix_sizes,
             ..
         } = &mut self.store;
         let (tombstones, prev_kvs) = (&mut self.tombstones, &mut self.prev_kvs);
@@ -161,6 +164,7 @@ impl BulkDelete {
             let sub = sub.expect("a command changes fewer than 2^32 keys");
             let tombstone = packer.tombstone(newest.key(), (revision, sub));
             *bytes_in_use += tombstone.size();
+            prefix_sizes.add(&tombstone);
             if let DeleteTarget::Range(request) = target {
                 leases.move_key(newest.key(), newest.lease(), 0);
                 if request.prev_kv {

@@ -100,6 +100,9 @@ impl Store {
                 Trim::Freed(bytes) => (true, bytes),
                 Trim::AllRemovable(bytes) => (false, bytes),
             });
-        self.bytes_in_use -= freed.expect("the history was just found");
+        let freed = freed.expect("the history was just found");
+        self.bytes_in_use -= freed;
+        self.removed_bytes += freed;
+        self.prefix_sizes.remove(key, freed);
     }
 }

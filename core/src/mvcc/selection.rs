@@ -14,6 +14,7 @@ use super::lazy_message::TAG_KVS;
 use super::work::Work;
 use super::{LazyMessage, Record, View, header, range};
 use crate::api::error::KvError;
+use crate::api::key::KeyRange;
 
 /// The field numbers of `responses` in `TxnResponse`, and of `response_range` in `ResponseOp`.
 const TAG_RESPONSES: u32 = 3;
@@ -55,6 +56,43 @@ impl View {
             false => Some(self.count_keys(request, work)?),
         };
         self.select(request, count)
+    }
+
+    /// Like [`View::select_range`], but the records take at most `bytes_max` when they are encoded. The first one is
+    /// always there, so that a client makes progress. `more` says whether any were left out.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn select_page(
+        &self,
+        request: &RangeRequest,
+        bytes_max: usize,
+        work: &mut Work,
+    ) -> Result<RangeSelection, KvError> {
+        if request.count_only || !range::is_in_key_order(request) {
+            let mut selection = self.select_range(request, work)?;
+            let records = selection.records.iter();
+            let (count, bytes) = fit(records, selection.fields, bytes_max, work)?;
+            selection.more |= count < selection.records.len();
+            selection.records.truncate(count);
+            selection.kvs_bytes = bytes;
+            return Ok(selection);
+        }
+        // A limit in keys spares collecting the rest of the range for each page.
+        let at = self.readable(request.revision)?;
+        let histories = self.histories(KeyRange::new(&request.key, &request.range_end));
+        let mut looked_at = 0;
+        let records = histories
+            .inspect(|_| looked_at += 1)
+            .filter_map(|it| it.live_at(at))
+            .take(range::limit(request).unwrap_or(usize::MAX));
+        let (count, _) = fit(records, Fields::of(request), bytes_max, work)?;
+        work.add(Work::SCAN * looked_at)?;
+        let limited = RangeRequest {
+            limit: range::key_count(count.max(1)),
+            ..request.clone()
+        };
+        self.select_range(&limited, work)
     }
 
     /// Selects what [`View::txn_read_only`] returns. `None` if several ranges may need more than `memory_max` bytes
@@ -130,7 +168,31 @@ impl View {
     }
 }
 
+/// How many of the first records fit into so many bytes, and their size. The first always does.
+fn fit<'a>(
+    records: impl Iterator<Item = &'a Record>,
+    fields: Fields,
+    bytes_max: usize,
+    work: &mut Work,
+) -> Result<(usize, usize), KvError> {
+    let (mut count, mut bytes) = (0, 0);
+    for record in records {
+        work.add(Work::SCAN)?;
+        let after = bytes + field_len(fields.len(record));
+        if after > bytes_max && count > 0 {
+            break;
+        }
+        (count, bytes) = (count + 1, after);
+    }
+    Ok((count, bytes))
+}
+
 impl RangeSelection {
+    /// The number of keys in the range, whatever the limit and the filters are.
+    pub fn count(&self) -> i64 {
+        self.count
+    }
+
     /// The size of the encoded records, in bytes.
     pub fn kvs_bytes(&self) -> usize {
         self.kvs_bytes
@@ -190,6 +252,16 @@ impl RangeSelection {
 }
 
 impl TxnSelection {
+    /// Whether the compares were true.
+    pub fn succeeded(&self) -> bool {
+        self.succeeded
+    }
+
+    /// The results of the ranges of that branch.
+    pub fn ranges(&self) -> &[RangeSelection] {
+        &self.ranges
+    }
+
     /// The size of the encoded records of all ranges, in bytes.
     pub fn kvs_bytes(&self) -> usize {
         self.ranges.iter().map(RangeSelection::kvs_bytes).sum()

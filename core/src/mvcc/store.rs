@@ -13,7 +13,7 @@ use super::keyspace::Keyspace;
 use super::record::RecordPacker;
 use super::view::NEVER_COMPACTED;
 use super::write::Write;
-use super::{Changes, View, header};
+use super::{Changes, PrefixSizes, View, header};
 use crate::api::error::{KvError, LeaseError};
 use crate::api::lease::{LeaseExpiry, LeaseTerms, RemainingTimes};
 use crate::mvcc::leases::Leases;
@@ -26,6 +26,8 @@ use crate::mvcc::leases::Leases;
 pub struct Store {
     pub(crate) view: View,
     pub(crate) bytes_in_use: u64,
+    pub(super) removed_bytes: u64,
+    pub(super) prefix_sizes: PrefixSizes,
     pub(crate) packer: RecordPacker,
     pub(super) cursor: CompactionCursor,
     pub(crate) leases: Leases,
@@ -40,6 +42,7 @@ pub const COMPACTIONS_MAX: usize = 10;
 pub(crate) struct Savepoint {
     keyspace: Keyspace,
     bytes_in_use: u64,
+    prefix_sizes: PrefixSizes,
     leases: Leases,
 }
 
@@ -63,6 +66,8 @@ impl Store {
         Store {
             view,
             bytes_in_use,
+            removed_bytes: 0,
+            prefix_sizes: PrefixSizes::default(),
             packer: RecordPacker::default(),
             cursor,
             leases: Leases::default(),
@@ -93,6 +98,24 @@ impl Store {
     /// Bytes of all records on this member, including compacted ones that are not removed yet. Members can differ.
     pub fn bytes_in_use(&self) -> u64 {
         self.bytes_in_use
+    }
+
+    /// Bytes of compacted records that were removed since this store was created.
+    pub fn removed_bytes(&self) -> u64 {
+        self.removed_bytes
+    }
+
+    /// The sizes of the prefixes of [`Store::count_prefixes`].
+    pub fn prefix_sizes(&self) -> &PrefixSizes {
+        &self.prefix_sizes
+    }
+
+    /// Keeps the sizes of these prefixes from now on. It reads all records under those that are new.
+    ///
+    /// # Panics
+    /// If they do not ascend.
+    pub fn count_prefixes<'a>(&mut self, prefixes: impl Iterator<Item = &'a [u8]>) {
+        self.prefix_sizes = self.prefix_sizes.with_prefixes(&self.view, prefixes);
     }
 
     /// Approximate memory use in bytes: the records and the indexes by key, revision and lease.
@@ -219,6 +242,7 @@ impl Store {
         Savepoint {
             keyspace: self.view.keyspace.clone(),
             bytes_in_use: self.bytes_in_use,
+            prefix_sizes: self.prefix_sizes.clone(),
             leases: self.leases.clone(),
         }
     }
@@ -227,6 +251,7 @@ impl Store {
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         self.view.keyspace = savepoint.keyspace;
         self.bytes_in_use = savepoint.bytes_in_use;
+        self.prefix_sizes = savepoint.prefix_sizes;
         self.leases = savepoint.leases;
     }
 

@@ -24,6 +24,7 @@ impl Store {
         self.validate_histories();
         self.validate_log();
         self.validate_leases();
+        self.prefix_sizes.validate(view);
     }
 
     fn validate_leases(&self) {

@@ -4,6 +4,8 @@ use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::event_log::EventLog;
 use super::events::Events;
+use super::hash::Compaction;
+use super::history::History;
 use super::keyspace::Keyspace;
 use super::range_stream::RangeStream;
 use super::record::Record;
@@ -84,6 +86,30 @@ impl View {
     /// The number of keys that exist now.
     pub fn key_count(&self) -> usize {
         self.keyspace.count(KeyRange::ALL, self.revision)
+    }
+
+    /// The records of one key on this member, with compacted ones that are not removed yet.
+    pub fn history(&self, key: &[u8]) -> Option<&History> {
+        self.keyspace.get(key)
+    }
+
+    /// The same for all keys of a range, in their order.
+    pub fn histories<'a>(&'a self, range: KeyRange<'a>) -> impl Iterator<Item = &'a History> {
+        self.keyspace.histories(range)
+    }
+
+    /// This view, in which ranges can still read what a compaction has made unreadable. As for [`Compaction::hash`],
+    /// the view must be taken after the compaction and before its background removal.
+    #[must_use]
+    pub fn without_compaction(&self, compaction: Compaction) -> Self {
+        assert!(
+            compaction.revision <= self.compact_revision,
+            "the view includes the compaction"
+        );
+        Self {
+            compact_revision: compaction.before,
+            ..self.clone()
+        }
     }
 
     /// The records that a revision wrote. Empty if there is no such revision, or background compaction has removed it.

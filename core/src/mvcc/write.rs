@@ -161,6 +161,7 @@ impl<'a> Write<'a> {
     /// Updates size, leases and changes for a record that is already in the keyspace.
     fn record_change(&mut self, record: Record, previous: Option<Record>) {
         self.store.bytes_in_use += record.size();
+        self.store.prefix_sizes.add(&record);
         let from = previous.as_ref().map_or(0, Record::lease);
         self.store
             .leases

@@ -95,6 +95,7 @@ impl StateMachineData {
             members: description.members,
             leases: &description.leases,
             cluster: description.cluster,
+            quotas: description.quotas.unwrap_or_default(),
             auth: AuthStore::decode(description.auth)
                 .map_err(|reason| BadMetadata(reason.into()))?,
             removed: description.removed,
@@ -246,6 +247,7 @@ pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) 
         leases: view.leases,
         auth: view.auth,
         cluster: view.cluster.into(),
+        quotas: view.quotas,
         removed: view.removed.iter().copied().collect(),
         digest: view.digest,
     };

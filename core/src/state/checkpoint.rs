@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use metastore_proto::metastorepb::Quotas;
 use prost::Message;
 
 use crate::api::command::MemberAttributes;
@@ -35,6 +36,7 @@ pub struct SnapshotMetadata {
     pub(crate) leases: Leases,
     pub(crate) auth: Arc<AuthStore>,
     pub(crate) cluster: Box<ClusterState>,
+    pub(crate) quotas: Arc<Quotas>,
     pub(crate) removed: Vec<u64>,
     pub(crate) digest: Digest,
 }
@@ -50,6 +52,7 @@ impl SnapshotMetadata {
             digest: self.digest.value(),
             auth: self.auth.encode(),
             cluster: ClusterState::clone(&self.cluster),
+            quotas: Some(Quotas::clone(&self.quotas)).filter(|it| it.encoded_len() > 0),
         };
         written.encode_to_vec()
     }
@@ -73,6 +76,8 @@ pub(crate) struct EncodedMetadata {
     pub(crate) auth: Option<EncodedAuth>,
     #[prost(message, required, tag = "7")]
     pub(crate) cluster: ClusterState,
+    #[prost(message, optional, tag = "8")]
+    pub(crate) quotas: Option<Quotas>,
 }
 
 /// The metadata of a checkpoint is invalid.

@@ -21,7 +21,8 @@ use crate::api::command::{MemberAttributes, Request};
 /// |---|---|---|
 /// | 0 | none | keys, leases, members |
 /// | 1 | 0.1 | auth, alarms |
-pub const VERSION: u32 = 1;
+/// | 2 | after 0.1 | quotas of prefixes, rate limits |
+pub const VERSION: u32 = 2;
 
 /// The cluster version and the alarms.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -48,6 +49,7 @@ impl ClusterState {
             | Request::LeaseExpire(_)
             | Request::LeaseRemaining(_) => 0,
             Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
+            Request::Quotas(_) => 2,
         };
         self.version >= needed
     }

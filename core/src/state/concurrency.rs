@@ -13,6 +13,7 @@ use metastore_proto::etcdserverpb::{
 use metastore_proto::mvccpb::KeyValue;
 
 use crate::api::error::KvError;
+use crate::api::key::prefix_end;
 use crate::mvcc::View;
 
 /// The key of one client in the queue for a name.
@@ -180,18 +181,15 @@ pub fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// The first key after all keys with this prefix. The prefix must end in a slash.
-pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    end
-}
-
 /// The lock key of a lease for a name.
 pub fn key(name: &[u8], lease: i64) -> Vec<u8> {
     [&prefix(name)[..], hexadecimal(lease).as_bytes()].concat()
+}
+
+/// The name of the lock or election, if this is the lock key of this lease.
+pub fn name_of(key: &[u8], lease: i64) -> Option<&[u8]> {
+    key.strip_suffix(hexadecimal(lease).as_bytes())?
+        .strip_suffix(b"/")
 }
 
 /// Lower case without padding. Negative numbers have a sign.

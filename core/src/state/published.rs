@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use metastore_proto::metastorepb::Quotas;
+
 use crate::api::alarm::Alarm;
 use crate::api::auth::Caller;
 use crate::api::error::{AuthError, RequestError};
 use crate::api::response::MemberInfo;
 use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
-use crate::mvcc::{Compaction, View};
+use crate::mvcc::{Compaction, PrefixSizes, View};
 use crate::state::cluster::ClusterState;
 use crate::state::quota::MemoryQuota;
 
@@ -22,11 +24,17 @@ pub struct Published {
     pub auth: Arc<AuthStore>,
     /// The cluster version and the alarms.
     pub cluster: ClusterState,
+    /// The quotas of prefixes and the rate limits of users, both sorted.
+    pub quotas: Arc<Quotas>,
+    /// The sizes of those prefixes, in the same order.
+    pub prefix_sizes: PrefixSizes,
     /// The leases with their keys, for checks of rights. Empty while auth is disabled: a change of a shared map has to
     /// copy a part of it.
     pub leases: Leases,
     /// Approximate size of the keys, their history and the leases, in bytes.
     pub bytes_in_use: u64,
+    /// Bytes that compactions have freed since this member started or installed a snapshot.
+    pub removed_bytes: u64,
     /// Approximate memory use in bytes: the same data and its indexes.
     pub memory_bytes: u64,
     /// The smallest memory quota of all members. `None` if no member has a limit.
@@ -88,6 +96,9 @@ impl Published {
             view,
             auth: Arc::default(),
             cluster: ClusterState::default(),
+            quotas: Arc::default(),
+            prefix_sizes: PrefixSizes::default(),
+            removed_bytes: 0,
             leases: Leases::default(),
             bytes_in_use,
             memory_bytes: bytes_in_use,

@@ -46,7 +46,7 @@ const COMPACTION_KEY: &[u8] = b"compact_rev_key";
 
 /// The write before a compaction may use this many times the quota. Deletes are never rejected, and their tombstones
 /// can double the size of a full store until it is compacted.
-const QUOTAS_FOR_COMPACTION: u64 = 2;
+pub(super) const QUOTAS_FOR_COMPACTION: u64 = 2;
 
 /// Small overwrites may exceed a quota by this part of it, so that leaders of clients can still renew their keys.
 const RESERVE_DIVISOR: u64 = 20;
@@ -65,6 +65,7 @@ pub fn charge(request: &Request) -> u64 {
         | Request::Auth(_)
         | Request::Login(_)
         | Request::Alarm(_)
+        | Request::Quotas(_)
         | Request::LeaseRevoke(_)
         | Request::LeaseExpire(_)
         | Request::LeaseRemaining(_) => 0,
@@ -127,14 +128,18 @@ fn is_near(bytes: u64, quota: u64) -> bool {
     bytes >= quota - quota / 10
 }
 
-/// The prefixes with the most bytes, history included, largest first. A prefix ends at the second slash after the first
-/// byte, like `/registry/pods/`. It reads the whole store.
+/// The prefix under which reports count a key. It ends at the second slash after the first byte, like
+/// `/registry/pods/`, or else at the first.
+pub fn reported_prefix(key: &[u8]) -> &[u8] {
+    let end = (1..key.len()).filter(|at| key[*at] == b'/').take(2).last();
+    &key[..end.map_or(0, |at| at + 1)]
+}
+
+/// The [`reported_prefix`]es with the most bytes, history included, largest first. It reads the whole store.
 pub fn largest_prefixes(view: &View, count: usize) -> Vec<(u64, &[u8])> {
     let mut sizes = BTreeMap::<&[u8], u64>::new();
-    for history in view.keyspace.histories(KeyRange::ALL) {
-        let key = history.key();
-        let end = (1..key.len()).filter(|at| key[*at] == b'/').take(2).last();
-        *sizes.entry(&key[..end.map_or(0, |at| at + 1)]).or_default() +=
+    for history in view.histories(KeyRange::ALL) {
+        *sizes.entry(reported_prefix(history.key())).or_default() +=
             history.iter().map(Record::size).sum::<u64>();
     }
     let mut sizes: Vec<_> = sizes
@@ -176,7 +181,7 @@ pub fn size_max(published: &Published) -> u64 {
 
 /// Whether a request writes only the revision that is about to be compacted. The key may have a prefix, because some
 /// clients get a prefix for all their keys.
-fn announces_compaction(request: &Request) -> bool {
+pub(super) fn announces_compaction(request: &Request) -> bool {
     let Request::Txn(txn) = request else {
         return false;
     };
@@ -195,7 +200,7 @@ fn is_revision(text: &str) -> bool {
     text.parse::<i64>().is_ok()
 }
 
-fn charge_put(put: &PutRequest) -> u64 {
+pub(super) fn charge_put(put: &PutRequest) -> u64 {
     PUT_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
 }
 

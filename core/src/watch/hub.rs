@@ -115,6 +115,19 @@ impl Hub {
             .map(|it| self.tail + 1 - it.next)
     }
 
+    /// All watchers: the stream, the keys, and the revisions that it has yet to read.
+    pub fn list(&self) -> impl Iterator<Item = (StreamKey, KeyRange<'_>, i64)> {
+        self.watchers.iter().map(|(_, it)| {
+            let next = if it.unsynced { it.next } else { self.tail + 1 };
+            (it.stream, it.range.as_range(), self.tail + 1 - next)
+        })
+    }
+
+    /// Whether a stream has any watcher.
+    pub fn has_watchers(&self, stream: StreamKey) -> bool {
+        !self.streams[stream.0].watchers.is_empty()
+    }
+
     /// Size of the queued responses of a stream, in bytes. Shared events count in full.
     pub fn waiting_bytes(&self, stream: StreamKey) -> usize {
         self.streams[stream.0].waiting_bytes()

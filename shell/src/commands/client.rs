@@ -1,6 +1,7 @@
 //! A client of a cluster of etcd or MetaStore. It logs in when needed, and takes the next endpoint when one fails.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -10,6 +11,7 @@ use std::{fmt, io};
 use anyhow::{Context as _, anyhow};
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, stream};
+use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use metastore_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, ResponseHeader,
@@ -19,9 +21,11 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::either::Either;
+use tonic::body::Body;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
+use tower_service::Service;
 
 use crate::config::{self, Side, TlsConfig, Url};
 use crate::peers::dial;
@@ -35,6 +39,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// etcd closes a connection with pings less than five seconds apart.
 const PING_INTERVAL: Duration = Duration::from_secs(6);
 const WINDOW_BYTES: u32 = 4 << 20;
+/// The beginning of the methods that only MetaStore has.
+const ADMIN: &str = "Admin/";
 
 // The flags of etcdctl.
 #[derive(Clone, clap::Args)]
@@ -69,8 +75,28 @@ pub(super) struct Credentials {
     password: Option<String>,
 }
 
+// The flags of a command that asks a running cluster.
+#[derive(clap::Args)]
+pub(super) struct ClusterFlags {
+    /// Client URLs. The first that answers is used
+    #[arg(long, env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379")]
+    pub(super) endpoints: String,
+    #[command(flatten)]
+    pub(super) credentials: Credentials,
+}
+
+impl ClusterFlags {
+    /// A client at the first endpoint that answers.
+    pub(super) async fn connect(&self) -> anyhow::Result<Rc<Client>> {
+        let client = Client::new(&self.endpoints, &self.credentials)?;
+        client.reach().await?;
+        Ok(client)
+    }
+}
+
 pub(super) struct Client {
     endpoints: Vec<(Url, Channel)>,
+    tls: Tls,
     current: Cell<usize>,
     login: Option<AuthenticateRequest>,
     /// `None` before a login. Empty while auth is disabled.
@@ -154,6 +180,7 @@ impl Client {
         let endpoints = endpoints.collect::<anyhow::Result<_>>()?;
         Ok(Rc::new(Self {
             endpoints,
+            tls,
             current: Cell::new(0),
             login: login.transpose()?,
             token: Mutex::default(),
@@ -162,13 +189,47 @@ impl Client {
 
     /// Tries each endpoint once, and stays with the first that answers. That needs no quorum.
     pub(super) async fn reach(&self) -> Result<(), CallError> {
+        self.reach_with("Maintenance/Status").await
+    }
+
+    /// The same with the empty request of another method.
+    pub(super) async fn reach_with(&self, method: &str) -> Result<(), CallError> {
         for _ in 1..self.endpoints.len() {
-            match self.call_once("Maintenance/Status", &()).await {
+            match self.call_once(method, &()).await {
                 Err(error) if error.is_transient() => {}
                 result => return result,
             }
         }
-        self.call_once("Maintenance/Status", &()).await
+        self.call_once(method, &()).await
+    }
+
+    /// The endpoint of the next call.
+    pub(super) fn endpoint(&self) -> &Url {
+        &self.endpoints[self.current.get()].0
+    }
+
+    /// Gets a text from that endpoint by plain HTTP.
+    pub(super) async fn get(&self, path: &str) -> anyhow::Result<String> {
+        let (url, mut channel) = self.endpoints[self.current.get()].clone();
+        let uri: http::Uri = dial::request_uri(&url, path).parse()?;
+        let request =
+            http::Request::get(path).header(http::header::HOST, uri.host().unwrap_or_default());
+        let request = request.body(Body::empty())?;
+        // Without TLS, etcd takes all HTTP/2 for gRPC.
+        let response = if url.scheme.is_tls() {
+            poll_fn(|cx| channel.poll_ready(cx)).await?;
+            channel.call(request).await?
+        } else {
+            let stream = Connector(url, self.tls.clone())
+                .call(http::Uri::default())
+                .await?;
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+            tokio::spawn(connection);
+            sender.send_request(request).await?.map(Body::new)
+        };
+        anyhow::ensure!(response.status().is_success(), "{}", response.status());
+        let body = response.into_body().collect().await?.to_bytes();
+        Ok(String::from_utf8_lossy(&body).into())
     }
 
     /// The header of a linearizable read. The endpoint has then applied its revision.
@@ -295,7 +356,12 @@ impl<'a> Call<'a> {
         grpc.ready()
             .await
             .map_err(|it| self.failed(Status::from_error(it.into())))?;
-        let path = format!("/etcdserverpb.{}", self.method)
+        let package = if self.method.starts_with(ADMIN) {
+            "metastorepb"
+        } else {
+            "etcdserverpb"
+        };
+        let path = format!("/{package}.{}", self.method)
             .parse()
             .expect("the name of a method");
         let response = grpc
@@ -382,6 +448,12 @@ impl fmt::Display for CallError {
             None if self.needs_login() => {
                 write!(f, "{call}: {text}; give a --user with the role root")
             }
+            None if self.status.code() == Code::Unimplemented && call.starts_with(ADMIN) => {
+                write!(f, "{call}: this needs a MetaStore after release 0.1")
+            }
+            None if self.says("not capable") => {
+                write!(f, "{call}: {text}; upgrade all members first")
+            }
             None => write!(f, "{call}: {text}"),
         }
     }
@@ -391,7 +463,7 @@ impl fmt::Display for CallError {
 #[derive(Clone)]
 struct Connector(Url, Tls);
 
-impl tower_service::Service<http::Uri> for Connector {
+impl Service<http::Uri> for Connector {
     type Response = TokioIo<MaybeTlsStream>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;

@@ -9,7 +9,7 @@ use futures_util::stream;
 use metastore_proto::etcdserverpb::SnapshotResponse;
 use tempfile::NamedTempFile;
 
-use super::client::{Client, Credentials};
+use super::client::{Client, ClusterFlags};
 use crate::snapshot::progress::Progress;
 use crate::snapshot::stream::HashCheck;
 
@@ -18,17 +18,13 @@ use crate::snapshot::stream::HashCheck;
 pub(super) struct Save {
     /// Replaced only by a complete snapshot with the right hash
     file: PathBuf,
-    /// Client URLs. The first that answers is used
-    #[arg(long, env = "ETCDCTL_ENDPOINTS", default_value = "127.0.0.1:2379")]
-    endpoints: String,
     #[command(flatten)]
-    credentials: Credentials,
+    cluster: ClusterFlags,
 }
 
 impl Save {
     pub(super) async fn run(self) -> Result<()> {
-        let client = Client::new(&self.endpoints, &self.credentials)?;
-        client.reach().await?;
+        let client = self.cluster.connect().await?;
         save(&client, &self.file, None).await?;
         say!("Snapshot saved at {}", self.file.display());
         Ok(())

@@ -58,10 +58,7 @@ pub(super) fn assemble(
         max_request_bytes: max_request_bytes(settings, warnings)?,
         overload: overload(settings),
         grpc_keepalive: keepalive(settings),
-        socket_options: SocketOptions {
-            reuse_port: settings.bool("socket-reuse-port"),
-            reuse_address: settings.bool("socket-reuse-address"),
-        },
+        socket_options: socket_options(settings),
         unsafe_no_fsync: settings.bool("unsafe-no-fsync"),
         security: security(settings),
         auth: auth(settings),
@@ -72,6 +69,9 @@ pub(super) fn assemble(
         warning_unary_request_duration: settings.duration("warning-unary-request-duration"),
         backup: backup::read(settings)?,
         flight_recorder: flight_recorder(settings),
+        access_log: access_log(settings),
+        console: console(settings),
+        pages: pages(settings),
         compaction: compaction(settings)?,
         watch_progress_notify_interval: progress_interval(settings, warnings),
         corrupt_check_time: unless_off(settings.duration("corrupt-check-time")),
@@ -89,6 +89,35 @@ fn flight_recorder(settings: &FlagValues) -> Option<super::FlightRecorderConfig>
         dir: settings.path("flight-recorder")?,
         bytes: settings.unsigned("flight-recorder-bytes"),
     })
+}
+
+fn access_log(settings: &FlagValues) -> Option<super::AccessLogConfig> {
+    Some(super::AccessLogConfig {
+        dir: settings.path("access-log")?,
+        bytes: settings.unsigned("access-log-bytes"),
+    })
+}
+
+fn console(settings: &FlagValues) -> super::Console {
+    match settings.text("console").as_str() {
+        "disabled" => super::Console::Off,
+        "read-write" => super::Console::ReadWrite,
+        _ => super::Console::ReadOnly,
+    }
+}
+
+fn pages(settings: &FlagValues) -> super::PagesConfig {
+    super::PagesConfig {
+        retention: unless_off(settings.duration("page-retention")),
+        bytes_max: Some(settings.unsigned("max-page-bytes")).filter(|it| *it > 0),
+    }
+}
+
+fn socket_options(settings: &FlagValues) -> SocketOptions {
+    SocketOptions {
+        reuse_port: settings.bool("socket-reuse-port"),
+        reuse_address: settings.bool("socket-reuse-address"),
+    }
 }
 
 fn feature_gates(settings: &FlagValues) -> super::FeatureGates {

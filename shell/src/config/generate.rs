@@ -29,7 +29,7 @@ fn man_page() -> String {
         env!("CARGO_PKG_VERSION"),
         env!("CARGO_PKG_DESCRIPTION")
     );
-    page += ".SH COMMANDS\nmetastore snapshot save|restore|status, metastore migrate, metastore check and metastore replay work on data. Each has --help.\n";
+    page += ".SH COMMANDS\nmetastore snapshot save|restore|status, metastore migrate, metastore check and metastore replay work on data. metastore top, who, quota and drain work on a running cluster. Each has --help.\n";
     page += ".SH SIGNALS\nSIGTERM and SIGINT stop the member. SIGHUP reloads the log level.\n.SH OPTIONS\n";
     for (section, flags) in SECTIONS {
         page += &format!(".SS {section}\n");

@@ -86,6 +86,7 @@ Usage:
   metastore [flags]                  start a member; the flags are etcd's
   metastore [flags] --check-config   check them, and start nothing
   metastore snapshot|migrate|check   save, restore, move or check data; each has --help
+  metastore top|who|quota|drain      look at a running cluster, limit a tenant, or prepare a stop
   metastore --help=GROUP|--version   list the flags of a group, or print the version
 ";
 

@@ -82,4 +82,4 @@ pub fn write_atomically<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> io::R
 }
 
 /// Only this user may read keys and values.
-pub(super) const FILE_MODE: u32 = 0o600;
+pub(crate) const FILE_MODE: u32 = 0o600;

@@ -1,20 +1,29 @@
 //! Admission of calls: which gRPC methods this member serves now, and the core's decision about a request as a status.
 
+use std::sync::Arc;
+
 use http::HeaderMap;
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::member::admission::{Admission, AdmissionError, Operation};
+use metastore_core::state::prefix_quota::rate_limit;
 use metastore_core::state::quota::QuotaError;
 use metastore_proto::etcdserverpb::TxnRequest;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::context::Context;
 use super::methods::Method;
-use super::quota::QuotaReservation;
+use super::quota::{QuotaReservation, Rejection};
 use super::{metadata, require_leader, status};
 use crate::auth::ConnectionAuth;
+use crate::metrics;
+use crate::overload::CallKind;
 
-/// The calls that a learner serves; of ranges only the serializable ones.
+/// The beginning of the paths by which operators look after any member.
+const ADMIN: &str = "/metastorepb.Admin/";
+
+/// The calls that a learner serves beside those; of ranges only the serializable ones.
 const SERVED_BY_LEARNERS: [&str; 3] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",
@@ -22,7 +31,8 @@ const SERVED_BY_LEARNERS: [&str; 3] = [
 ];
 
 /// The beginnings of the paths that a member serves although it serves no data: operators need its state.
-const SERVED_WITHOUT_DATA: [&str; 5] = [
+const SERVED_WITHOUT_DATA: [&str; 6] = [
+    ADMIN,
     "/etcdserverpb.Maintenance/Alarm",
     "/etcdserverpb.Maintenance/Hash",
     "/etcdserverpb.Maintenance/Status",
@@ -46,13 +56,35 @@ impl Context {
         connection: &ConnectionAuth,
     ) -> Result<Caller, Status> {
         self.check_served(method.path, headers)?;
-        self.authenticate(method.right, headers, connection).await
+        let caller = self.authenticate(method.right, headers, connection).await?;
+        if let Caller::User(name, _) = &caller {
+            self.check_rate(method, name)?;
+        }
+        Ok(caller)
+    }
+
+    /// Leases must not expire because of a limit, and root must be able to lift its own.
+    fn check_rate(&self, method: &Method, user: &Arc<str>) -> Result<(), Status> {
+        match rate_limit(&self.published().quotas, user) {
+            Some(limit)
+                if method.kind != CallKind::KeepAlive
+                    && !method.path.starts_with(ADMIN)
+                    && !self.rate_limits.allows(user, limit, Instant::now()) =>
+            {
+                metrics::OVER_QUOTA.with_label_values(&["rate"]).inc();
+                Err(status::rate_exceeded(user, limit))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Rejects a call that this member does not serve now, whatever its request says.
     fn check_served(&self, path: &str, headers: &HeaderMap) -> Result<(), Status> {
         let published = self.published();
-        if self.is_learner(&published) && !SERVED_BY_LEARNERS.contains(&path) {
+        if self.is_learner(&published)
+            && !SERVED_BY_LEARNERS.contains(&path)
+            && !path.starts_with(ADMIN)
+        {
             return Err(status::not_supported_for_learner());
         }
         let mut versions = metadata::get_all(headers, "client-api-version");
@@ -84,21 +116,40 @@ impl Context {
         let limits = &self.limits.admission;
         let mut admitted = self.quota.admit(operation, &self.published(), limits);
         if let Err(
-            AdmissionError::Denied(_)
-            | AdmissionError::NotCapable
-            | AdmissionError::NoSpace(QuotaError::Alarm),
+            Rejection::Prefix(_)
+            | Rejection::Admission(
+                AdmissionError::Denied(_)
+                | AdmissionError::NotCapable
+                | AdmissionError::NoSpace(QuotaError::Alarm),
+            ),
         ) = admitted
         {
             self.catch_up().await?;
             admitted = self.quota.admit(operation, &self.published(), limits);
         }
-        admitted.map_err(|error| match error {
-            AdmissionError::Invalid(error) => status::from_kv(&error),
-            AdmissionError::Denied(error) => status::from_auth(error),
-            AdmissionError::TooLarge => status::request_too_large(),
-            AdmissionError::NoSpace(_) => self.no_space(),
-            AdmissionError::NotCapable => Status::failed_precondition("etcdserver: not capable"),
-        })
+        admitted.map_err(|rejection| self.reject(operation, rejection))
+    }
+
+    fn reject(&self, operation: Operation<'_>, rejection: Rejection) -> Status {
+        let status = match rejection {
+            Rejection::Admission(AdmissionError::Invalid(error)) => status::from_kv(&error),
+            Rejection::Admission(AdmissionError::Denied(error)) => status::from_auth(error),
+            Rejection::Admission(AdmissionError::TooLarge) => status::request_too_large(),
+            Rejection::Admission(AdmissionError::NoSpace(_)) => self.no_space(),
+            Rejection::Admission(AdmissionError::NotCapable) => {
+                Status::failed_precondition("etcdserver: not capable")
+            }
+            Rejection::Prefix(full) => {
+                metrics::OVER_QUOTA.with_label_values(&["prefix"]).inc();
+                Status::resource_exhausted(full.to_string())
+            }
+        };
+        if let Operation::Command(command) | Operation::Batch(command) = operation
+            && let Some(mut access) = self.access_log.command(command)
+        {
+            access.end_with(status.code());
+        }
+        status
     }
 
     /// Admits a read, and waits until the published view may answer it.

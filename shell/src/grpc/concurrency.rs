@@ -9,7 +9,7 @@ use std::time::Duration;
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request as ReplicatedRequest};
 use metastore_core::api::error::RequestError;
-use metastore_core::api::key::KeyRange;
+use metastore_core::api::key::{KeyRange, prefix_end};
 use metastore_core::api::response::CommandResponse;
 use metastore_core::auth::Access;
 use metastore_core::state::concurrency::{self, QueuePosition};
@@ -170,7 +170,7 @@ pub(super) async fn authorize_prefix(
     caller: &Caller,
     prefix: &[u8],
 ) -> Result<(), Status> {
-    let end = concurrency::prefix_end(prefix);
+    let end = prefix_end(prefix);
     context
         .authorize(caller, Access::Read(KeyRange::new(prefix, &end)))
         .await

@@ -5,17 +5,22 @@ use std::time::Duration;
 
 use arc_swap::Guard;
 use metastore_core::api::command::Command;
+use metastore_core::api::error::RequestError;
 use metastore_core::api::response::{CommandResponse, MemberInfo};
 use metastore_core::member::admission::{AdmissionLimits, Operation};
 use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 
+use super::admin::AdminState;
 use super::key_cleanup::KeyCleanup;
 use super::quota::QuotaUsage;
+use super::rate_limits::RateLimits;
 use super::status;
+use crate::access_log::{AccessLog, Entry};
 use crate::auth::Authenticator;
 use crate::disk::data_dir::MemberIdentity;
+use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::handle::MemberHandle;
 use crate::peers::PeerConnectivity;
@@ -28,11 +33,15 @@ pub(crate) struct Context {
     pub(crate) ids: HeaderIds,
     pub(crate) limits: RequestLimits,
     pub(crate) quota: Arc<QuotaUsage>,
+    pub(crate) rate_limits: Arc<RateLimits>,
     /// Whether this member was added as a learner. It counts only until the member knows the members of its cluster.
     pub(crate) joins_as_learner: bool,
     pub(crate) connectivity: PeerConnectivity,
     pub(crate) compaction_hashes: CompactionHashes,
+    pub(crate) compacted_views: Option<CompactedViews>,
     pub(crate) key_cleanup: KeyCleanup,
+    pub(crate) access_log: AccessLog,
+    pub(crate) admin: Arc<AdminState>,
 }
 
 /// The ids in every response header.
@@ -46,6 +55,8 @@ pub(crate) struct HeaderIds {
 #[derive(Debug, Clone)]
 pub(crate) struct RequestLimits {
     pub(crate) admission: AdmissionLimits,
+    /// The most bytes of a range with a limit.
+    pub(crate) page_bytes_max: Option<u64>,
     /// The shortest TTL that a lease is granted, in seconds.
     pub(crate) lease_ttl_seconds_min: i64,
     /// Whether this member promotes learners while it leads.
@@ -109,8 +120,8 @@ impl Context {
         &self,
         command: Command,
     ) -> Result<CommandResponse, Status> {
-        let proposed = self.member.propose(command).await;
-        proposed.map_err(|error| status::from_write_error(&error))
+        let access = self.access_log.command(&command);
+        end_proposal(access, self.member.propose(command).await)
     }
 
     /// Like [`Context::propose`], but waits until the outcome is known, however long that takes.
@@ -119,8 +130,8 @@ impl Context {
         command: Command,
     ) -> Result<CommandResponse, Status> {
         let _reservation = self.admit(Operation::Command(&command)).await?;
-        let proposed = self.member.propose_without_timeout(command).await;
-        proposed.map_err(|error| status::from_write_error(&error))
+        let access = self.access_log.command(&command);
+        end_proposal(access, self.member.propose_without_timeout(command).await)
     }
 
     /// Whether this member has applied the entry with its own name, and so everything before its first start.
@@ -139,6 +150,18 @@ impl Context {
             .or_else(|| listed(&published.members))
             .unwrap_or(self.joins_as_learner)
     }
+}
+
+#[inline]
+fn end_proposal(
+    access: Option<Box<Entry<'_>>>,
+    result: Result<CommandResponse, RequestError>,
+) -> Result<CommandResponse, Status> {
+    let result = result.map_err(|error| status::from_write_error(&error));
+    if let Some(mut access) = access {
+        access.end_command(&result);
+    }
+    result
 }
 
 #[cfg(test)]
@@ -166,6 +189,7 @@ impl Context {
                     shape: Default::default(),
                     quota_bytes: None,
                 },
+                page_bytes_max: None,
                 lease_ttl_seconds_min: 1,
                 auto_promote_learners: false,
                 strict_reconfiguration: true,
@@ -176,7 +200,11 @@ impl Context {
             joins_as_learner: false,
             connectivity: PeerConnectivity::default(),
             compaction_hashes: CompactionHashes::default(),
+            compacted_views: None,
             key_cleanup: KeyCleanup::default(),
+            rate_limits: Arc::default(),
+            access_log: AccessLog::default(),
+            admin: AdminState::new(crate::config::Console::Off, None, Default::default()).into(),
         };
         (context, receiver)
     }

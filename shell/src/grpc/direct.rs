@@ -9,14 +9,15 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use http::{HeaderMap, Request};
 use metastore_core::mvcc::RangeSelection;
-use metastore_proto::etcdserverpb::{Compare, RequestOp};
+use metastore_proto::etcdserverpb::{Compare, RangeRequest, RequestOp};
 use prost::Message;
 use tonic::{Code, Status};
 
 use super::large_response::{Reply, prefix};
 use super::methods::Method;
+use super::pages::Page;
 use super::response_body::{Chunk, Content};
-use super::{PREFIX_BYTES, Services, metadata};
+use super::{Context, PREFIX_BYTES, Services, metadata};
 use crate::auth::ConnectionAuth;
 use crate::overload::Call;
 use crate::transport::incoming::Http2Body;
@@ -95,7 +96,8 @@ impl DirectCall {
             .await?;
         match self.handler {
             Handler::Range => {
-                let reply = kv.serve_range(self.decode()?, caller, false).await?;
+                let (request, page) = self.decode_range(context)?;
+                let reply = kv.serve_range(request, page, caller, false).await?;
                 encode_with(reply, RangeSelection::encoded_len, RangeSelection::encode)
             }
             Handler::Put => encode(kv.serve_put(self.decode()?, caller).await?),
@@ -119,6 +121,21 @@ impl DirectCall {
     /// Frees what was received, too: it keeps the whole read buffer of the connection alive.
     fn decode<T: Message + Default>(&mut self) -> Result<T, Status> {
         self.headers = HeaderMap::new();
+        self.decode_message()
+    }
+
+    /// The same for a range, whose headers may make it a page.
+    fn decode_range(
+        &mut self,
+        context: &Context,
+    ) -> Result<(RangeRequest, Option<Box<Page>>), Status> {
+        let request = self.decode_message()?;
+        let page = context.page(&request, &self.headers)?;
+        self.headers = HeaderMap::new();
+        Ok((request, page))
+    }
+
+    fn decode_message<T: Message + Default>(&mut self) -> Result<T, Status> {
         let message = &std::mem::take(&mut self.message)[PREFIX_BYTES..];
         if let Some(rpc) = self.call.rpc.get() {
             rpc.received(message.len());

@@ -7,6 +7,7 @@ use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
 use metastore_core::api::auth::Caller;
+use metastore_core::api::key::prefix_end;
 use metastore_core::state::concurrency;
 use metastore_core::watch::Content;
 use metastore_proto::etcdserverpb::range_request::SortOrder;
@@ -25,6 +26,7 @@ use tonic::{Request, Response, Status};
 use super::admission::LINEARIZABLE;
 use super::authorization::caller;
 use super::concurrency::{HeldKey, Ownership, authorize_prefix, delete_key, update_value};
+use super::until_stopped::until_stopped;
 use super::watch_streams::WatchStream;
 use super::{Context, status};
 use crate::overload::Call;
@@ -138,7 +140,7 @@ impl Election for ElectionService {
             Ok(Some((next, observer)))
         });
         let leaders = stream::iter([Ok(first)]).chain(others);
-        Ok(Response::new(Box::pin(leaders)))
+        Ok(Response::new(Box::pin(until_stopped(leaders))))
     }
 
     async fn resign(
@@ -225,7 +227,7 @@ impl Observer {
             &self.caller,
             WatchCreateRequest {
                 key: self.prefix.clone(),
-                range_end: concurrency::prefix_end(&self.prefix),
+                range_end: prefix_end(&self.prefix),
                 start_revision: from,
                 filters: vec![FilterType::Nodelete.into()],
                 ..WatchCreateRequest::default()

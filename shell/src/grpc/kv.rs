@@ -9,7 +9,7 @@ use metastore_core::api::error::KvError;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::member::admission::{Admission, Operation};
 use metastore_core::mvcc::work::Work;
-use metastore_core::mvcc::{RangeSelection, is_in_key_order};
+use metastore_core::mvcc::{RangeSelection, TxnSelection, is_in_key_order};
 use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::kv_server::Kv;
 use metastore_proto::etcdserverpb::{
@@ -18,11 +18,12 @@ use metastore_proto::etcdserverpb::{
     request_op, response_op,
 };
 use prost::Message;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::admission::txn_of;
 use super::authorization::caller;
 use super::large_response::Reply;
+use super::pages::Page;
 use super::range_chunks::RangeChunks;
 use super::yielding_stream::YieldingStream;
 use super::{Context, blocking_read, is_response_compressed, large_response, status};
@@ -31,6 +32,8 @@ use crate::overload::Call;
 pub(crate) struct KvService {
     context: Context,
 }
+
+type RangeResponses = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
 
 /// Bytes of a chunk of a range stream: a fraction of a millisecond of work, after which the connection thread can serve
 /// other requests.
@@ -47,13 +50,23 @@ impl KvService {
     pub(super) async fn serve_range(
         &self,
         request: RangeRequest,
+        page: Option<Box<Page>>,
         caller: Caller,
         compressed: bool,
     ) -> Result<Reply<RangeSelection>, Status> {
-        self.context
+        let access = self.context.access_log.range(&request, &caller);
+        let admitted = self
+            .context
             .admit_read(Operation::Range(&request, &caller))
-            .await?;
-        let selection = self.select(request, caller).await?;
+            .await;
+        let selected = match admitted {
+            Ok(()) => self.select(request, page, caller).await,
+            Err(status) => Err(status),
+        };
+        if let Some(mut access) = access {
+            access.end_range(&selected);
+        }
+        let selection = selected?;
         match large_response::is_small(selection.kvs_bytes(), compressed) {
             true => Ok(Reply::Small(selection)),
             false => large_response::of_read(selection.into_message()),
@@ -101,8 +114,7 @@ impl KvService {
         let (admission, _reservation) = self.context.admit(Operation::Command(&command)).await?;
         Call::current().request_decoded(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
         if admission != Admission::Propose {
-            self.context.prepare_read(admission).await?;
-            return self.read_txn(command, compressed).await;
+            return self.read_txn(command, admission, compressed).await;
         }
         self.context.wait_for_write_turn(&command).await?;
         match self.context.propose_admitted(command).await? {
@@ -126,11 +138,15 @@ impl KvService {
     async fn select(
         &self,
         request: RangeRequest,
+        page: Option<Box<Page>>,
         caller: Caller,
     ) -> Result<RangeSelection, Status> {
         let select = move |published: &Published, work: &mut Work| {
             Operation::Range(&request, &caller).authorize(published)?;
-            Ok(published.view.select_range(&request, work)?)
+            Ok(match &page {
+                None => published.view.select_range(&request, work)?,
+                Some(page) => page.select(&published.view, &request, work)?,
+            })
         };
         let mut selection = blocking_read::run(&self.context, select).await?;
         self.context.complete(&mut selection.header);
@@ -140,8 +156,27 @@ impl KvService {
     async fn read_txn(
         &self,
         command: Command,
+        admission: Admission,
         compressed: bool,
     ) -> Result<Reply<TxnResponse>, Status> {
+        let access = self.context.access_log.command(&command);
+        let selected = self.select_txn(command, admission).await;
+        if let Some(mut access) = access {
+            access.end_read_txn(&selected);
+        }
+        let selection = selected?;
+        match large_response::is_small(selection.kvs_bytes(), compressed) {
+            true => Ok(Reply::Small(selection.into_response())),
+            false => large_response::of_read(selection.into_message()),
+        }
+    }
+
+    async fn select_txn(
+        &self,
+        command: Command,
+        admission: Admission,
+    ) -> Result<TxnSelection, Status> {
+        self.context.prepare_read(admission).await?;
         let memory_max = Call::current().response_bytes_max();
         let select = move |published: &Published, work: &mut Work| {
             Operation::Command(&command).authorize(published)?;
@@ -153,40 +188,20 @@ impl KvService {
         let mut selection =
             selection.ok_or_else(|| status::from_kv(&KvError::TooManyOperations))?;
         self.context.complete(&mut selection.header);
-        match large_response::is_small(selection.kvs_bytes(), compressed) {
-            true => Ok(Reply::Small(selection.into_response())),
-            false => large_response::of_read(selection.into_message()),
-        }
-    }
-}
-
-#[tonic::async_trait]
-impl Kv for KvService {
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
-        let compressed = is_response_compressed(&request);
-        let reply = self
-            .serve_range(request.into_inner(), caller(), compressed)
-            .await?;
-        Ok(reply.map(RangeSelection::into_response).into_response())
+        Ok(selection)
     }
 
-    type RangeStreamStream =
-        Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
-
-    async fn range_stream(
+    async fn open_range_stream(
         &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (request, caller) = (request.into_inner(), caller());
+        request: RangeRequest,
+        caller: Caller,
+    ) -> Result<Response<RangeResponses>, Status> {
         self.context
             .admit_read(Operation::RangeStream(&request, &caller))
             .await?;
         if request.count_only || !is_in_key_order(&request) {
             // Such a stream has one chunk.
-            let message = self.select(request, caller).await?.into_message();
+            let message = self.select(request, None, caller).await?.into_message();
             Call::current().end_read_turn();
             let response =
                 large_response::of_read(message.nested(TAG_RANGE_RESPONSE))?.into_response();
@@ -205,6 +220,38 @@ impl Kv for KvService {
         let responses = stream::iter(RangeChunks::new(chunks, self.context.clone()));
         let responses = YieldingStream::new(responses, chunk_bytes);
         Ok(Response::new(Box::pin(responses)))
+    }
+}
+
+#[tonic::async_trait]
+impl Kv for KvService {
+    async fn range(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<RangeResponse>, Status> {
+        let compressed = is_response_compressed(&request);
+        let page = self
+            .context
+            .page(request.get_ref(), request.metadata().as_ref())?;
+        let reply = self
+            .serve_range(request.into_inner(), page, caller(), compressed)
+            .await?;
+        Ok(reply.map(RangeSelection::into_response).into_response())
+    }
+
+    type RangeStreamStream = RangeResponses;
+
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let (request, caller) = (request.into_inner(), caller());
+        let access = self.context.access_log.range(&request, &caller);
+        let opened = self.open_range_stream(request, caller).await;
+        if let Some(mut access) = access {
+            access.end_with(opened.as_ref().map_or_else(Status::code, |_| Code::Ok));
+        }
+        opened
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

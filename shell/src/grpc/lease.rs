@@ -77,11 +77,16 @@ impl Lease for LeaseService {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (context, caller) = (self.context.clone(), caller().long_lived());
+        let address = Call::current().connection.address;
         let responses = request.into_inner().map(move |request| {
             let (context, caller) = (context.clone(), caller.clone());
             async move {
                 let request = request.map_err(status::from_request_stream)?;
-                keep_alive(&context, &caller, request.id).await
+                let response = keep_alive(&context, &caller, request.id).await?;
+                if response.ttl > 0 {
+                    context.admin.note_renewal(request.id, address, caller);
+                }
+                Ok(response)
             }
         });
         let responses = responses.buffered(KEEP_ALIVES_MAX);
@@ -163,6 +168,8 @@ async fn grant(context: &Context, id: i64, ttl: i64) -> Result<LeaseGrantRespons
     match context.propose(command).await? {
         CommandResponse::LeaseGranted(mut response) => {
             context.complete(&mut response.header);
+            let address = Call::try_current().and_then(|it| it.connection.address);
+            context.admin.note_renewal(id, address, caller());
             Ok(response)
         }
         _ => Err(status::unexpected_response("a grant")),

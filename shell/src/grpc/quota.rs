@@ -1,12 +1,16 @@
-//! The quota: whether the store has room for a request, counting the requests in progress.
+//! Quotas: whether the store and its prefixes have room for a request, counting the requests in progress.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwapOption;
+use metastore_core::api::key::Key;
 use metastore_core::member::admission::{
     Admission, AdmissionError, AdmissionLimits, Operation, admit,
 };
+use metastore_core::state::prefix_quota::{PrefixCharges, PrefixFull};
 use metastore_core::state::published::Published;
 use metastore_core::state::quota::{self, QuotaError};
 use metastore_proto::etcdserverpb::AlarmType;
@@ -19,6 +23,8 @@ use crate::logging::rate_limit::LogRateLimit;
 pub(crate) struct QuotaUsage {
     /// Bytes that the requests in progress may add.
     reserved_bytes: AtomicU64,
+    /// The same under each prefix that has a quota and such requests.
+    reserved_by_prefix: Mutex<BTreeMap<Key, u64>>,
     /// Whether a request was rejected, and there was no room since then.
     rejected: AtomicBool,
     log_limit: Mutex<LogRateLimit>,
@@ -30,6 +36,13 @@ pub(crate) struct QuotaUsage {
 pub(crate) struct QuotaReservation<'a> {
     usage: &'a QuotaUsage,
     bytes: u64,
+    by_prefix: Vec<(Key, u64)>,
+}
+
+/// Why an operation is not admitted.
+pub(crate) enum Rejection {
+    Admission(AdmissionError),
+    Prefix(Box<PrefixFull>),
 }
 
 impl QuotaUsage {
@@ -39,19 +52,22 @@ impl QuotaUsage {
         operation: Operation<'_>,
         published: &Published,
         limits: &AdmissionLimits,
-    ) -> Result<(Admission, QuotaReservation<'_>), AdmissionError> {
-        let bytes = match operation {
-            Operation::Command(command) | Operation::Batch(command) => {
-                quota::charge(command.request())
-            }
-            _ => 0,
+    ) -> Result<(Admission, QuotaReservation<'_>), Rejection> {
+        let request = match operation {
+            Operation::Command(command) | Operation::Batch(command) => Some(command.request()),
+            _ => None,
         };
+        let bytes = request.map_or(0, quota::charge);
         let reserved = match bytes {
             0 => 0,
             bytes => self.reserved_bytes.fetch_add(bytes, Ordering::Relaxed),
         };
         // Dropping it returns the bytes, also if the request is rejected.
-        let reservation = QuotaReservation { usage: self, bytes };
+        let mut reservation = QuotaReservation {
+            usage: self,
+            bytes,
+            by_prefix: Vec::new(),
+        };
         let admitted = admit(operation, published, limits, reserved);
         if let Err(AdmissionError::NoSpace(full)) = admitted {
             // A rejection under an alarm must not raise the next one when that has ended.
@@ -62,7 +78,32 @@ impl QuotaUsage {
         } else if bytes > 0 {
             self.exceeded(published, limits.quota_bytes);
         }
-        Ok((admitted?, reservation))
+        let admission = admitted.map_err(Rejection::Admission)?;
+        // After the rights, since the error names a prefix and its size.
+        if let Some(request) = request
+            && let Some(charges) = PrefixCharges::of(published, request)
+        {
+            reservation.by_prefix = self
+                .reserve(&charges)
+                .map_err(|it| Rejection::Prefix(it.into()))?;
+        }
+        Ok((admission, reservation))
+    }
+
+    fn reserve(&self, charges: &PrefixCharges<'_>) -> Result<Vec<(Key, u64)>, PrefixFull> {
+        let mut reserved = self.reserved_by_prefix();
+        charges.check(|prefix| reserved.get(prefix).copied().unwrap_or(0))?;
+        let add = |(prefix, bytes): (&Key, u64)| {
+            *reserved.entry(prefix.clone()).or_default() += bytes;
+            (prefix.clone(), bytes)
+        };
+        Ok(charges.iter().map(add).collect())
+    }
+
+    fn reserved_by_prefix(&self) -> MutexGuard<'_, BTreeMap<Key, u64>> {
+        self.reserved_by_prefix
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The limit that was exceeded, until there is so much room again that the next request does not exceed it.
@@ -102,6 +143,15 @@ impl Drop for QuotaReservation<'_> {
             self.usage
                 .reserved_bytes
                 .fetch_sub(self.bytes, Ordering::Relaxed);
+            while let Some((prefix, bytes)) = self.by_prefix.pop() {
+                if let Entry::Occupied(mut reserved) = self.usage.reserved_by_prefix().entry(prefix)
+                {
+                    *reserved.get_mut() -= bytes;
+                    if *reserved.get() == 0 {
+                        reserved.remove();
+                    }
+                }
+            }
         }
     }
 }

@@ -46,6 +46,13 @@ pub(crate) fn space_exceeded() -> Status {
     Status::resource_exhausted("etcdserver: mvcc: database space exceeded")
 }
 
+/// A user is beyond its rate limit.
+pub(crate) fn rate_exceeded(user: &str, calls_per_second: u32) -> Status {
+    Status::resource_exhausted(format!(
+        "{TOO_MANY_REQUESTS}: user {user:?} is allowed {calls_per_second} calls a second"
+    ))
+}
+
 /// The peer URLs of a member are invalid.
 pub(crate) fn bad_member_urls() -> Status {
     Status::invalid_argument("etcdserver: given member URLs are invalid")

@@ -1,19 +1,23 @@
-//! Streams whose clients may be silent for long. When the server stops, such a stream ends with an error by which
-//! clients know to use another member, and not with its connection.
+//! Streams whose clients may be silent for long. When the server stops, or sends their connection away, such a stream
+//! ends with an error by which clients know to use another member, and not with its connection.
 
 use std::future::Future;
 use std::task::Poll;
 
+use futures_util::future::select;
 use futures_util::{Stream, stream};
 use tonic::Status;
 
 use super::{status, watch_streams};
+use crate::overload::Call;
 
-/// The same items, until the server stops.
+/// The same items, until the server stops or the stream has to move.
 pub(super) fn until_stopped<T>(
     items: impl Stream<Item = Result<T, Status>> + Send,
 ) -> impl Stream<Item = Result<T, Status>> + Send {
-    let (mut items, mut stopped) = (Box::pin(items), Box::pin(watch_streams::stopped()));
+    let moving = Box::pin(Call::current().connection.shutdown.moving());
+    let mut stopped = Box::pin(select(Box::pin(watch_streams::stopped()), moving));
+    let mut items = Box::pin(items);
     stream::poll_fn(move |cx| {
         let item = items.as_mut().poll_next(cx);
         if item.is_pending() && stopped.as_mut().poll(cx).is_ready() {

@@ -12,7 +12,7 @@ use metastore_core::api::error::AuthError;
 use metastore_core::auth::Access;
 use metastore_core::watch::{Content, Response as HubResponse, StreamsEnded, requested_range};
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
-use metastore_proto::etcdserverpb::{ResponseHeader, WatchRequest};
+use metastore_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codec::{BufferSettings, Codec, EnabledCompressionEncodings, EncodeBuf, Encoder};
@@ -23,6 +23,7 @@ use tonic_prost::ProstCodec;
 use super::authorization::caller;
 use super::large_message::LargeMessage;
 use super::request_body::RequestBody;
+use super::watch_move::WatchMove;
 use super::watch_streams::WatchStream;
 use super::yielding_stream::YieldingStream;
 use super::{Context, large_response, status};
@@ -64,6 +65,7 @@ impl StreamingService<WatchRequest> for WatchService {
         let call = WatchCall {
             large: large.clone(),
             call: Call::current(),
+            moving: WatchMove::new(&Call::current()),
             context: self.context.clone(),
             requests: Some(request.into_inner()),
             stream: WatchStream::open(caller()),
@@ -85,6 +87,7 @@ pub(crate) struct WatchCall {
     /// `None` after the client has ended its requests. It may still take responses.
     requests: Option<Streaming<WatchRequest>>,
     stream: WatchStream,
+    moving: WatchMove,
     large: LargeMessage,
     caller: Caller,
     /// A request that this member would deny, while it catches up. Later ones wait: clients rely on the order.
@@ -105,6 +108,10 @@ impl WatchCall {
     fn handle_request(&self, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
+                let range = requested_range(&create);
+                self.context
+                    .access_log
+                    .watch(&self.call, &self.caller, range, || self.is_denied(&create));
                 match self.call.reserve_request(self.stream.watcher_bytes()) {
                     Ok(()) => self.stream.create(&create),
                     Err(Overloaded) => self.stream.reject(status::TOO_MANY_REQUESTS),
@@ -126,7 +133,8 @@ impl WatchCall {
                 return Poll::Ready(request);
             }
             let request = ready!(self.poll_client(cx))?;
-            if !self.is_denied(&request) {
+            if !matches!(&request.request_union, Some(RequestUnion::CreateRequest(it)) if self.is_denied(it))
+            {
                 return Poll::Ready(Ok(request));
             }
             let context = self.context.clone();
@@ -136,10 +144,7 @@ impl WatchCall {
         }
     }
 
-    fn is_denied(&self, request: &WatchRequest) -> bool {
-        let Some(RequestUnion::CreateRequest(create)) = &request.request_union else {
-            return false;
-        };
+    fn is_denied(&self, create: &WatchCreateRequest) -> bool {
         self.context
             .published()
             .authorize(&self.caller, Access::Read(requested_range(create)))
@@ -196,11 +201,15 @@ impl Stream for WatchCall {
             return Poll::Pending;
         }
         for _ in 0..REQUESTS_PER_POLL {
+            if self.moving.is_done() {
+                return Poll::Ready(Some(Err(status::server_stopped())));
+            }
             let request_first = self.responses_in_a_row >= RESPONSES_PER_REQUEST;
             if !request_first {
                 match self.stream.poll_next(cx) {
                     Poll::Ready(Ok((response, term))) => {
                         self.responses_in_a_row += 1;
+                        self.moving.sends(&response);
                         return self.send(self.with_header(response, term)?).map(Some);
                     }
                     Poll::Ready(Err(StreamsEnded)) => {
@@ -214,7 +223,10 @@ impl Stream for WatchCall {
                 Poll::Ready(Ok(request)) => self.handle_request(request),
                 Poll::Ready(Err(status)) => return Poll::Ready(Some(Err(status))),
                 Poll::Pending if request_first => {}
-                Poll::Pending => return Poll::Pending,
+                Poll::Pending => {
+                    let WatchCall { moving, stream, .. } = &mut *self;
+                    ready!(moving.poll_idle(stream, cx));
+                }
             }
         }
         cx.waker().wake_by_ref();
@@ -293,9 +305,11 @@ mod tests {
             Context::with_published(&Arc::new(ArcSwap::from_pointee(published)));
         let settings = HubConfig::new(Duration::from_secs(600), 1 << 20);
         watch_streams::start(context.member.clone(), ViewFeed::default(), settings);
+        let alone = Call::alone();
         let mut call = WatchCall {
             large: LargeMessage::default(),
-            call: Call::alone(),
+            moving: WatchMove::new(&alone),
+            call: alone,
             context,
             requests: Some(empty_requests(100)),
             stream: WatchStream::open(caller()),

@@ -4,6 +4,8 @@
 //! reading an event takes no lock that another thread holds for longer than it takes to hand over a pointer.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,11 +18,14 @@ use metastore_core::watch::{
     HubConfig, Response, StreamKey, StreamsEnded, ViewSource, WatchStreams,
 };
 use metastore_proto::etcdserverpb::WatchCreateRequest;
+use metastore_proto::metastorepb::Watchers;
 use tokio::sync::watch;
 
+use crate::access_log::describe_client;
 use crate::member::handle::MemberHandle;
 use crate::member::view_feed::ViewFeed;
 use crate::metrics;
+use crate::overload::Call;
 use crate::sync::thread_local;
 
 thread_local! {
@@ -30,6 +35,8 @@ thread_local! {
 /// All watch streams of one thread.
 struct ThreadWatches {
     streams: WatchStreams<ThreadViews>,
+    /// Whose streams they are, by stream index.
+    clients: Vec<(Option<SocketAddr>, Caller)>,
     origin: Instant,
     stopping: watch::Sender<bool>,
 }
@@ -63,6 +70,7 @@ pub(crate) struct WatchStream {
 pub(crate) fn start(member: MemberHandle, feed: ViewFeed, settings: HubConfig) {
     WATCHES.set(Some(ThreadWatches {
         streams: WatchStreams::new(ThreadViews { member, feed }, settings),
+        clients: Vec::new(),
         origin: Instant::now(),
         stopping: watch::Sender::new(false),
     }));
@@ -110,6 +118,43 @@ pub(crate) async fn report(thread: usize) {
     }
 }
 
+/// The watchers of this thread by connection and range: those that lag most first, then the most numerous.
+pub(crate) fn list(count_max: usize) -> Vec<Watchers> {
+    /// Of further watchers only those count that lag, so that the thread is held up for some milliseconds only.
+    const GROUPED_MAX: usize = 50_000;
+    with_watches(|watches| {
+        let mut groups = BTreeMap::<_, (i64, u64, &Caller)>::new();
+        let all = watches
+            .streams
+            .active_hub()
+            .into_iter()
+            .flat_map(|it| it.list());
+        let listed = all
+            .enumerate()
+            .filter(|(number, (.., lag))| *number < GROUPED_MAX || *lag > 0);
+        for (_, (stream, range, lag)) in listed {
+            let (address, caller) = &watches.clients[stream.index()];
+            let group = groups.entry((range.start(), range.end(), *address));
+            let (most, count, _) = group.or_insert((0, 0, caller));
+            (*most, *count) = (lag.max(*most), *count + 1);
+        }
+        let mut groups = Vec::from_iter(groups);
+        groups.sort_by_key(|(_, (lag, count, _))| std::cmp::Reverse((*lag, *count)));
+        let describe =
+            |((key, end, address), (lag, count, caller)): ((&[u8], &[u8], _), _)| Watchers {
+                key: key[..key.len().min(LISTED_KEY_BYTES)].to_vec(),
+                range_end: end[..end.len().min(LISTED_KEY_BYTES)].to_vec(),
+                client: Some(describe_client(address, caller)),
+                count,
+                lag,
+            };
+        groups.into_iter().take(count_max).map(describe).collect()
+    })
+}
+
+/// Longer keys are cut in that list.
+const LISTED_KEY_BYTES: usize = 1024;
+
 /// Ends all streams of this thread, because the server stops.
 pub(crate) fn stop() {
     with_watches(|watches| {
@@ -137,8 +182,24 @@ fn with_watches<T>(act: impl FnOnce(&mut ThreadWatches) -> T) -> T {
 
 impl WatchStream {
     pub(crate) fn open(caller: Caller) -> Self {
-        with_watches(|watches| Self {
-            key: watches.streams.open(caller),
+        let address = Call::try_current().and_then(|it| it.connection.address);
+        with_watches(
+            |ThreadWatches {
+                 streams, clients, ..
+             }| {
+                let key = streams.open(caller.clone());
+                clients.resize(clients.len().max(key.index() + 1), Default::default());
+                clients[key.index()] = (address, caller);
+                Self { key }
+            },
+        )
+    }
+
+    pub(crate) fn has_watchers(&self) -> bool {
+        with_watches(|it| {
+            it.streams
+                .active_hub()
+                .is_some_and(|hub| hub.has_watchers(self.key))
         })
     }
 

@@ -1,5 +1,7 @@
 //! Which hosts and which pages of a browser may use plain HTTP: `--host-whitelist` and `--cors`.
 
+use std::net::IpAddr;
+
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use tonic::body::Body;
@@ -29,16 +31,8 @@ impl HttpAccess {
     /// The error for a host that is not listed. A page can point its own name at this machine.
     pub(super) fn host_error<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let allowed = self.hosts.as_ref()?;
-        let named = request
-            .headers()
-            .get(header::HOST)
-            .and_then(|it| Authority::try_from(it.as_bytes()).ok());
-        let host = request
-            .uri()
-            .authority()
-            .or(named.as_ref())
-            .map_or("", Authority::host)
-            .trim_matches(['[', ']']);
+        let authority = authority(request);
+        let host = authority.as_ref().map_or("", host);
         let error = || {
             text(
                 StatusCode::MISDIRECTED_REQUEST,
@@ -48,6 +42,19 @@ impl HttpAccess {
             )
         };
         allowed.iter().all(|it| it != host).then(error)
+    }
+
+    /// Whether a request comes from a page of this server. Without TLS a name proves nothing, unless it is listed.
+    pub(super) fn is_own_page<B>(&self, request: &Request<B>, is_tls: bool) -> bool {
+        let (Some(authority), Some(origin)) =
+            (authority(request), request.headers().get(header::ORIGIN))
+        else {
+            return false;
+        };
+        let (host, scheme) = (host(&authority), if is_tls { "https" } else { "http" });
+        let is_ours =
+            is_tls || self.hosts.is_some() || host == "localhost" || host.parse::<IpAddr>().is_ok();
+        is_ours && *origin == format!("{scheme}://{authority}")
     }
 
     /// The value of `Access-Control-Allow-Origin` for a request.
@@ -62,6 +69,15 @@ impl HttpAccess {
             .any(|it| without_default_port(it) == wanted)
             .then(|| origin.clone())
     }
+}
+
+fn authority<B>(request: &Request<B>) -> Option<Authority> {
+    let named = || Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok();
+    request.uri().authority().cloned().or_else(named)
+}
+
+fn host(authority: &Authority) -> &str {
+    authority.host().trim_matches(['[', ']'])
 }
 
 /// etcd demands a port in `--cors`, and browsers leave out these two.

@@ -202,6 +202,7 @@ impl Field<'_> {
             .and_then(|number| match self.field.kind() {
                 Kind::Int64 => i64::try_from(number).ok().map(i64::cast_unsigned),
                 Kind::Uint64 => u64::try_from(number).ok(),
+                Kind::Uint32 => u32::try_from(number).ok().map(u64::from),
                 Kind::Enum(_) => i32::try_from(number)
                     .ok()
                     .map(|it| i64::from(it).cast_unsigned()),

@@ -18,6 +18,7 @@ const READY: &[&str] = &[
     "linearizable_read",
     "non_learner",
 ];
+const NOT_DRAINING: &str = "not_draining";
 
 pub(super) async fn serve(context: &Context, request: &Request<()>) -> Response<Body> {
     let path = request.uri().path().strip_prefix('/').unwrap_or_default();
@@ -36,12 +37,15 @@ pub(super) async fn serve(context: &Context, request: &Request<()>) -> Response<
         "readyz" => READY,
         _ => return not_found(),
     };
+    // Only then, so that the answer is otherwise etcd's.
+    let draining = (probe == "readyz" && is_draining(context)).then_some(NOT_DRAINING);
     let checks: Vec<&str> = match only {
         Some(check) if !all.contains(&check) => return not_found(),
         Some(check) => vec![check],
         None => all
             .iter()
             .copied()
+            .chain(draining)
             .filter(|it| !is_excluded(&query, it))
             .collect(),
     };
@@ -50,6 +54,10 @@ pub(super) async fn serve(context: &Context, request: &Request<()>) -> Response<
         None if probe == "health" => health(context, &query).await,
         None => run_checks(context, probe, &checks, &query).await,
     }
+}
+
+fn is_draining(context: &Context) -> bool {
+    context.admin.clients.drain().is_some()
 }
 
 fn is_excluded(query: &[&str], name: &str) -> bool {
@@ -67,6 +75,8 @@ async fn health(context: &Context, query: &[&str]) -> Response<Body> {
         .map(|it| it.alarm().as_str_name());
     let reason = if let Some(alarm) = alarms.find(|it| !is_excluded(query, it)) {
         format!("ALARM {alarm}")
+    } else if !serializable && is_draining(context) {
+        "DRAINING".to_owned()
     } else if !serializable && context.published().leader.is_none() {
         "RAFT NO LEADER".to_owned()
     } else if let Err(error) = read_a_key(context, serializable).await {
@@ -123,6 +133,7 @@ async fn check(context: &Context, name: &str) -> Result<(), String> {
         // Also on a member that serves no data: a restart would not help it.
         "serializable_read" => read_view(context),
         "linearizable_read" => read_a_key(context, false).await,
+        NOT_DRAINING => Err("the member is draining".into()),
         "non_learner" if context.is_learner(&context.published()) => {
             Err("not supported for learner".into())
         }

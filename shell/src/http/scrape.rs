@@ -2,7 +2,7 @@
 
 use http::{Response, StatusCode};
 use metastore_core::member::membership_rules::Contact;
-use prometheus::TextEncoder;
+use prometheus::{IntGaugeVec, TextEncoder};
 use tokio::sync::Mutex;
 use tonic::body::Body;
 
@@ -29,6 +29,7 @@ pub(super) async fn serve(context: &Context, call: &Call) -> Response<Body> {
         methods::METHODS[0].details();
         read_state(&context);
         read_members(&context);
+        read_quotas(&context);
         TextEncoder::new().encode_to_string(&prometheus::gather())
     });
     match encoded.await {
@@ -91,5 +92,24 @@ fn read_members(context: &Context) {
                 .with_label_values(&[&own, &id])
                 .set(is_connected.into());
         }
+    }
+}
+
+fn read_quotas(context: &Context) {
+    metrics::PREFIX_BYTES.reset();
+    metrics::PREFIX_QUOTA.reset();
+    let published = context.published();
+    for ((prefix, used), quota) in published
+        .prefix_sizes
+        .iter()
+        .zip(&published.quotas.prefixes)
+    {
+        let label = [prefix.as_bytes().escape_ascii().to_string()];
+        let set = |gauge: &IntGaugeVec, bytes: u64| {
+            let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+            gauge.with_label_values(&label).set(bytes);
+        };
+        set(&metrics::PREFIX_BYTES, used);
+        set(&metrics::PREFIX_QUOTA, quota.bytes);
     }
 }

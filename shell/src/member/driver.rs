@@ -19,6 +19,7 @@ use metastore_core::state::cluster::VERSION;
 use metastore_core::state::published::Published;
 
 use self::call_batch::CallBatch;
+use super::compacted_views::CompactedViews;
 use super::compaction_hashes::CompactionHasher;
 use super::group_commit::GroupCommit;
 use super::log_queue::LogQueue;
@@ -61,6 +62,7 @@ pub(crate) struct Driver {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) group_commit: GroupCommit,
     pub(crate) compaction_hasher: CompactionHasher,
+    pub(crate) compacted_views: Option<CompactedViews>,
     /// Gets the first view of each compaction, if changes are backed up.
     pub(crate) compactions: Option<SyncSender<View>>,
     pub(crate) recorder: Option<FlightRecorder>,
@@ -278,6 +280,9 @@ impl Driver {
         log_stall::report(&self.published.load(), &published);
         self.compaction_hasher
             .record(&self.published.load(), &published);
+        if let Some(views) = &self.compacted_views {
+            views.record(&self.published.load(), &published);
+        }
         let replaced = self.published.swap(Arc::clone(&published));
         if let Some(compactions) = &self.compactions
             && published.view.compact_revision() != replaced.view.compact_revision()

@@ -21,8 +21,13 @@ const CODES: [&str; 17] = [
     "DataLoss", "Unauthenticated",
 ];
 
+pub(crate) fn code_name(code: Code) -> &'static str {
+    CODES[code as usize]
+}
+
 /// The counters of one method.
 pub(crate) struct RpcMetrics {
+    name: String,
     started: IntCounter,
     received: IntCounter,
     sent: IntCounter,
@@ -47,6 +52,7 @@ impl RpcMetrics {
         let labels @ [_, service, name] =
             [kind, method.parent_service().full_name(), method.name()];
         Self {
+            name: name.into(),
             started: STARTED.with_label_values(&labels),
             received: RECEIVED.with_label_values(&labels),
             sent: SENT.with_label_values(&labels),
@@ -67,6 +73,11 @@ impl RpcMetrics {
 }
 
 impl Rpc {
+    /// The name of the method, without its service.
+    pub(crate) fn method(&self) -> &'static str {
+        &self.metrics.name
+    }
+
     pub(crate) fn received(&self, bytes: usize) {
         self.metrics.received.inc();
         RECEIVED_BYTES.inc_by(bytes as u64);

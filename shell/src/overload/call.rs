@@ -122,6 +122,11 @@ impl Call {
         CURRENT.try_with(Arc::clone).ok()
     }
 
+    /// When its headers arrived.
+    pub(crate) fn arrived(&self) -> Instant {
+        self.arrived
+    }
+
     /// When the client gives up, if it has said so.
     pub(crate) fn client_deadline(&self) -> Option<Instant> {
         self.arrived.checked_add(self.timeout?)
@@ -376,13 +381,16 @@ mod tests {
     use crate::overload::{Budgets, LoadLimits};
 
     pub(super) fn connection() -> Arc<ConnectionLoad> {
-        ConnectionLoad::new(&Budgets::new(LoadLimits {
-            calls: 8,
-            streams: 200,
-            request_bytes: 1 << 20,
-            response_bytes: 1 << 20,
-            request_timeout: Duration::from_millis(5),
-        }))
+        ConnectionLoad::new(
+            &Budgets::new(LoadLimits {
+                calls: 8,
+                streams: 200,
+                request_bytes: 1 << 20,
+                response_bytes: 1 << 20,
+                request_timeout: Duration::from_millis(5),
+            }),
+            None,
+        )
     }
 
     pub(super) fn unary(connection: &Arc<ConnectionLoad>) -> Arc<Call> {

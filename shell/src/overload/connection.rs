@@ -1,7 +1,8 @@
 //! What one connection holds, and where its calls wait for their turn.
 
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -11,6 +12,7 @@ use super::budget::{Budgets, LoadLimits, Overloaded, Share};
 use super::time_slice::TimeSlice;
 use super::write_queue::WriteQueue;
 use crate::logging::rate_limit::LogRateLimit;
+use crate::transport::shutdown::GracefulShutdown;
 
 /// The cost of the writes of one connection that are proposed or wait to be sent, in bytes. Others wait for their turn.
 /// So the log never has a long queue from one connection, and nothing is executed for a client that does not read.
@@ -31,6 +33,11 @@ pub(crate) fn parallel_reads() -> usize {
 
 /// One connection's part of the budgets.
 pub(crate) struct ConnectionLoad {
+    /// Of its client. `None` for a unix socket.
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) shutdown: GracefulShutdown,
+    /// Whether its client asks for a drain or a rebalance, and so has to stay.
+    pub(crate) is_operator: AtomicBool,
     pub(crate) time_slice: TimeSlice,
     pub(super) limits: LoadLimits,
     pub(super) calls: Share,
@@ -50,8 +57,11 @@ pub(crate) struct ConnectionLoad {
 }
 
 impl ConnectionLoad {
-    pub(crate) fn new(budgets: &Budgets) -> Arc<Self> {
+    pub(crate) fn new(budgets: &Budgets, address: Option<SocketAddr>) -> Arc<Self> {
         Arc::new(Self {
+            address,
+            shutdown: GracefulShutdown::default(),
+            is_operator: AtomicBool::new(false),
             time_slice: TimeSlice::default(),
             limits: budgets.limits,
             calls: Share::of(&budgets.calls),

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::{Body, Frame, Incoming};
@@ -22,7 +23,6 @@ use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::either::Either;
 use tonic::Status;
 
-use super::address_check;
 use super::dial::{DELIVER, HTTP2_FRAME_BYTES_MAX};
 use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
 use super::frame::{self, FrameDecoder, NextFrame};
@@ -30,6 +30,7 @@ use super::handshake::Handshake;
 use super::inbound_limit::{InboundConnections, InboundPermit};
 use super::local_task::{LocalExecutor, LocalTask};
 use super::{LocalMember, PeerTransport};
+use super::{address_check, admin};
 use crate::logging::rate_limit::LogRateLimit;
 use crate::metrics;
 use crate::transport::listeners::{Encryption, Listener};
@@ -118,14 +119,17 @@ async fn serve(
         (_, None) => None,
     };
     let Some(socket) = socket else { return };
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: Request<Incoming>| {
+        if request.uri().path() == admin::PATH {
+            return respond_to_admin(request, transport.borrow().local.clone()).left_future();
+        }
         let response = respond(request, &transport, &log_limit);
         if let PeerResponse::Acks(acks) = response.body()
             && transport.borrow().may_be_member(acks.from)
         {
             permit.identify();
         }
-        async { Ok::<_, Infallible>(response) }
+        async { Ok(response) }.right_future()
     });
     let served = http2::Builder::new(LocalExecutor)
         .timer(TokioTimer::new())
@@ -162,6 +166,22 @@ fn respond(
         }
         PeerResponse::Error(Some(status))
     });
+    with_headers(body)
+}
+
+async fn respond_to_admin(
+    request: Request<Incoming>,
+    local: LocalMember,
+) -> Result<Response<PeerResponse>, Infallible> {
+    Ok(with_headers(
+        match admin::serve(request.into_body(), &local).await {
+            Ok(frame) => PeerResponse::Single(Some(frame)),
+            Err(status) => PeerResponse::Error(Some(status)),
+        },
+    ))
+}
+
+fn with_headers(body: PeerResponse) -> Response<PeerResponse> {
     let mut response = Response::new(body);
     response
         .headers_mut()

@@ -47,6 +47,7 @@ fn listener() -> (TcpListener, SocketAddr) {
 impl TestMember {
     fn start(cluster_id: u64, id: u64, listener: TcpListener, others: &[MemberInfo]) -> Self {
         let local = LocalMember {
+            admin: Default::default(),
             tls: None,
             cluster_id,
             member_id: id,

@@ -1,4 +1,4 @@
-//! One gRPC call on a connection of its own, for what a member asks before it runs.
+//! One gRPC call on a connection of its own, for what a member asks before it runs, or rarely.
 
 use std::fmt::Display;
 

@@ -24,11 +24,14 @@ use crate::tls::log_rejection;
 use crate::transport::incoming::Incoming;
 use crate::transport::listeners::{Encryption, Protocols};
 use crate::transport::preface::PREFACE_TIMEOUT;
-use crate::transport::socket::{self, DetachedStream};
+use crate::transport::socket::{self, Stream};
 use crate::transport::write_buffer::BufferedSocket;
 
 /// How long a client of the health check may take for a request, or between two.
 const HEALTH_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a draining member waits for the first request on a new connection of HTTP/2.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(super) async fn serve(
     accepted: AcceptedConnection,
@@ -37,20 +40,19 @@ pub(super) async fn serve(
     mut stopping: watch::Receiver<bool>,
 ) {
     let protocols = accepted.protocols;
-    let established = establish(
-        accepted.socket,
-        accepted.encryption,
-        protocols,
-        services,
-        &options,
-    );
+    let Ok(socket) = socket::attach(accepted.socket) else {
+        return;
+    };
+    let address = socket::remote_address(&socket);
+    let established = establish(socket, accepted.encryption, protocols, services, &options);
     let Some((socket, client)) = Box::pin(established).await else {
         return;
     };
-    let load = ConnectionLoad::new(match protocols {
+    let budgets = match protocols {
         Protocols::HealthOnly => &options.health_budgets,
         _ => &options.budgets,
-    });
+    };
+    let load = ConnectionLoad::new(budgets, address);
     let router = Arc::new(Router {
         protocols,
         client,
@@ -77,13 +79,12 @@ pub(super) async fn serve(
 
 /// Shakes hands if the listener has TLS. `None` if the connection has ended.
 async fn establish(
-    socket: DetachedStream,
+    socket: Stream,
     encryption: Encryption,
     protocols: Protocols,
     services: Services,
     options: &ConnectionOptions,
 ) -> Option<(BufferedSocket, Arc<Client>)> {
-    let socket = socket::attach(socket).ok()?;
     let uses_tls = encryption == Encryption::Tls
         || tokio::time::timeout(PREFACE_TIMEOUT, socket::begins_with_tls(&socket))
             .await
@@ -127,16 +128,26 @@ async fn serve_requests(
         is_http2 = socket.begins_with_http2() => is_http2?,
         () = stopped(stopping) => return Ok(()),
     };
-    match is_http2 && router.protocols != Protocols::HealthOnly {
-        true => http2::serve(socket, router, options, stopping).await,
-        false => Ok(serve_http1(socket, router, stopping).await?),
+    if router.protocols == Protocols::HealthOnly {
+        return Ok(serve_http1(socket, router, stopped(stopping)).await?);
+    }
+    let clients = &router.client.services.context().admin.clients;
+    if is_http2 && clients.drain().is_some() {
+        // The libraries of gRPC wait for the settings of a server before they use a connection. Without them they take
+        // this member for stopped, and fail no call. Others, such as browsers and probes, do not wait, and are served.
+        tokio::time::timeout(FIRST_REQUEST_TIMEOUT, socket.wait_for_first_request()).await??;
+    }
+    let _registration = clients.register(&router.load);
+    match is_http2 {
+        true => http2::serve(socket, router, options).await,
+        false => Ok(serve_http1(socket, router, router.load.shutdown.closing()).await?),
     }
 }
 
 async fn serve_http1(
     socket: BufferedSocket,
     router: &Router,
-    stopping: &mut watch::Receiver<bool>,
+    closing: impl Future<Output = ()>,
 ) -> hyper::Result<()> {
     let service = service_fn(|request| {
         router
@@ -154,7 +165,7 @@ async fn serve_http1(
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
         ended = connection.as_mut() => ended?,
-        () = stopped(stopping) => if !is_for_health {
+        () = closing => if !is_for_health {
             connection.as_mut().graceful_shutdown();
             connection.await?;
         }

@@ -11,8 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::client_connection::serve;
+use crate::clients::Clients;
 use crate::cluster::auto_promote;
-use crate::grpc::{Context, Services, watch_streams};
+use crate::grpc::{Context, Services, admin, watch_streams};
 use crate::http::HttpAccess;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::pending_calls::{self, ResponseQueue};
@@ -62,6 +63,7 @@ impl ThreadQueues {
 pub(super) struct Connections {
     threads: Vec<JoinHandle<()>>,
     stop: watch::Sender<bool>,
+    clients: Clients,
 }
 
 /// Accepted connections that may wait for their thread.
@@ -101,11 +103,16 @@ impl Connections {
             let accepting = accepting.take_if(|_| index == 0);
             threads.push(thread.spawn(accepting)?);
         }
-        Ok(Self { threads, stop })
+        Ok(Self {
+            threads,
+            stop,
+            clients: context.admin.clients.clone(),
+        })
     }
 
     /// Stops accepting, gives open requests a moment to end, and waits for the threads.
     pub(super) fn stop(self) {
+        self.clients.stop();
         // An error means that the threads have ended already.
         let _ = self.stop.send(true);
         for thread in self.threads {
@@ -191,8 +198,11 @@ impl ConnectionThread {
         watch_streams::start(member.clone(), views.clone(), self.options.watch);
         tokio::spawn(watch_streams::run(views.clone()));
         tokio::spawn(watch_streams::report(self.index));
+        self.context.admin.add_this_thread();
         if self.index == 0 {
             tokio::spawn(self.context.clone().maintain_alarms());
+            tokio::spawn(self.context.clone().expire_compacted_views());
+            admin::spawn_tasks(&self.context);
         }
         if self.index == 0 && self.context.limits.auto_promote_learners {
             let own_id = self.context.ids.member_id;

@@ -12,11 +12,10 @@ use futures_util::{FutureExt, StreamExt};
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong};
 use http::{Method, Request};
-use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 
-use super::connections::{ConnectionOptions, stopped};
+use super::connections::ConnectionOptions;
 use super::http2_response::{send_direct, send_response, unless_reset};
 use super::router::{Route, Router};
 use crate::grpc::Chunk;
@@ -38,12 +37,11 @@ const CANCELLED_CALLS_MAX: usize = 1024;
 /// The largest metadata of a request, in bytes, which leaves room for long tokens and traces.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
 
-/// Serves requests until the connection ends. When the server stops, open requests may end first.
+/// Serves requests until the connection ends. After a graceful shutdown, open requests may end first.
 pub(super) async fn serve(
     socket: BufferedSocket,
     router: &Arc<Router>,
     options: &ConnectionOptions,
-    stopping: &mut watch::Receiver<bool>,
 ) -> Result<()> {
     let handshake = Builder::new()
         .max_concurrent_streams(options.streams_max)
@@ -57,7 +55,7 @@ pub(super) async fn serve(
     let mut connection = handshake.await?;
     let pings = connection.ping_pong().expect("it is taken once");
     let (client, mut direct_calls) = (&*router.client, FuturesUnordered::new());
-    let mut stop = pin!(stopped(stopping).fuse());
+    let mut stop = pin!(router.load.shutdown.closing().fuse());
     let requests = poll_fn(|cx| {
         if stop.as_mut().poll(cx).is_ready() {
             connection.graceful_shutdown();

@@ -19,6 +19,7 @@ use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
 use crate::overload::{Budgets, LoadLimits};
 use crate::peers::LocalMember;
+use crate::peers::admin::AdminQueue;
 use crate::tls::Tls;
 
 /// Bytes of new log after which a checkpoint is written, so that a restart has little to replay.
@@ -95,10 +96,12 @@ pub(super) fn local_member(
     config: &Config,
     identity: &MemberIdentity,
     tls: Option<Tls>,
+    admin: AdminQueue,
 ) -> LocalMember {
     let urls = config.initial_advertise_peer_urls.iter();
     LocalMember {
         tls,
+        admin,
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         peer_urls: urls.map(Url::to_string).collect(),
@@ -122,6 +125,7 @@ pub(super) fn request_limits(config: &Config) -> RequestLimits {
             },
             quota_bytes: config.quota_backend_bytes,
         },
+        page_bytes_max: config.pages.bytes_max,
         lease_ttl_seconds_min: lease_ttl_seconds_min(
             config.heartbeat_interval,
             config.election_timeout,

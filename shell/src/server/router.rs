@@ -39,7 +39,11 @@ impl Router {
         let call = admit_call(&self.load, request, method).or_else(|error| {
             // An overloaded member is alive, and must say so. HTTP/1 has one request at a time on a connection.
             match method.is_none() && request.version() < Version::HTTP_2 {
-                true => admit_call(&ConnectionLoad::new(&self.probe_budgets), request, None),
+                true => admit_call(
+                    &ConnectionLoad::new(&self.probe_budgets, None),
+                    request,
+                    None,
+                ),
                 false => Err(error),
             }
         });

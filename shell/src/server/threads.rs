@@ -24,6 +24,7 @@ use crate::disk::files::Files;
 use crate::disk::log_thread::{LogLimits, LogOp, LogThread};
 use crate::disk::wal_file::Wal;
 use crate::flight_recorder::FlightRecorder;
+use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHasher;
 use crate::member::driver::{Driver, DriverExit, PublishAttributes, Readiness};
 use crate::member::group_commit::GroupCommit;
@@ -73,6 +74,7 @@ pub(super) struct MemberThread {
     pub(super) checkpoints: SyncSender<Checkpoint>,
     pub(super) replaced: Sender<Arc<Published>>,
     pub(super) compaction_hasher: CompactionHasher,
+    pub(super) compacted_views: Option<CompactedViews>,
     pub(super) compactions: Option<SyncSender<View>>,
     pub(super) recorder: Option<FlightRecorder>,
     pub(super) queues: Vec<ThreadQueues>,
@@ -153,6 +155,7 @@ impl MemberThread {
             tokens: self.tokens,
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,
+            compacted_views: self.compacted_views,
             compactions: self.compactions,
             recorder: self.recorder,
             origin: self.origin,

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::frames::{Flood, FrameCounter};
-use super::preface::{HTTP2_PREFACE, PrefaceDetector};
+use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE, PrefaceDetector};
 use super::socket::MaybeTlsStream;
 
 /// Bytes that are buffered at most; with more, writing waits for the socket.
@@ -119,6 +119,32 @@ impl BufferedSocket {
         let mut socket = self.lock();
         socket.peeked = first.into();
         Ok(socket.preface.is_http2())
+    }
+
+    /// After [`Self::begins_with_http2`], waits until the client begins a request, although it has got nothing yet. After
+    /// an error or a cancellation the socket is of no use.
+    pub(crate) async fn wait_for_first_request(&mut self) -> io::Result<()> {
+        const HEADERS: u8 = 1;
+        let (mut read, mut frame) = (Vec::new(), HTTP2_PREFACE.len());
+        while frame < READ_BYTES {
+            match read.get(frame..frame + FRAME_HEADER_BYTES) {
+                Some([_, _, _, HEADERS, ..]) => {
+                    let mut socket = self.lock();
+                    socket.peeked = [&read[..], &socket.peeked].concat().into();
+                    return Ok(());
+                }
+                Some(&[high, middle, low, ..]) => {
+                    let length = u32::from_be_bytes([0, high, middle, low]);
+                    frame += FRAME_HEADER_BYTES + length as usize;
+                }
+                _ => {
+                    if self.read_buf(&mut read).await? == 0 {
+                        break;
+                    }
+                }
+            }
+        }
+        Err(io::ErrorKind::UnexpectedEof.into())
     }
 
     /// When the client last sent anything.

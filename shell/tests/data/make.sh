@@ -17,6 +17,8 @@ if [ "$version" -ge 1 ]; then
     etcdctl auth enable
     export ETCDCTL_USER=root:secret-root
 fi
+etcdctl endpoint health
+if [ "$version" -ge 2 ]; then "$program" quota set a 1MB; fi
 etcdctl put leased 1 --lease "$(etcdctl lease grant 100000 | cut -d' ' -f2)"
 for key in a b c a; do etcdctl put $key old; done
 etcdctl compaction 3
@@ -25,6 +27,7 @@ kill $! && wait
 
 start
 etcdctl del b
+if [ "$version" -ge 2 ]; then "$program" quota set-rate app 5; fi
 printf 'value("a") = "old"\n\nput a new\ndel c\n\n\n' | etcdctl txn
 etcdctl endpoint hashkv -w json >hash.json
 if [ "$version" -ge 1 ]; then

@@ -10,6 +10,7 @@ mod http;
 mod http2;
 mod lease;
 mod locks_and_elections;
+mod pages;
 mod range_stream;
 mod transaction_cost;
 mod watch;

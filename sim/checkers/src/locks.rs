@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use metastore_core::api::key::prefix_end;
 use metastore_core::api::response::CommandResponse;
-use metastore_core::state::concurrency::{self, LockKey, QueuePosition};
+use metastore_core::state::concurrency::{LockKey, QueuePosition};
 
 use super::Failure;
 use super::leases::min_lifetime;
@@ -105,7 +106,7 @@ fn position(keys: &Keys, claim: &LockKey) -> QueuePosition {
     if own != Some(claim.revision) {
         return QueuePosition::Lost;
     }
-    let end = concurrency::prefix_end(&claim.prefix);
+    let end = prefix_end(&claim.prefix);
     let all = at_or_after(keys, &claim.prefix).take_while(|(key, _)| ***key < *end);
     let older = all.filter(|(_, kv)| kv.create_revision < claim.revision);
     let next = older.max_by_key(|(_, kv)| kv.create_revision);

@@ -7,19 +7,29 @@ use super::Place;
 use super::auth::with_each_token;
 use super::results::{Ended, got_through};
 use super::tls::{Tls, broken, free_addresses};
-use crate::command::{Child, Failure, at_root};
+use crate::command::{Child, Failure, Outcome, at_root};
 
 pub(super) fn clientv3(place: &Place) -> Result<Vec<Ended>, Failure> {
+    build_with_client(place, &["scenario", "auth", "differences"])?;
+    with_each_token(place, |servers| {
+        ends(place, servers.given_to(runner(place)))
+    })
+}
+
+/// It starts and stops its own members.
+pub(super) fn drain(place: &Place) -> Result<Vec<Ended>, Failure> {
+    build_with_client(place, &["drain"])?;
+    ends(place, place.with_program(runner(place)))
+}
+
+fn build_with_client(place: &Place, names: &[&str]) -> Outcome {
     // Files that are named are built with the module of the current folder: that of etcd, which is compiled already.
     let file = |name| format!("{}/{name}_test.go", place.kept.display());
     Child::new("go", "test -c -vet=off -mod=readonly -o")
         .argument(tests(place))
-        .arguments(&["scenario", "auth", "differences"].map(file))
+        .arguments(&Vec::from_iter(names.iter().map(file)))
         .inside(at_root(".ci/etcd"))
-        .run()?;
-    with_each_token(place, |servers| {
-        ends(place, servers.given_to(runner(place)))
-    })
+        .run()
 }
 
 /// Builds the API server and the tests. Returns the path of the first.

@@ -1,4 +1,4 @@
-//! Scenarios of our own, driven through the Node package `etcd3`.
+//! Scenarios of our own, in Node: through the package `etcd3`, and through a browser.
 
 use super::Place;
 use super::auth::with_each_token;
@@ -7,13 +7,6 @@ use super::server::Server;
 use crate::command::{Child, Failure};
 
 pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {
-    for program in ["node", "npm"] {
-        if !Child::new(program, "--version").succeeds() {
-            return Err(Failure::new(format!(
-                "there is no `{program}` on this machine: these scenarios need Node.js 20 or later"
-            )));
-        }
-    }
     install(place)?;
     let server = Server::start(&place.program, &place.built.join("server"), &[])?;
     let endpoint = format!("http://{}", server.address());
@@ -24,6 +17,18 @@ pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {
         scenarios(place, &["auth"], |node| servers.given_to(node))
     })?);
     Ok(ended)
+}
+
+/// The console in Chromium. Where there is none, it is installed from Debian's packages.
+pub(super) fn console(place: &Place) -> Result<Vec<Ended>, Failure> {
+    let script = r#"for name in chromium chromium-browser google-chrome; do command -v $name && exit; done
+        [ "$(id -u)" = 0 ] && sudo= || sudo="sudo --non-interactive"
+        $sudo apt-get -qq update
+        $sudo env DEBIAN_FRONTEND=noninteractive apt-get -qq install --no-install-recommends chromium >/dev/null"#;
+    let found = Child::new("sh", "-ec").argument(script).run();
+    found.map_err(|failure| Failure::new(format!("{failure}; install Chromium")))?;
+    install(place)?;
+    scenarios(place, &["console"], |node| place.with_program(node))
 }
 
 fn scenarios(
@@ -38,7 +43,10 @@ fn scenarios(
         "node",
         "--test --test-reporter=spec --test-reporter-destination=stdout",
     )
-    .argument("--test-reporter=./ends.mjs")
+    .argument(format!(
+        "--test-reporter={}",
+        place.kept.with_file_name("ends.mjs").display()
+    ))
     .argument(format!("--test-reporter-destination={}", ends.display()))
     .arguments(&files)
     .inside(place.built.clone());
@@ -48,6 +56,13 @@ fn scenarios(
 
 /// Node looks for packages beside the file that wants them, so the scenarios go to the packages.
 fn install(place: &Place) -> Result<(), Failure> {
+    for program in ["node", "npm"] {
+        if !Child::new(program, "--version").succeeds() {
+            return Err(Failure::new(format!(
+                "there is no `{program}` on this machine: these scenarios need Node.js 20 or later"
+            )));
+        }
+    }
     let built = place.built.display().to_string();
     Child::new("cp", "-R")
         .argument(format!("{}/.", place.kept.display()))

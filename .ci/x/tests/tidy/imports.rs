@@ -66,7 +66,9 @@ const BANS: &[Ban] = &[
     },
     Ban {
         inside: &[
+            "shell/src/access_log",
             "shell/src/auth",
+            "shell/src/clients",
             "shell/src/config",
             "shell/src/disk",
             "shell/src/logging",

@@ -46,6 +46,25 @@ fn length() -> impl Strategy<Value = usize> {
 
 proptest! {
     #[test]
+    fn a_page_is_the_longest_beginning_of_its_range_that_fits(
+        lengths in prop::collection::vec((length(), length()), 0..8),
+        bytes_max in prop_oneof![0..600_usize, 0..20_000_usize],
+        (limit, sort_order, keys_only) in (0..6_i64, 0..3, any::<bool>()),
+    ) {
+        let (view, work) = (view(&lengths), &mut Work::unbounded());
+        let request = RangeRequest { limit, sort_order, keys_only, ..all() };
+        let size = |kvs: &[_]| RangeResponse { kvs: kvs.to_vec(), ..RangeResponse::default() }.encoded_len();
+        let mut expected = view.range(&request).unwrap();
+        while expected.kvs.len() > 1 && size(&expected.kvs) > bytes_max {
+            expected.kvs.pop();
+            expected.more = true;
+        }
+        let page = view.select_page(&request, bytes_max, work).unwrap();
+        prop_assert_eq!(page.encoded_len(), expected.encoded_len());
+        prop_assert_eq!(page.into_response(), expected);
+    }
+
+    #[test]
     fn an_encoded_selection_has_the_bytes_of_the_response(
         lengths in prop::collection::vec((length(), length()), 0..6),
         keys_only: bool,

@@ -96,6 +96,7 @@ impl Threads {
             checkpoints: spawn_checkpoints(checkpoints, calls.clone())?,
             replaced: spawn_dropper()?,
             compaction_hasher: CompactionHashes::default().spawn()?,
+            compacted_views: None,
             compactions: None,
             recorder: None,
             queues: queues.clone(),

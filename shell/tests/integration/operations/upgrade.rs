@@ -42,6 +42,11 @@ async fn the_data_directory_of_each_version_opens_with_the_state_that_it_had() {
                 "7"
             );
         }
+        if version >= 2 {
+            let quotas = client.ok("SetQuotas", json!({})).await;
+            assert_eq!(quotas["prefixes"][0]["allowed_bytes"], "1000000");
+            assert_eq!(quotas["users"][0]["user"], "app");
+        }
         let before: Value = serde_json::from_slice(&hash).unwrap();
         assert_eq!(
             client.ok("HashKV", json!({})).await["hash"]

@@ -22,9 +22,29 @@ const KEYS: usize = 500;
 /// Gets that are sent together. Puts go one by one: their batches would depend on the order of threads.
 const BATCH: usize = 10;
 
+/// What an access log, a quota and the options for pages may add together.
+const OPTIONS_MAX: f64 = 1.03;
+
 #[test]
 #[ignore = "needs valgrind"]
-fn a_get_and_a_put_cost_what_is_recorded() {
+fn a_get_and_a_put_cost_what_is_recorded_and_little_more_with_all_options() {
+    let [plain, full] = [false, true].map(measure);
+    println!(
+        "instructions and allocations of a put, and of a get: {plain:.1?}; with all options: {full:.1?}"
+    );
+    let mut pairs = plain.as_flattened().iter().zip(RECORDED.as_flattened());
+    assert!(
+        pairs.all(|(now, then)| TOLERATED.contains(&(now / then))),
+        "{plain:.1?}, but {RECORDED:?} is recorded"
+    );
+    assert!(
+        full.iter()
+            .zip(plain)
+            .all(|(full, plain)| full[0] / plain[0] <= OPTIONS_MAX)
+    );
+}
+
+fn measure(with_options: bool) -> [[f64; 2]; 2] {
     let folder = tempfile::tempdir().expect("a folder");
     let (script, profile) = (folder.path().join("run"), folder.path().join("profile"));
     // valgrind would take long to read the debug information.
@@ -37,30 +57,40 @@ fn a_get_and_a_put_cost_what_is_recorded() {
     fs::write(&script, format!("#!/bin/sh\nexec {line} \"$@\"\n")).expect("a file");
     fs::set_permissions(&script, Permissions::from_mode(0o700)).expect("a file");
     // The work of timers grows with the time that the test takes, so they are slow.
-    let mut server = ServerProcess::of(
-        &script,
-        &["--heartbeat-interval=5000", "--election-timeout=50000"],
-    );
+    let mut flags = vec!["--heartbeat-interval=5000", "--election-timeout=50000"];
+    let access_log = format!("--access-log={}", folder.path().join("access").display());
+    if with_options {
+        flags.extend([
+            &access_log,
+            "--page-retention=1m",
+            "--max-page-bytes=1000000",
+        ]);
+    }
+    let mut server = ServerProcess::of(&script, &flags);
     server.start();
+    if with_options {
+        run(Command::new(&program).args([
+            "quota",
+            "set",
+            "0",
+            "1GB",
+            "--endpoints",
+            &server.client_url(),
+        ]));
+    }
     let control =
         |verb: &str| run(Command::new("callgrind_control").args([verb, &server.pid().to_string()]));
     let mut client = RawClient::connect(server.client_address());
     client.open_windows();
     call_for_each_key(&mut client, put, BATCH);
     control("--instr=on");
-    let measured = [(1, put as fn(_) -> _, 1), (2, get, BATCH)].map(|(dump, call, batch)| {
+    [(1, put as fn(_) -> _, 1), (2, get, BATCH)].map(|(dump, call, batch)| {
         control("--zero");
         call_for_each_key(&mut client, call, batch);
         control("--dump");
         let profile = fs::read_to_string(profile.with_extension(dump.to_string()));
         totals(&profile.expect("a profile")).map(|it| it / KEYS as f64)
-    });
-    println!("instructions and allocations of a put, and of a get: {measured:.1?}");
-    let mut pairs = measured.as_flattened().iter().zip(RECORDED.as_flattened());
-    assert!(
-        pairs.all(|(now, then)| TOLERATED.contains(&(now / then))),
-        "{measured:.1?}, but {RECORDED:?} is recorded"
-    );
+    })
 }
 
 fn run(command: &mut Command) {

@@ -163,6 +163,8 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
     assert_eq!(
         differing.collect::<Vec<_>>(),
         [
+            "access-log",
+            "access-log-bytes",
             "auto-promote-learners",
             "backup-changes-interval",
             "backup-interval",
@@ -170,13 +172,16 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "backup-url",
             "check-config",
             "client-cert-allowed-cn",
+            "console",
             "flight-recorder",
             "flight-recorder-bytes",
             "generate",
             "max-inflight-calls",
             "max-inflight-request-bytes",
             "max-inflight-response-bytes",
-            "max-open-streams"
+            "max-open-streams",
+            "max-page-bytes",
+            "page-retention"
         ]
     );
 }

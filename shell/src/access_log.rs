@@ -1,0 +1,199 @@
+//! The access log: who has read or changed which key. It has no values.
+//!
+//! A handler only copies a record of a fixed size into a buffer. The thread `access-log` writes that to a ring of files,
+//! without a sync. Changes have a ring of their own, so that reads never push them out. A disk that is too slow loses
+//! records, and delays no call.
+//!
+//! Slow and expensive calls are also kept in memory, for the console. Without files only calls with a range of keys are
+//! looked at for that, so a get and a put cost nothing.
+
+mod entry;
+mod record;
+mod ring;
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use metastore_core::api::auth::Caller;
+use metastore_proto::metastorepb::list_accesses_request::Kind;
+use metastore_proto::metastorepb::{Access, Client};
+
+pub(crate) use self::entry::Entry;
+pub(crate) use self::record::Filter;
+use self::record::{RECORD_BYTES, Record};
+use self::ring::Ring;
+use crate::config::{AccessLogConfig, Config, Console};
+use crate::logging::rate_limit::LogRateLimit;
+use crate::{background, metrics};
+
+/// How long records wait for their write. A crash loses them.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Bytes of one ring that may wait.
+const PENDING_BYTES_MAX: usize = 16 << 20;
+
+/// The slow calls that are kept.
+const SLOW_MAX: usize = 256;
+
+/// Cloning gives another handle. The default records nothing.
+#[derive(Clone, Default)]
+pub(crate) struct AccessLog {
+    files: Option<Arc<Files>>,
+    slow: Option<Arc<SlowCalls>>,
+}
+
+/// Both arrays have the changes first, and then all other records.
+struct Files {
+    pending: Mutex<[Vec<u8>; 2]>,
+    rings: Mutex<([Ring; 2], LogRateLimit)>,
+}
+
+struct SlowCalls {
+    /// A call is slow after this time.
+    after: Duration,
+    records: Mutex<VecDeque<Record>>,
+}
+
+impl AccessLog {
+    /// Opens the files if there are to be any, and starts their thread.
+    pub(crate) fn start(config: &Config, member_id: u64) -> io::Result<Self> {
+        let slow = SlowCalls {
+            after: match config.warning_unary_request_duration {
+                Duration::ZERO => Duration::MAX,
+                after => after,
+            },
+            records: Mutex::default(),
+        };
+        let files = config.access_log.as_ref();
+        Ok(Self {
+            files: files.map(|it| Files::start(it, member_id)).transpose()?,
+            slow: (config.console != Console::Off).then(|| Arc::new(slow)),
+        })
+    }
+
+    /// Writes the records that wait.
+    pub(crate) fn flush(&self) {
+        if let Some(files) = &self.files {
+            files.flush();
+        }
+    }
+
+    /// The newest records of a kind that pass a filter, the newest first. It may read all files.
+    ///
+    /// # Errors
+    /// What to do if they are not recorded, or why they cannot be read.
+    pub(crate) fn find(
+        &self,
+        kind: Kind,
+        filter: &Filter,
+        limit: usize,
+    ) -> Result<Vec<Access>, String> {
+        if kind == Kind::Slow {
+            let slow = self
+                .slow
+                .as_ref()
+                .ok_or("it runs with --console=disabled")?;
+            let records = lock(&slow.records).clone();
+            let found = records.iter().rev().filter(|it| filter.passes(it));
+            return Ok(found.take(limit).map(Record::to_access).collect());
+        }
+        let files = self.files.as_ref().ok_or("it runs without --access-log")?;
+        files.flush();
+        let opened = lock(&files.rings).0[usize::from(kind == Kind::Reads)].open_all();
+        let mut found = Vec::new();
+        let read = opened.and_then(|files| {
+            ring::read_backwards(&files, |record| {
+                found.extend(filter.passes(record).then(|| record.to_access()));
+                found.len() < limit
+            })
+        });
+        read.map_err(|error| format!("cannot read its access log: {error}"))?;
+        Ok(found)
+    }
+
+    fn push(&self, record: &Record, is_change: bool) {
+        if let Some(files) = &self.files {
+            let pending = &mut lock(&files.pending)[usize::from(!is_change)];
+            match pending.len() < PENDING_BYTES_MAX {
+                true => pending.extend_from_slice(record.as_bytes()),
+                false => metrics::LOST_ACCESS_RECORDS.inc(),
+            }
+        }
+    }
+}
+
+impl Files {
+    fn start(config: &AccessLogConfig, member_id: u64) -> io::Result<Arc<Self>> {
+        let ring = |name| {
+            Ring::open(
+                &config.dir,
+                format!("{name}-{member_id:x}"),
+                config.bytes / 2,
+            )
+        };
+        let files = Arc::new(Self {
+            pending: Mutex::default(),
+            rings: Mutex::new(([ring("changes")?, ring("reads")?], LogRateLimit::default())),
+        });
+        let weak = Arc::downgrade(&files);
+        background::spawn("access-log", move || {
+            while weak.upgrade().inspect(|it| it.flush()).is_some() {
+                std::thread::sleep(FLUSH_INTERVAL);
+            }
+        })?;
+        Ok(files)
+    }
+
+    fn flush(&self) {
+        // This lock first, so that batches are written in their order.
+        let (rings, log_limit) = &mut *lock(&self.rings);
+        let batches = lock(&self.pending).each_mut().map(|pending| {
+            // The next batch is probably as large.
+            std::mem::replace(pending, Vec::with_capacity(pending.len()))
+        });
+        for (ring, batch) in rings.iter_mut().zip(batches) {
+            if let Err(error) = ring.append(&batch) {
+                metrics::LOST_ACCESS_RECORDS.inc_by((batch.len() / RECORD_BYTES) as u64);
+                if log_limit.allows("write", tokio::time::Instant::now()) {
+                    tracing::warn!(%error, "cannot write the access log; its records are lost until that is mended");
+                }
+            }
+        }
+    }
+}
+
+impl SlowCalls {
+    fn push(&self, record: &Record) {
+        let mut records = lock(&self.records);
+        if records.len() == SLOW_MAX {
+            records.pop_front();
+        }
+        records.push_back(record.clone());
+    }
+}
+
+/// A client as operators see it, without the name of its member.
+pub(crate) fn describe_client(address: Option<SocketAddr>, caller: &Caller) -> Client {
+    Client {
+        address: address.map(|it| it.to_string()).unwrap_or_default(),
+        user: user_of(caller).into(),
+        member: String::new(),
+    }
+}
+
+fn user_of(caller: &Caller) -> &str {
+    match caller {
+        Caller::User(name, _) => name,
+        Caller::Anonymous | Caller::InvalidToken | Caller::Server => "",
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+//! The open connections of clients, and their orderly end: all of them in a drain or a stop, some in a rebalance.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use slab::Slab;
+
+use crate::overload::ConnectionLoad;
+
+/// How long a connection lasts that begins during a drain. Its first calls are served.
+const LATE_LIFETIME: Duration = Duration::from_millis(100);
+
+/// Connections that are shed close at random times within this.
+const SHED_JITTER: Duration = Duration::from_millis(300);
+
+/// Cloning gives another handle.
+#[derive(Clone, Default)]
+pub(crate) struct Clients(Arc<Mutex<Registry>>);
+
+#[derive(Default)]
+struct Registry {
+    open: Slab<Arc<ConnectionLoad>>,
+    drain: Option<Drain>,
+    is_stopping: bool,
+}
+
+/// A drain in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Drain {
+    /// Whether the quorum of the others does not matter.
+    pub(crate) is_forced: bool,
+    /// Tells it from earlier ones.
+    began: tokio::time::Instant,
+}
+
+/// Lists a connection until it is dropped.
+pub(crate) struct Registration<'a>(&'a Clients, usize);
+
+impl Clients {
+    pub(crate) fn register(&self, connection: &Arc<ConnectionLoad>) -> Registration<'_> {
+        let mut registry = self.lock();
+        if registry.is_stopping {
+            connection.shutdown.close();
+        } else if registry.drain.is_some() {
+            self.close_after(connection, LATE_LIFETIME, registry.drain);
+        }
+        Registration(self, registry.open.insert(Arc::clone(connection)))
+    }
+
+    /// All connections but those of operators.
+    pub(crate) fn list(&self) -> Vec<Arc<ConnectionLoad>> {
+        let registry = self.lock();
+        let open = registry.open.iter().map(|(_, it)| it);
+        let of_clients = open.filter(|it| !it.is_operator.load(Relaxed));
+        of_clients.cloned().collect()
+    }
+
+    pub(crate) fn drain(&self) -> Option<Drain> {
+        self.lock().drain
+    }
+
+    /// Closes each connection at a random time within `jitter`, and later ones soon. Returns the drain if it is new.
+    pub(crate) fn begin_drain(&self, jitter: Duration, is_forced: bool) -> Option<Drain> {
+        let mut registry = self.lock();
+        if registry.drain.is_some_and(|it| it.is_forced == is_forced) {
+            return None;
+        }
+        let began = tokio::time::Instant::now();
+        registry.drain = Some(Drain { is_forced, began });
+        for (_, connection) in &registry.open {
+            self.close_after(connection, random_part(jitter), registry.drain);
+        }
+        registry.drain
+    }
+
+    /// Connections that have not begun to close stay. Returns whether there was a drain.
+    pub(crate) fn end_drain(&self) -> bool {
+        self.lock().drain.take().is_some()
+    }
+
+    /// Closes connections with no more than so many streams in all, and so many without any. Returns their number.
+    pub(crate) fn shed(&self, mut streams: usize, mut connections: usize) -> usize {
+        let (mut open, order) = (self.list(), RandomState::new());
+        // Otherwise every round would begin with the same clients, which may have nowhere else to go.
+        open.sort_by_cached_key(|it| order.hash_one(Arc::as_ptr(it)));
+        open.retain(|it| {
+            let (left, cost) = match it.shutdown.movable_streams() {
+                0 => (&mut connections, 1),
+                count => (&mut streams, count),
+            };
+            let is_shed = cost <= *left && !it.shutdown.has_begun();
+            *left -= if is_shed { cost } else { 0 };
+            is_shed
+        });
+        for connection in &open {
+            self.close_after(connection, random_part(SHED_JITTER), None);
+        }
+        open.len()
+    }
+
+    /// No connection takes new calls any more.
+    pub(crate) fn stop(&self) {
+        let mut registry = self.lock();
+        registry.is_stopping = true;
+        registry.open.iter().for_each(|(_, it)| it.shutdown.close());
+    }
+
+    /// Nothing happens if another drain than this one is in progress by then.
+    fn close_after(&self, connection: &Arc<ConnectionLoad>, delay: Duration, drain: Option<Drain>) {
+        let (clients, connection) = (self.clone(), Arc::downgrade(connection));
+        tokio::spawn(async move {
+            tokio::time::sleep(delay).await;
+            if let Some(connection) = connection.upgrade()
+                && clients.drain() == drain
+                && !connection.is_operator.load(Relaxed)
+            {
+                connection.shutdown.run().await;
+            }
+        });
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Registry> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        self.0.lock().open.remove(self.1);
+    }
+}
+
+fn random_part(whole: Duration) -> Duration {
+    let [low, high, ..] = RandomState::new().hash_one(()).to_le_bytes();
+    whole / u32::from(u16::MAX) * u32::from(u16::from_le_bytes([low, high]))
+}

@@ -1,0 +1,305 @@
+//! The lines of one screen of `top`.
+
+use std::collections::BTreeMap;
+
+use indicatif::BinaryBytes;
+use metastore_core::api::key::KeyRange;
+use metastore_core::state::quota::reported_prefix;
+use metastore_proto::etcdserverpb::StatusResponse;
+use metastore_proto::metastorepb::access::Action;
+use metastore_proto::metastorepb::{Access, Problem, Watchers};
+
+use super::READS_MAX;
+use super::metrics::Metrics;
+use super::writes::Written;
+use crate::commands::text;
+
+const HANDLED: &str = "grpc_server_handled_total";
+
+/// Histograms of calls, each with its label for the method. The first needs `--metrics=extensive`; etcd 3.7 has the second.
+const LATENCIES: [(&str, &str); 2] = [
+    ("grpc_server_handling_seconds", "grpc_method"),
+    ("etcd_server_request_duration_seconds", "type"),
+];
+
+const PROBLEMS_MAX: usize = 3;
+
+/// What is known of one interval. An error says why a part is missing.
+pub(super) struct Frame {
+    pub(super) endpoint: String,
+    /// Its length.
+    pub(super) seconds: f64,
+    /// At its end, and what they have grown by.
+    pub(super) metrics: Result<(Metrics, Metrics), String>,
+    pub(super) written: Result<Written, String>,
+    pub(super) answers: Answers,
+}
+
+/// The answers to calls at the end of the interval.
+pub(super) struct Answers {
+    pub(super) status: Option<StatusResponse>,
+    /// The time of a linearizable read.
+    pub(super) read_seconds: Result<f64, String>,
+    pub(super) problems: Vec<Problem>,
+    /// `None` if the server does not list them.
+    pub(super) watchers: Option<Vec<Watchers>>,
+    /// The newest of the access logs, the newest first.
+    pub(super) reads: Vec<Access>,
+}
+
+impl Frame {
+    /// At most so many lines. The tables share what the head leaves.
+    pub(super) fn lines(&self, rows: usize) -> Vec<String> {
+        let mut lines = self.head();
+        let tables = [self.calls(), self.prefixes(), self.watchers()];
+        for (table, left) in tables.into_iter().zip([3, 2, 1]) {
+            let share = rows.saturating_sub(lines.len()) / left;
+            lines.extend(std::iter::once(String::new()).chain(table).take(share));
+        }
+        lines.truncate(rows);
+        lines
+    }
+
+    fn head(&self) -> Vec<String> {
+        let Answers {
+            status, problems, ..
+        } = &self.answers;
+        let mut lines = vec![match status {
+            Some(status) => format!("{}  {}", self.endpoint, describe(status)),
+            None => format!("{}  does not answer", self.endpoint),
+        }];
+        let read = match &self.answers.read_seconds {
+            Ok(seconds) => format!("linearizable read {}", text::seconds(*seconds)),
+            Err(error) => format!("a linearizable read fails: {error}"),
+        };
+        match &self.metrics {
+            Ok((now, grown)) => {
+                let sync =
+                    bound(grown.quantile_bound("etcd_disk_wal_fsync_duration_seconds", &[], 0.99));
+                let pending = now.sum("etcd_server_proposals_pending", &[]);
+                lines.push(format!(
+                    "{read}  disk sync p99 {sync}  pending proposals {pending}"
+                ));
+                let rate = |name| grown.sum(name, &[]) / self.seconds;
+                lines.push(format!(
+                    "processor {:.0}%  memory {}  from clients {}/s  to clients {}/s",
+                    rate("process_cpu_seconds_total") * 100.0,
+                    bytes(now.sum("process_resident_memory_bytes", &[])),
+                    bytes(rate("etcd_network_client_grpc_received_bytes_total")),
+                    bytes(rate("etcd_network_client_grpc_sent_bytes_total")),
+                ));
+            }
+            Err(error) => lines.extend([read, error.clone()]),
+        }
+        let errors = status
+            .iter()
+            .flat_map(|it| &it.errors)
+            .filter(|_| problems.is_empty());
+        let wrong = problems.iter().map(|it| &it.what).chain(errors);
+        lines.extend(
+            wrong
+                .take(PROBLEMS_MAX)
+                .map(|it| format!("! {}", text::name(it))),
+        );
+        lines
+    }
+
+    fn calls(&self) -> Vec<String> {
+        let Ok((_, grown)) = &self.metrics else {
+            return Vec::new();
+        };
+        let mut has_latencies = false;
+        let rows = grown
+            .values(HANDLED, "grpc_method")
+            .into_iter()
+            .map(|method| {
+                let calls = grown.sum(HANDLED, &[("grpc_method", method)]);
+                let failed =
+                    calls - grown.sum(HANDLED, &[("grpc_method", method), ("grpc_code", "OK")]);
+                let quantile = |quantile| {
+                    LATENCIES.iter().find_map(|(name, label)| {
+                        grown.quantile_bound(name, &[(label, method)], quantile)
+                    })
+                };
+                has_latencies |= quantile(0.5).is_some();
+                let [p50, p99] = [0.5, 0.99].map(|it| bound(quantile(it)));
+                (
+                    calls,
+                    [
+                        text::name(method),
+                        self.rate(calls),
+                        self.rate(failed),
+                        p50,
+                        p99,
+                    ],
+                )
+            });
+        let mut lines = text::table(
+            ["METHOD", "CALLS/s ", "FAILED/s ", "P50 ", "P99 "],
+            largest_first(rows),
+        );
+        if !has_latencies {
+            lines[0] += "  (need --metrics=extensive)";
+        }
+        lines
+    }
+
+    fn prefixes(&self) -> Vec<String> {
+        let written = match &self.written {
+            Ok(written) => written,
+            Err(reason) => return vec![format!("No prefixes: {reason}")],
+        };
+        // Writes, their bytes, and reads.
+        let mut all = BTreeMap::<&[u8], [f64; 3]>::new();
+        for (key, (writes, bytes)) in written {
+            let counts = all.entry(reported_prefix(key)).or_default();
+            (counts[0], counts[1]) = (counts[0] + writes, counts[1] + bytes);
+        }
+        let (reads, weight) = self.recent_reads();
+        for read in reads.iter().filter(|it| it.action() == Action::Read) {
+            all.entry(reported_prefix(&read.key)).or_default()[2] += weight;
+        }
+        let rows = all.into_iter().map(|(prefix, [writes, size, read])| {
+            let name = if prefix.is_empty() {
+                "(no slash)".into()
+            } else {
+                text::key(prefix)
+            };
+            let reads = if reads.is_empty() {
+                "-".into()
+            } else {
+                self.rate(read)
+            };
+            (
+                writes + read,
+                [self.rate(writes), bytes(size / self.seconds), reads, name],
+            )
+        });
+        text::table(
+            [
+                "WRITES/s ",
+                "VALUES/s ",
+                "READS/s ",
+                "PREFIX, ON ALL MEMBERS",
+            ],
+            largest_first(rows),
+        )
+    }
+
+    /// The reads of this interval that are known, and for how many each stands. The newest is this command's own, so the
+    /// clock of this machine does not matter.
+    fn recent_reads(&self) -> (&[Access], f64) {
+        let reads = &self.answers.reads;
+        let age = |it: &Access| (reads[0].unix_micros - it.unix_micros) as f64 / 1e6;
+        let recent = &reads[..reads.partition_point(|it| age(it) <= self.seconds)];
+        match recent.last().map(age) {
+            Some(covered) if recent.len() == READS_MAX as usize && covered > 0.0 => {
+                (recent, self.seconds / covered)
+            }
+            _ => (recent, 1.0),
+        }
+    }
+
+    fn watchers(&self) -> Vec<String> {
+        let Some(watchers) = &self.answers.watchers else {
+            let count = |name| {
+                let now = self.metrics.as_ref().ok()?;
+                Some(now.0.sum(&format!("etcd_debugging_mvcc_{name}_total"), &[]))
+            };
+            let counts = count("watcher")
+                .zip(count("watch_stream"))
+                .zip(count("slow_watcher"));
+            let line = |((all, streams), slow)| {
+                format!(
+                    "{all} watchers on {streams} streams, {slow} behind. Only MetaStore lists them, to root."
+                )
+            };
+            return Vec::from_iter(counts.map(line));
+        };
+        let rows = watchers.iter().map(|it| {
+            let range = KeyRange::new(&it.key, &it.range_end);
+            let keys = self
+                .written
+                .iter()
+                .flat_map(|written| written.range(it.key.clone()..));
+            let writes = keys
+                .take_while(|(key, _)| range.contains(key))
+                .fold(0.0, |sum, (_, it)| sum + it.0);
+            let ([user, address, member], events) =
+                (text::client(it.client.as_ref()), writes * it.count as f64);
+            let keys = text::range(&it.key, &it.range_end);
+            (
+                events + it.lag as f64,
+                [
+                    self.rate(events),
+                    it.count.to_string(),
+                    it.lag.to_string(),
+                    user,
+                    address,
+                    member,
+                    keys,
+                ],
+            )
+        });
+        text::table(
+            [
+                "EVENTS/s ",
+                "WATCHERS ",
+                "BEHIND ",
+                "USER",
+                "FROM",
+                "MEMBER",
+                "KEYS",
+            ],
+            largest_first(rows),
+        )
+    }
+
+    fn rate(&self, count: f64) -> String {
+        match count / self.seconds {
+            rate if rate > 0.0 && rate < 10.0 => format!("{rate:.1}"),
+            rate => format!("{rate:.0}"),
+        }
+    }
+}
+
+fn describe(status: &StatusResponse) -> String {
+    let header = status.header.unwrap_or_default();
+    let role = match status.leader {
+        0 => "without a leader",
+        leader if leader == header.member_id => "leader",
+        _ if status.is_learner => "learner",
+        _ => "follower",
+    };
+    let size = BinaryBytes(status.db_size_in_use.unsigned_abs());
+    let quota = match status.db_size_quota {
+        ..=0 => String::new(),
+        quota => format!(" of {}", BinaryBytes(quota.unsigned_abs())),
+    };
+    format!(
+        "{role}  term {}  revision {}  {size}{quota}",
+        status.raft_term, header.revision
+    )
+}
+
+fn largest_first<T>(rows: impl Iterator<Item = (f64, T)>) -> impl Iterator<Item = T> {
+    let mut rows = Vec::from_iter(rows);
+    rows.sort_by(|a, b| b.0.total_cmp(&a.0));
+    rows.into_iter().map(|(_, row)| row)
+}
+
+fn bound(seconds: Option<f64>) -> String {
+    match seconds {
+        None => "-".into(),
+        Some(f64::INFINITY) => "very long".into(),
+        Some(seconds) => format!("<{}", text::seconds(seconds)),
+    }
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "a part of a byte does not matter"
+)]
+fn bytes(count: f64) -> String {
+    BinaryBytes(count as u64).to_string()
+}

@@ -1,0 +1,204 @@
+//! `metastore who`.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use anyhow::{Result, bail};
+use chrono::{DateTime, SecondsFormat};
+use indicatif::BinaryBytes;
+use metastore_proto::etcdserverpb::MemberListResponse;
+use metastore_proto::metastorepb::access::Action;
+use metastore_proto::metastorepb::list_accesses_request::Kind;
+use metastore_proto::metastorepb::{
+    Access, KeyHistoryRequest, KeyHistoryResponse, KeyVersion, ListAccessesRequest,
+    ListAccessesResponse,
+};
+use serde_json::json;
+
+use super::client::ClusterFlags;
+use super::text;
+
+/// Say who has changed a key, from the --access-log of all members
+#[derive(clap::Args)]
+pub(super) struct Who {
+    /// The key
+    #[arg(value_name = "KEY", required_unless_present_any = ["all", "slow"])]
+    name: Option<OsString>,
+    /// All keys that begin with it
+    #[arg(long, requires = "name")]
+    prefix: bool,
+    /// All keys, and also changes of leases, users and alarms
+    #[arg(long, conflicts_with = "name")]
+    all: bool,
+    /// Reads, watches and rejected writes instead of changes
+    #[arg(long)]
+    reads: bool,
+    /// The last slow or expensive calls instead
+    #[arg(long, conflicts_with = "reads")]
+    slow: bool,
+    /// The newest so many
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: u32,
+    /// The format. json has one line for each
+    #[arg(long, short, default_value = "table", value_parser = ["table", "json"])]
+    write_out: String,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+impl Who {
+    pub(super) async fn run(self) -> Result<()> {
+        let client = self.cluster.connect().await?;
+        let kind = match (self.slow, self.reads) {
+            (true, _) => Kind::Slow,
+            (_, true) => Kind::Reads,
+            _ => Kind::Changes,
+        };
+        let key = self.name.unwrap_or_default().into_vec();
+        // The history first: a later change would seem to have no record.
+        let mut history = KeyHistoryResponse::default();
+        if kind == Kind::Changes && !key.is_empty() && !self.prefix {
+            history = client
+                .call_once("Admin/KeyHistory", &KeyHistoryRequest { key: key.clone() })
+                .await?;
+        }
+        let request = ListAccessesRequest {
+            kind: kind.into(),
+            key,
+            is_prefix: self.prefix,
+            limit: self.limit,
+        };
+        let ListAccessesResponse { accesses, missing } =
+            client.call_once("Admin/ListAccesses", &request).await?;
+        let reasons = Vec::from_iter(
+            missing
+                .iter()
+                .map(|it| format!("{}: {}", text::name(&it.member), it.reason)),
+        );
+        let members: MemberListResponse = client.call_once("Cluster/MemberList", &()).await?;
+        if missing.len() >= members.members.len() {
+            bail!("no member has an answer. {}", reasons.join("; "));
+        }
+        match self.write_out.as_str() {
+            "json" => accesses.iter().for_each(|it| say!("{}", to_json(it))),
+            _ if accesses.is_empty() => say!("The access logs have no such call."),
+            _ => say!("{}", table(&accesses).join("\n")),
+        }
+        let is_cut = accesses.len() == self.limit as usize;
+        if let Some(note) = without_record(&history.versions, &accesses, is_cut) {
+            eprintln!("{note}");
+        }
+        for reason in reasons {
+            eprintln!("Calls through a member are missing. {reason}");
+        }
+        Ok(())
+    }
+}
+
+fn time(access: &Access) -> String {
+    let time = DateTime::from_timestamp_micros(access.unix_micros).unwrap_or_default();
+    time.to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+fn table(accesses: &[Access]) -> Vec<String> {
+    let row = |access: &Access| {
+        let [user, address, member] = text::client(access.client.as_ref());
+        let revision = match access.revision {
+            0 => "-".into(),
+            revision => revision.to_string(),
+        };
+        let (took, keys) = (
+            text::seconds(f64::from(access.duration_micros) / 1e6),
+            access.keys.to_string(),
+        );
+        let size = BinaryBytes(access.response_bytes.into()).to_string();
+        [
+            time(access),
+            revision,
+            user,
+            address,
+            member,
+            text::name(&access.method),
+            took,
+            keys,
+            size,
+            what(access),
+        ]
+    };
+    let head = [
+        "TIME",
+        "REVISION ",
+        "USER",
+        "FROM",
+        "MEMBER",
+        "METHOD",
+        "TOOK ",
+        "KEYS ",
+        "ANSWER ",
+        "WHAT",
+    ];
+    text::table(head, accesses.iter().map(row))
+}
+
+fn what(access: &Access) -> String {
+    let cut = if access.is_truncated { " (cut)" } else { "" };
+    let keys = text::range(&access.key, &access.range_end) + cut;
+    let what = match (access.action(), access.lease) {
+        (Action::Read, _) => format!("read {keys}"),
+        (Action::Watch, _) => format!("watch {keys}"),
+        (Action::Put, 0) => format!("put {keys}"),
+        (Action::Put, lease) => format!("put {keys} with lease {lease:x}"),
+        (Action::Delete, _) => format!("delete {keys}"),
+        (Action::Many, _) => format!("change some of {keys}"),
+        (Action::Revoke, lease) => format!("revoke lease {lease:x}"),
+        (Action::Other, 0) => "-".into(),
+        (Action::Other, lease) => format!("grant lease {lease:x}"),
+    };
+    match access.code.as_str() {
+        "OK" => what,
+        code @ ("Canceled" | "Unavailable") => format!("{what}: result unknown ({code})"),
+        code => format!("{what}: {code}"),
+    }
+}
+
+fn to_json(access: &Access) -> serde_json::Value {
+    let client = access.client.clone().unwrap_or_default();
+    json!({
+        "time": time(access),
+        "revision": access.revision,
+        "user": client.user,
+        "address": client.address,
+        "member": client.member,
+        "method": access.method,
+        "action": access.action().as_str_name(),
+        "key": text::key(&access.key),
+        "range_end": text::key(&access.range_end),
+        "is_truncated": access.is_truncated,
+        "lease": format!("{:x}", access.lease),
+        "code": access.code,
+        "duration_micros": access.duration_micros,
+        "keys": access.keys,
+        "response_bytes": access.response_bytes,
+    })
+}
+
+/// Names the newest change of a key that no record explains. `is_cut` says that older records were left out.
+fn without_record(versions: &[KeyVersion], accesses: &[Access], is_cut: bool) -> Option<String> {
+    let revisions = || accesses.iter().map(|it| it.revision).filter(|it| *it > 0);
+    let oldest = revisions().min().filter(|_| is_cut).unwrap_or(0);
+    let has_none = |it: &KeyVersion| {
+        it.revision > oldest && revisions().all(|revision| revision != it.revision)
+    };
+    let newest = versions.iter().position(has_none)?;
+    let (version, before) = (&versions[newest], versions.get(newest + 1));
+    let cause = match before.map_or(0, |it| it.lease) {
+        lease if lease != 0 && version.is_deleted => {
+            format!(" It has deleted the key, whose lease {lease:x} has probably expired.")
+        }
+        _ => String::new(),
+    };
+    Some(format!(
+        "There is no record of revision {}.{cause}",
+        version.revision
+    ))
+}

@@ -1,0 +1,74 @@
+//! Searches in the access logs.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use metastore_core::mvcc::View;
+use metastore_proto::metastorepb::{Access, ListAccessesRequest, ListAccessesResponse};
+use metastore_proto::peer::admin_request::Query;
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::members;
+use crate::access_log::Filter;
+use crate::grpc::Context;
+
+const LIMIT: usize = 100;
+const LIMIT_MAX: usize = 10_000;
+
+/// A search may read all files, and their disk may hang.
+static SEARCHES: Semaphore = Semaphore::const_new(2);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub(super) async fn of_all(
+    context: &Context,
+    request: ListAccessesRequest,
+) -> Result<ListAccessesResponse, Status> {
+    let limit = limit(&request);
+    let (all, missing) = members::gather(context, Query::Accesses(request)).await?;
+    let mut accesses = all.accesses;
+    accesses.sort_by_key(|it| Reverse(it.unix_micros));
+    accesses.truncate(limit);
+    Ok(ListAccessesResponse { accesses, missing })
+}
+
+pub(super) async fn of_this(
+    context: &Context,
+    request: ListAccessesRequest,
+) -> Result<Vec<Access>, Status> {
+    let (log, view) = (context.access_log.clone(), context.published().view.clone());
+    let search = async {
+        let permit = SEARCHES.acquire().await.expect("it is never closed");
+        let found = tokio::task::spawn_blocking(move || {
+            let (_permit, kind, limit) = (permit, request.kind(), limit(&request));
+            let filter = Filter {
+                deletes: deletes_with_lease(&view, &request.key),
+                key: request.key,
+                is_prefix: request.is_prefix,
+            };
+            drop(view);
+            log.find(kind, &filter, limit)
+        });
+        found.await.unwrap_or_else(|error| Err(error.to_string()))
+    };
+    let found = tokio::time::timeout(SEARCH_TIMEOUT, search).await;
+    let found = found.unwrap_or_else(|_| Err("it takes too long to read its access log".into()));
+    found.map_err(Status::failed_precondition)
+}
+
+fn limit(request: &ListAccessesRequest) -> usize {
+    match request.limit {
+        0 => LIMIT,
+        limit => LIMIT_MAX.min(limit as usize),
+    }
+}
+
+/// The revisions that have deleted a key while it had a lease, each with that lease.
+fn deletes_with_lease(view: &View, key: &[u8]) -> Vec<(i64, i64)> {
+    let records = || view.history(key).into_iter().flat_map(|it| it.iter());
+    let pairs = records().zip(records().skip(1));
+    let deletes = pairs.filter(|(before, after)| before.lease() != 0 && after.is_tombstone());
+    deletes
+        .map(|(before, after)| (after.mod_revision(), before.lease()))
+        .collect()
+}

@@ -1,0 +1,134 @@
+//! The part of each member in a call of the Admin service: how it is asked for, and how the question reaches the service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use metastore_proto::peer::{AdminRequest, AdminResponse};
+use prost::Message;
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
+use tokio::task::LocalSet;
+use tonic::Status;
+
+use super::frame::{self, FrameDecoder};
+use super::{LocalMember, unary};
+use crate::config::Url;
+use crate::tls::Tls;
+
+pub(super) const PATH: &str = "/metastore.peer.v1.Peer/Admin";
+
+/// A request has a key or the ids of leases.
+const REQUEST_BYTES_MAX: usize = 256 << 10;
+
+/// Questions of other members that may wait.
+const QUEUED_MAX: usize = 16;
+
+/// Rounds of questions to other members at a time. Each has a thread, and a connection to every member.
+static ROUNDS: Semaphore = Semaphore::const_new(4);
+
+pub(crate) type AdminResult = Result<AdminResponse, Status>;
+
+/// The questions of other members, each with the place for its answer. Cloning gives another handle.
+#[derive(Debug, Clone)]
+pub(crate) struct AdminQueue {
+    sender: mpsc::Sender<Question>,
+    receiver: Arc<Mutex<mpsc::Receiver<Question>>>,
+}
+
+type Question = (AdminRequest, oneshot::Sender<AdminResult>);
+
+impl Default for AdminQueue {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+        Self {
+            sender,
+            receiver: Arc::new(receiver.into()),
+        }
+    }
+}
+
+impl AdminQueue {
+    pub(crate) async fn next(&self) -> Question {
+        let next = self.receiver.lock().await.recv().await;
+        next.expect("this has a sender")
+    }
+}
+
+/// Answers a question of another member with one frame.
+pub(super) async fn serve(body: Incoming, local: &LocalMember) -> Result<Bytes, Status> {
+    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
+    let mut frames = FrameDecoder::default();
+    frames.push(
+        &body
+            .map_err(|it| Status::invalid_argument(it.to_string()))?
+            .to_bytes(),
+    );
+    let request = AdminRequest::decode(frames.next()?.unwrap_or_default());
+    let request = request.map_err(|it| Status::invalid_argument(it.to_string()))?;
+    if (request.cluster_id, request.member_id) != (local.cluster_id, local.member_id) {
+        return Err(Status::failed_precondition(
+            "another member listens at its peer URL",
+        ));
+    }
+    let (answer, answered) = oneshot::channel();
+    let queued = local.admin.sender.try_send((request, answer));
+    queued.map_err(|_| Status::unavailable("it is starting, or too busy"))?;
+    let response = answered
+        .await
+        .map_err(|_| Status::unavailable("it stops"))??;
+    Ok(frame::encode(&response))
+}
+
+/// Asks members at their peer URLs, all at once. The results are in the same order.
+pub(crate) async fn ask_all(
+    members: Vec<(Vec<String>, AdminRequest)>,
+    tls: Option<Tls>,
+    timeout: Duration,
+) -> Result<Vec<AdminResult>, Status> {
+    if members.is_empty() {
+        return Ok(Vec::new());
+    }
+    let permit = ROUNDS.acquire().await.expect("it is never closed");
+    // The client of other members has tasks that cannot leave their thread.
+    let asking = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let all = members
+            .iter()
+            .map(|(urls, request)| ask(urls, request, tls.as_ref(), timeout));
+        let results = LocalSet::new().block_on(&runtime, join_all(all));
+        // A DNS lookup may hang; nothing waits for its end.
+        runtime.shutdown_background();
+        Ok(results)
+    });
+    asking
+        .await
+        .map_err(|it| Status::internal(it.to_string()))?
+}
+
+/// Takes the next URL only if nobody is reached at one, so that a member gets the question once.
+async fn ask(
+    urls: &[String],
+    request: &AdminRequest,
+    tls: Option<&Tls>,
+    timeout: Duration,
+) -> AdminResult {
+    let mut result = Err(Status::unavailable("it has no peer URL"));
+    for url in urls.iter().filter_map(|it| it.parse::<Url>().ok()) {
+        let called = tokio::time::timeout(timeout, unary::call(&url, tls, None, PATH, request));
+        let silent = |_| Err(Status::unavailable(format!("no answer within {timeout:?}")));
+        result = called.await.unwrap_or_else(silent);
+        if !result
+            .as_ref()
+            .is_err_and(|it| it.code() == tonic::Code::Unavailable)
+        {
+            break;
+        }
+    }
+    result
+}
