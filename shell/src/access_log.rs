@@ -150,11 +150,12 @@ impl Files {
     fn flush(&self) {
         // This lock first, so that batches are written in their order.
         let (rings, log_limit) = &mut *lock(&self.rings);
-        let batches = lock(&self.pending).each_mut().map(|pending| {
-            // The next batch is probably as large.
-            std::mem::replace(pending, Vec::with_capacity(pending.len()))
-        });
-        for (ring, batch) in rings.iter_mut().zip(batches) {
+        for (index, ring) in rings.iter_mut().enumerate() {
+            let batch = match &mut lock(&self.pending)[index] {
+                pending if pending.is_empty() => continue,
+                // The next batch is probably as large.
+                pending => std::mem::replace(pending, Vec::with_capacity(pending.len())),
+            };
             if let Err(error) = ring.append(&batch) {
                 metrics::LOST_ACCESS_RECORDS.inc_by((batch.len() / RECORD_BYTES) as u64);
                 if log_limit.allows("write", tokio::time::Instant::now()) {

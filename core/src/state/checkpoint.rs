@@ -37,7 +37,7 @@ pub struct SnapshotMetadata {
     pub(crate) auth: Arc<AuthStore>,
     pub(crate) cluster: Box<ClusterState>,
     pub(crate) quotas: Arc<Quotas>,
-    pub(crate) removed: Vec<u64>,
+    pub(crate) removed: Box<[u64]>,
     pub(crate) digest: Digest,
 }
 
@@ -48,7 +48,7 @@ impl SnapshotMetadata {
             meta: self.meta.clone(),
             members: self.members.clone(),
             leases: self.leases.terms().collect(),
-            removed: self.removed.clone(),
+            removed: self.removed.to_vec(),
             digest: self.digest.value(),
             auth: self.auth.encode(),
             cluster: ClusterState::clone(&self.cluster),

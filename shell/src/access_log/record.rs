@@ -112,7 +112,9 @@ impl Record {
         }
         (self.0[KEY_LENGTH], self.0[END_LENGTH]) = (key_length, end_length);
         (self.0[SHAPE], self.0[ACTION]) = (shape, target.action as u8);
-        self.set(LEASE, &target.lease.to_le_bytes());
+        if target.lease != 0 {
+            self.set(LEASE, &target.lease.to_le_bytes());
+        }
     }
 
     pub(super) fn set_outcome(&mut self, outcome: Outcome, unix_micros: u64, duration_micros: u32) {
@@ -135,9 +137,10 @@ impl Record {
         Access {
             unix_micros: self.signed(TIME),
             client: Some(Client {
-                address: (address.port() != 0)
-                    .then(|| address.to_string())
-                    .unwrap_or_default(),
+                address: match address.port() {
+                    0 => String::new(),
+                    _ => address.to_string(),
+                },
                 user: self.text(USER),
                 member: String::new(),
             }),
@@ -187,7 +190,9 @@ impl Record {
     #[expect(clippy::cast_possible_truncation, reason = "no field has 256 bytes")]
     fn set(&mut self, field: Range<usize>, bytes: &[u8]) -> u8 {
         let length = bytes.len().min(field.end - field.start);
-        self.0[field.start..field.start + length].copy_from_slice(&bytes[..length]);
+        if length > 0 {
+            self.0[field.start..field.start + length].copy_from_slice(&bytes[..length]);
+        }
         length as u8
     }
 

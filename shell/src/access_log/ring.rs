@@ -86,8 +86,8 @@ impl Ring {
         let mut options = OpenOptions::new();
         options.append(true).create(true).mode(FILE_MODE);
         let file = options.open(self.path(self.newest()))?;
-        let length = whole_records(&file)?;
-        if file.metadata()?.len() != length as u64 {
+        let (length, torn) = lengths(&file)?;
+        if torn > 0 {
             file.set_len(length as u64)?;
         }
         Ok((file, length))
@@ -122,7 +122,7 @@ pub(super) fn read_backwards(
 ) -> io::Result<()> {
     let mut buffer = vec![0; READ_BYTES];
     for file in files {
-        let mut end = whole_records(file)?;
+        let (mut end, _) = lengths(file)?;
         while end > 0 {
             let piece = &mut buffer[..READ_BYTES.min(end)];
             end -= piece.len();
@@ -136,10 +136,10 @@ pub(super) fn read_backwards(
     Ok(())
 }
 
-/// The bytes of all whole records of a file.
-fn whole_records(file: &File) -> io::Result<usize> {
+/// The bytes of all whole records of a file, and those after them.
+fn lengths(file: &File) -> io::Result<(usize, usize)> {
     let length = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
-    Ok(length - length % RECORD_BYTES)
+    Ok((length - length % RECORD_BYTES, length % RECORD_BYTES))
 }
 
 fn is_missing(error: &io::Error) -> bool {

@@ -56,8 +56,13 @@ impl Tree {
                 self.read_folder(&entry.path(), &format!("{path}/"));
             } else if kind.is_file() {
                 let bytes = std::fs::read(entry.path()).expect("a file can be read");
-                if let Ok(text) = String::from_utf8(bytes) {
-                    self.files.insert(path, text);
+                // A picture has no text, but documents name it.
+                match String::from_utf8(bytes) {
+                    Ok(text) => drop(self.files.insert(path, text)),
+                    Err(_) if path.ends_with(".png") => {
+                        drop(self.files.insert(path, String::new()))
+                    }
+                    Err(_) => {}
                 }
             }
         }

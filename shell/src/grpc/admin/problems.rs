@@ -303,27 +303,29 @@ mod tests {
         assert_eq!(found, expected);
     }
 
+    fn alarm(kind: &str, is_manual: bool) -> Vec<Alarm> {
+        vec![Alarm {
+            member_id: 2,
+            kind: kind.into(),
+            is_manual,
+        }]
+    }
+
+    fn quota(used_bytes: u64) -> Option<QuotasResponse> {
+        let prefixes = vec![PrefixUsage {
+            prefix: b"/a/".into(),
+            allowed_bytes: 10_240,
+            used_bytes,
+        }];
+        Some(QuotasResponse {
+            prefixes,
+            users: Vec::new(),
+        })
+    }
+
     #[test]
     fn each_kind_of_trouble_is_named_once() {
         type Change = fn(&mut OverviewResponse);
-        fn alarm(kind: &str, is_manual: bool) -> Vec<Alarm> {
-            vec![Alarm {
-                member_id: 2,
-                kind: kind.into(),
-                is_manual,
-            }]
-        }
-        fn quota(used_bytes: u64) -> Option<QuotasResponse> {
-            let prefixes = vec![PrefixUsage {
-                prefix: b"/a/".into(),
-                allowed_bytes: 10_240,
-                used_bytes,
-            }];
-            Some(QuotasResponse {
-                prefixes,
-                users: Vec::new(),
-            })
-        }
         let cases: [(Change, &str); 13] = [
             (
                 |it| it.members.iter_mut().for_each(|it| it.leader = 0),

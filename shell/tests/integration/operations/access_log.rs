@@ -8,12 +8,8 @@ use serde_json::{Value, json};
 
 use super::{error, expect_line, output};
 
-#[tokio::test]
-async fn who_finds_the_changes_of_a_key_through_any_member_also_after_a_compaction_and_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let flag = format!("--access-log={}", folder.path().display());
-    let mut cluster = Cluster::of(3, &[&flag, "--bcrypt-cost=4"]);
-    cluster.start();
+/// The user app writes and reads through the second member. Root deletes and compacts through the first.
+async fn make_calls(cluster: &Cluster) {
     let [first, second] = [0, 1].map(|it| JsonClient::new(&cluster.members[it].client_url()));
     first.add_user("app").await;
     first.grant("app", "READWRITE", "/app/", "/app0").await;
@@ -31,6 +27,15 @@ async fn who_finds_the_changes_of_a_key_through_any_member_also_after_a_compacti
     root.ok("DeleteRange", all).await;
     root.ok("Compact", json!({"revision": 3, "physical": true}))
         .await;
+}
+
+#[tokio::test]
+async fn who_finds_the_changes_of_a_key_through_any_member_also_after_a_compaction_and_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let flag = format!("--access-log={}", folder.path().display());
+    let mut cluster = Cluster::of(3, &[&flag, "--bcrypt-cost=4"]);
+    cluster.start();
+    make_calls(&cluster).await;
     cluster.members[1].stop();
     let names = [0, 1].map(|it| cluster.members[it].name().to_owned());
     let who = async |member: &ServerProcess, words| {

@@ -1,4 +1,5 @@
 use metastore_core::mvcc::{Changes, Store};
+use metastore_core::state::concurrency;
 use metastore_proto::etcdserverpb::{LeaseGrantResponse, PutRequest};
 
 use super::super::revision_history::tests::shown_by;
