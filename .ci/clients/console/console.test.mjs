@@ -54,7 +54,7 @@ test('keys are a tree, with history, authors and who holds the lease', async (t)
   for (const name of ['pods/', 'default/', 'Next page']) await follow(page, name);
   await shows(page, 'pods-99');
   for (const name of ['Keys', '/service/', 'db/', 'leader']) await follow(page, name);
-  await shows(page, /It has the lease a1 of 10 min. Last renewal: 127.0.0.1:\d+ via m2/);
+  await shows(page, /It has the lease a1 of 10 min. Held by 127.0.0.1:\d+ via m2/);
   assert.match(await row(page, 'db-1'), /via m1/);
   assert.match(await row(page, 'db-2'), /via m2/);
   assert.equal(await page.getByRole('button').count(), 0, 'nothing can be changed');
@@ -64,7 +64,7 @@ test('keys are a tree, with history, authors and who holds the lease', async (t)
   await shows(page, 'Revisions behind');
   assert.match(await row(page, '/registry/pods/*'), /via m2\s+1\s+0/);
   await follow(page, 'Leases');
-  await shows(page, 'Held by');
+  await shows(page, 'Locks and elections');
   assert.match(await row(page, '/locks/backup/'), /a1 127.*\s+b2 127/);
   await follow(page, 'Requests');
   await shows(page, 'Slow and expensive');
@@ -111,10 +111,15 @@ test('with TLS and auth only root sees anything, also where --cors names other p
   await shows(page, 'Nothing is wrong.');
   await follow(page, 'Keys');
   await shows(page, 'secret');
+  await follow(page, 'Watchers');
+  await shows(page, 'Nothing from m2: with auth it tells only members with a certificate');
+  await other.kill();
+  await follow(page, 'Overview');
+  await shows(page, 'reaches 1 of 2 voters');
+  assert.ok(await page.getByRole('alert').isHidden());
   await page.getByRole('button', { name: 'Log out' }).click();
   await shows(page, 'needs a user');
-  assert.equal(await page.getByText('secret').count(), 0);
-  await other.kill();
+  assert.equal(await page.getByText('m2').count(), 0);
   await sleep(3000);
   await page.reload();
   await shows(page, 'This member has no leader');

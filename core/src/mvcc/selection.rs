@@ -71,8 +71,8 @@ impl View {
     ) -> Result<RangeSelection, KvError> {
         if request.count_only || !range::is_in_key_order(request) {
             let mut selection = self.select_range(request, work)?;
-            let records = selection.records.iter();
-            let (count, bytes) = fit(records, selection.fields, bytes_max, work)?;
+            let records = selection.records.iter().map(Some);
+            let (count, bytes) = fit(records, selection.fields, usize::MAX, bytes_max, work)?;
             selection.more |= count < selection.records.len();
             selection.records.truncate(count);
             selection.kvs_bytes = bytes;
@@ -81,13 +81,9 @@ impl View {
         // A limit in keys spares collecting the rest of the range for each page.
         let at = self.readable(request.revision)?;
         let histories = self.histories(KeyRange::new(&request.key, &request.range_end));
-        let mut looked_at = 0;
-        let records = histories
-            .inspect(|_| looked_at += 1)
-            .filter_map(|it| it.live_at(at))
-            .take(range::limit(request).unwrap_or(usize::MAX));
-        let (count, _) = fit(records, Fields::of(request), bytes_max, work)?;
-        work.add(Work::SCAN * looked_at)?;
+        let records = histories.map(|it| it.live_at(at));
+        let limit = range::limit(request).unwrap_or(usize::MAX);
+        let (count, _) = fit(records, Fields::of(request), limit, bytes_max, work)?;
         let limited = RangeRequest {
             limit: range::key_count(count.max(1)),
             ..request.clone()
@@ -168,18 +164,21 @@ impl View {
     }
 }
 
-/// How many of the first records fit into so many bytes, and their size. The first always does.
+/// How many of the first records fit into both limits, and their size. The first always does. `None` stands for a key that
+/// is not live: it costs work, too.
 fn fit<'a>(
-    records: impl Iterator<Item = &'a Record>,
+    records: impl Iterator<Item = Option<&'a Record>>,
     fields: Fields,
+    count_max: usize,
     bytes_max: usize,
     work: &mut Work,
 ) -> Result<(usize, usize), KvError> {
     let (mut count, mut bytes) = (0, 0);
     for record in records {
         work.add(Work::SCAN)?;
+        let Some(record) = record else { continue };
         let after = bytes + field_len(fields.len(record));
-        if after > bytes_max && count > 0 {
+        if count == count_max || after > bytes_max && count > 0 {
             break;
         }
         (count, bytes) = (count + 1, after);

@@ -77,14 +77,27 @@ type Charges = Vec<(usize, u64)>;
 
 impl<'a> PrefixCharges<'a> {
     /// `None` if the request puts no key under a quota. A transaction is charged for the dearer branch.
-    pub fn of(published: &'a Published, request: &'a Request) -> Option<Self> {
+    ///
+    /// A put with `ignore_value` writes the old value again, which may be one that is still on its way. So it is charged
+    /// at least `largest_pending`: the largest charge of an unfinished request under a prefix.
+    pub fn of(
+        published: &'a Published,
+        request: &'a Request,
+        largest_pending: &dyn Fn(&Key) -> u64,
+    ) -> Option<Self> {
         if published.prefix_sizes.is_empty() {
             return None;
         }
-        let mut charges = Charges::new();
+        let (mut charges, prices) = (
+            Charges::new(),
+            Prices {
+                published,
+                largest_pending,
+            },
+        );
         match request {
-            Request::Put(put) => add_put(published, put, &mut charges),
-            Request::Txn(txn) => add_txn(published, txn, &mut charges),
+            Request::Put(put) => prices.add_put(put, &mut charges),
+            Request::Txn(txn) => prices.add_txn(txn, &mut charges),
             _ => {}
         }
         (!charges.is_empty()).then_some(Self {
@@ -128,36 +141,51 @@ impl<'a> PrefixCharges<'a> {
     }
 }
 
-fn add_put(published: &Published, put: &PutRequest, charges: &mut Charges) {
-    for index in published.prefix_sizes.of_key(&put.key) {
-        // Such a put writes the old value again.
-        let kept = put.ignore_value.then(|| published.view.history(&put.key));
-        let kept_bytes = kept.flatten().map_or(0, |it| it.newest().value().len());
-        *entry(charges, index) += charge_put(put) + kept_bytes as u64;
-    }
+/// What the charge of a put depends on.
+struct Prices<'a> {
+    published: &'a Published,
+    largest_pending: &'a dyn Fn(&Key) -> u64,
 }
 
-fn add_txn(published: &Published, txn: &TxnRequest, charges: &mut Charges) {
-    let mut dearer = of_branch(published, &txn.success);
-    for (index, charge) in of_branch(published, &txn.failure) {
-        let other = entry(&mut dearer, index);
-        *other = charge.max(*other);
-    }
-    for (index, charge) in dearer {
-        *entry(charges, index) += charge;
-    }
-}
-
-fn of_branch(published: &Published, operations: &[RequestOp]) -> Charges {
-    let mut charges = Charges::new();
-    for operation in operations {
-        match &operation.request {
-            Some(Op::RequestPut(put)) => add_put(published, put, &mut charges),
-            Some(Op::RequestTxn(nested)) => add_txn(published, nested, &mut charges),
-            _ => {}
+impl Prices<'_> {
+    fn add_put(&self, put: &PutRequest, charges: &mut Charges) {
+        let Published {
+            view, prefix_sizes, ..
+        } = self.published;
+        for index in prefix_sizes.of_key(&put.key) {
+            let mut charge = charge_put(put);
+            if put.ignore_value {
+                charge += view
+                    .history(&put.key)
+                    .map_or(0, |it| it.newest().value().len() as u64);
+                charge = charge.max((self.largest_pending)(prefix_sizes.at(index).0));
+            }
+            *entry(charges, index) += charge;
         }
     }
-    charges
+
+    fn add_txn(&self, txn: &TxnRequest, charges: &mut Charges) {
+        let mut dearer = self.of_branch(&txn.success);
+        for (index, charge) in self.of_branch(&txn.failure) {
+            let other = entry(&mut dearer, index);
+            *other = charge.max(*other);
+        }
+        for (index, charge) in dearer {
+            *entry(charges, index) += charge;
+        }
+    }
+
+    fn of_branch(&self, operations: &[RequestOp]) -> Charges {
+        let mut charges = Charges::new();
+        for operation in operations {
+            match &operation.request {
+                Some(Op::RequestPut(put)) => self.add_put(put, &mut charges),
+                Some(Op::RequestTxn(nested)) => self.add_txn(nested, &mut charges),
+                _ => {}
+            }
+        }
+        charges
+    }
 }
 
 fn entry(charges: &mut Charges, index: usize) -> &mut u64 {

@@ -1,5 +1,6 @@
 //! One record of the access log. `docs/access-log.md` has its layout; numbers are little-endian.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
 
@@ -67,7 +68,7 @@ pub(crate) struct Filter {
     pub(crate) key: Vec<u8>,
     pub(crate) is_prefix: bool,
     /// The revisions that have deleted the key, each with the lease that it had. A revoke does not name its keys.
-    pub(crate) deletes: Vec<(i64, i64)>,
+    pub(crate) deletes: BTreeSet<(i64, i64)>,
 }
 
 impl Record {

@@ -114,7 +114,7 @@ proptest! {
         let mut record = Record::new(None, "", "");
         record.set_target(Target { action: Action::Read, range, lease: 0 });
         let expected = range.contains(&wanted) || is_prefix && start.starts_with(&wanted);
-        let passes = Filter { key: wanted, is_prefix, deletes: Vec::new() }.passes(&record);
+        let passes = Filter { key: wanted, is_prefix, ..Filter::default() }.passes(&record);
         let access = record.to_access();
         match access.is_truncated && (is_prefix || shape > 0) {
             true => prop_assert!(passes || !expected),

@@ -41,6 +41,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(6);
 const WINDOW_BYTES: u32 = 4 << 20;
 /// The beginning of the methods that only MetaStore has.
 const ADMIN: &str = "Admin/";
+const LOGIN: &str = "Auth/Authenticate";
 
 // The flags of etcdctl.
 #[derive(Clone, clap::Args)]
@@ -106,8 +107,8 @@ pub(super) struct Client {
 /// A call that failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) struct CallError {
-    /// The endpoint and the method.
-    call: String,
+    method: String,
+    endpoint: String,
     pub(super) status: Status,
 }
 
@@ -194,13 +195,18 @@ impl Client {
 
     /// The same with the empty request of another method.
     pub(super) async fn reach_with(&self, method: &str) -> Result<(), CallError> {
-        for _ in 1..self.endpoints.len() {
+        let mut errors = Vec::new();
+        for _ in &self.endpoints {
             match self.call_once(method, &()).await {
-                Err(error) if error.is_transient() => {}
+                Err(error) if error.is_transient() => errors.push(error),
                 result => return result,
             }
         }
-        self.call_once(method, &()).await
+        // A member that runs has more to say than one that is down.
+        Err(errors
+            .into_iter()
+            .min_by_key(CallError::is_refused)
+            .expect("there is an endpoint"))
     }
 
     /// The endpoint of the next call.
@@ -316,7 +322,7 @@ impl Client {
     async fn token(&self) -> Result<Option<AsciiMetadataValue>, CallError> {
         let mut token = self.token.lock().await;
         if let (None, Some(login)) = (&*token, &self.login) {
-            let response = match self.begin("Auth/Authenticate").unary(login, None).await {
+            let response = match self.begin(LOGIN).unary(login, None).await {
                 Err(error) if error.says("authentication is not enabled") => {
                     AuthenticateResponse::default()
                 }
@@ -375,10 +381,8 @@ impl<'a> Call<'a> {
 
     fn failed(self, status: Status) -> CallError {
         let error = CallError {
-            call: format!(
-                "{} at {}",
-                self.method, self.client.endpoints[self.endpoint].0
-            ),
+            method: self.method.into(),
+            endpoint: self.client.endpoints[self.endpoint].0.to_string(),
             status,
         };
         if error.is_transient() && self.client.current.get() == self.endpoint {
@@ -439,7 +443,12 @@ impl CallError {
 
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (call, text) = (&self.call, self.status.message());
+        let (text, is_admin) = (self.status.message(), self.method.starts_with(ADMIN));
+        // Each command has one method of Admin, whose name would only confuse.
+        let call = match is_admin {
+            true => self.endpoint.clone(),
+            false => format!("{} at {}", self.method, self.endpoint),
+        };
         match anyhow::Chain::new(&self.status).skip(1).last() {
             Some(cause) => write!(
                 f,
@@ -448,8 +457,17 @@ impl fmt::Display for CallError {
             None if self.needs_login() => {
                 write!(f, "{call}: {text}; give a --user with the role root")
             }
-            None if self.status.code() == Code::Unimplemented && call.starts_with(ADMIN) => {
-                write!(f, "{call}: this needs a MetaStore after release 0.1")
+            None if self.status.code() == Code::Unimplemented && is_admin => {
+                write!(
+                    f,
+                    "{call}: this is etcd, or a MetaStore that is too old for this command"
+                )
+            }
+            None if self.method == LOGIN && self.is_transient() => {
+                write!(
+                    f,
+                    "{call}: {text}; a login needs a quorum, and /health says whether there is one"
+                )
             }
             None if self.says("not capable") => {
                 write!(f, "{call}: {text}; upgrade all members first")

@@ -130,9 +130,13 @@ impl Drain {
             |error: &CallError| error.is_transient() && (self.undo || !error.is_refused());
         // The last answer may take a moment beyond the deadline.
         let last_call = deadline + 5 * ROUND_PAUSE;
+        let mut has_said = false;
         loop {
             match timeout_at(last_call, client.call_once("Admin/Drain", &request)).await {
                 Ok(Err(error)) if is_repeated(&error) && Instant::now() < deadline => {
+                    if !std::mem::replace(&mut has_said, true) && !error.is_refused() {
+                        eprintln!("Trying again. {error}");
+                    }
                     sleep(RETRY_PAUSE).await
                 }
                 Ok(result) => return Ok(result?),

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use anyhow::{Context, Result, ensure};
-use indicatif::BinaryBytes;
+use indicatif::{BinaryBytes, DecimalBytes};
 use metastore_proto::metastorepb::{PrefixQuota, Quotas, QuotasResponse, RateLimit};
 
 use super::client::{Client, ClusterFlags};
@@ -98,6 +98,13 @@ impl Quota {
         client.reach_with("Admin/SetQuotas").await?;
         check_removal(&client, &change).await?;
         print(&client.call("Admin/SetQuotas", &change).await?);
+        if change
+            .prefixes
+            .iter()
+            .any(|it| it.bytes > 0 && it.prefix.ends_with(b"*"))
+        {
+            eprintln!("The star is a part of that prefix, and no pattern.");
+        }
         Ok(())
     }
 }
@@ -118,8 +125,12 @@ async fn check_removal(client: &Client, change: &Quotas) -> Result<()> {
 
 fn print(quotas: &QuotasResponse) {
     let prefixes = quotas.prefixes.iter().map(|it| {
-        let [used, allowed] =
-            [it.used_bytes, it.allowed_bytes].map(|it| BinaryBytes(it).to_string());
+        // In the kind of unit in which it was set.
+        let show = |bytes| match it.allowed_bytes % 1000 {
+            0 => DecimalBytes(bytes).to_string(),
+            _ => BinaryBytes(bytes).to_string(),
+        };
+        let [used, allowed] = [it.used_bytes, it.allowed_bytes].map(show);
         [
             text::key(&it.prefix),
             used,

@@ -50,7 +50,9 @@ pub(super) struct Top {
 
 impl Top {
     pub(super) async fn run(self) -> Result<()> {
-        let client = self.cluster.connect().await?;
+        // It stays with one member. Otherwise it would subtract the counters of one from those of another.
+        let endpoint = self.cluster.connect().await?.endpoint().to_string();
+        let client = Client::new(&endpoint, &self.cluster.credentials)?;
         let scraper = match &self.metrics_url {
             Some(url) => Client::new(url, &self.cluster.credentials)?,
             None => Rc::clone(&client),
@@ -74,7 +76,7 @@ impl Top {
                     (Ok(now), before) => {
                         Ok((now.clone(), now.since(before.as_ref().unwrap_or(now))))
                     }
-                    (Err(error), _) => Err(format!("{error:#}")),
+                    (Err(error), _) => Err(format!("{error}: {}", error.root_cause())),
                 },
                 seconds,
                 written: written.unwrap_or_else(|| Err("--no-keys".into())),
@@ -103,7 +105,7 @@ async fn ask(client: &Client) -> Answers {
     let (began, probe) = (
         Instant::now(),
         RangeRequest {
-            key: b"health".into(),
+            key: screen::PROBE_KEY.into(),
             count_only: true,
             ..RangeRequest::default()
         },
@@ -150,7 +152,9 @@ fn draw(terminal: &Term, frame: &Frame) -> Result<()> {
     let text = match terminal.size_checked() {
         Some((rows, columns)) => {
             let lines = frame.lines(usize::from(rows) - 1).into_iter();
-            let cut = |line: String| String::from_iter(line.chars().take(usize::from(columns) - 1));
+            let cut = |line: String| {
+                console::truncate_str(&line, usize::from(columns) - 1, "…").into_owned()
+            };
             format!(
                 "{HOME}{}{CLEAR_REST}",
                 String::from_iter(lines.map(|it| cut(it) + CLEAR_LINE + "\n"))

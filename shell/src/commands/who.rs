@@ -22,7 +22,7 @@ use super::text;
 #[derive(clap::Args)]
 pub(super) struct Who {
     /// The key
-    #[arg(value_name = "KEY", required_unless_present_any = ["all", "slow"])]
+    #[arg(value_name = "KEY", required_unless_present_any = ["all", "slow", "reads"])]
     name: Option<OsString>,
     /// All keys that begin with it
     #[arg(long, requires = "name")]
@@ -57,7 +57,8 @@ impl Who {
         let key = self.name.unwrap_or_default().into_vec();
         // The history first: a later change would seem to have no record.
         let mut history = KeyHistoryResponse::default();
-        if kind == Kind::Changes && !key.is_empty() && !self.prefix {
+        let is_of_one_key = kind == Kind::Changes && !key.is_empty() && !self.prefix;
+        if is_of_one_key {
             history = client
                 .call_once("Admin/KeyHistory", &KeyHistoryRequest { key: key.clone() })
                 .await?;
@@ -77,16 +78,24 @@ impl Who {
         );
         let members: MemberListResponse = client.call_once("Cluster/MemberList", &()).await?;
         if missing.len() >= members.members.len() {
-            bail!("no member has an answer. {}", reasons.join("; "));
+            bail!("{}", reasons.join("; "));
         }
         match self.write_out.as_str() {
             "json" => accesses.iter().for_each(|it| say!("{}", to_json(it))),
-            _ if accesses.is_empty() => say!("The access logs have no such call."),
+            _ if accesses.is_empty() => say!("No member that has answered knows of such a call."),
             _ => say!("{}", table(&accesses).join("\n")),
         }
         let is_cut = accesses.len() == self.limit as usize;
         if let Some(note) = without_record(&history.versions, &accesses, is_cut) {
             eprintln!("{note}");
+        }
+        if is_of_one_key && history.versions.first().is_none_or(|it| it.is_deleted) {
+            eprintln!(
+                "This key does not exist now. For all keys that begin with it, add --prefix."
+            );
+        }
+        if is_cut {
+            eprintln!("These are the newest {}; --limit shows more.", self.limit);
         }
         for reason in reasons {
             eprintln!("Calls through a member are missing. {reason}");
@@ -134,7 +143,7 @@ fn table(accesses: &[Access]) -> Vec<String> {
         "METHOD",
         "TOOK ",
         "KEYS ",
-        "ANSWER ",
+        "RESPONSE ",
         "WHAT",
     ];
     text::table(head, accesses.iter().map(row))

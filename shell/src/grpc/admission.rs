@@ -18,10 +18,9 @@ use super::quota::{QuotaReservation, Rejection};
 use super::{metadata, require_leader, status};
 use crate::auth::ConnectionAuth;
 use crate::metrics;
-use crate::overload::CallKind;
 
 /// The beginning of the paths by which operators look after any member.
-const ADMIN: &str = "/metastorepb.Admin/";
+pub(super) const ADMIN: &str = "/metastorepb.Admin/";
 
 /// The calls that a learner serves beside those; of ranges only the serializable ones.
 const SERVED_BY_LEARNERS: [&str; 3] = [
@@ -56,18 +55,18 @@ impl Context {
         connection: &ConnectionAuth,
     ) -> Result<Caller, Status> {
         self.check_served(method.path, headers)?;
-        let caller = self.authenticate(method.right, headers, connection).await?;
+        let caller = self.authenticate(method, headers, connection).await?;
         if let Caller::User(name, _) = &caller {
             self.check_rate(method, name)?;
         }
         Ok(caller)
     }
 
-    /// Leases must not expire because of a limit, and root must be able to lift its own.
+    /// Clients give up their leases and watches after this error, and root must be able to lift its own limit.
     fn check_rate(&self, method: &Method, user: &Arc<str>) -> Result<(), Status> {
         match rate_limit(&self.published().quotas, user) {
             Some(limit)
-                if method.kind != CallKind::KeepAlive
+                if !method.kind.has_request_stream()
                     && !method.path.starts_with(ADMIN)
                     && !self.rate_limits.allows(user, limit, Instant::now()) =>
             {

@@ -12,7 +12,8 @@ use metastore_core::auth::token::{self, SimpleToken};
 use tokio::task::futures::TaskLocalFuture;
 use tonic::Status;
 
-use super::methods::Right;
+use super::admission::ADMIN;
+use super::methods::{Method, Right};
 use super::{Context, metadata, status};
 use crate::auth::ConnectionAuth;
 
@@ -42,19 +43,41 @@ impl Context {
     /// Finds the caller of a method, and checks the right that does not depend on the request.
     pub(super) async fn authenticate(
         &self,
-        right: Right,
+        method: &Method,
         headers: &HeaderMap,
         connection: &ConnectionAuth,
     ) -> Result<Caller, Status> {
-        let access = match right {
+        let access = match method.right {
             Right::Nothing => return Ok(Caller::Anonymous),
             Right::Handler(_) => return self.identify(headers, connection).await,
             Right::NoBadToken => Access::Public,
             Right::AnyUser => Access::AnyUser,
+            Right::Root if method.path.starts_with(ADMIN) => {
+                return Box::pin(self.authenticate_operator(headers, connection)).await;
+            }
             Right::Root => Access::Root,
         };
         let caller = self.identify(headers, connection).await?;
         self.authorize(&caller, access).await?;
+        Ok(caller)
+    }
+
+    /// Like any check for root. But an operator must not wait for a quorum that is being lost: after an election timeout
+    /// this member goes by what it knows, as it does without a leader.
+    async fn authenticate_operator(
+        &self,
+        headers: &HeaderMap,
+        connection: &ConnectionAuth,
+    ) -> Result<Caller, Status> {
+        let caller = self.identify(headers, connection).await?;
+        let authorizing = self.authorize(&caller, Access::Root);
+        match tokio::time::timeout(self.limits.election_timeout, authorizing).await {
+            Ok(Ok(())) => {}
+            _ => self
+                .published()
+                .authorize(&caller, Access::Root)
+                .map_err(status::from_auth)?,
+        }
         Ok(caller)
     }
 

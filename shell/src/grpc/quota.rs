@@ -24,12 +24,20 @@ pub(crate) struct QuotaUsage {
     /// Bytes that the requests in progress may add.
     reserved_bytes: AtomicU64,
     /// The same under each prefix that has a quota and such requests.
-    reserved_by_prefix: Mutex<BTreeMap<Key, u64>>,
+    reserved_by_prefix: Mutex<BTreeMap<Key, Reserved>>,
     /// Whether a request was rejected, and there was no room since then.
     rejected: AtomicBool,
     log_limit: Mutex<LogRateLimit>,
     /// What filled the store, while it is full.
     pub(super) report: ArcSwapOption<String>,
+}
+
+/// The charges of the requests in progress under one prefix, in bytes.
+#[derive(Default)]
+struct Reserved {
+    sum: u64,
+    /// Since there was last none.
+    largest: u64,
 }
 
 /// The room of one request, until it ends.
@@ -79,9 +87,14 @@ impl QuotaUsage {
             self.exceeded(published, limits.quota_bytes);
         }
         let admission = admitted.map_err(Rejection::Admission)?;
+        let largest = |prefix: &Key| {
+            self.reserved_by_prefix()
+                .get(prefix)
+                .map_or(0, |it| it.largest)
+        };
         // After the rights, since the error names a prefix and its size.
         if let Some(request) = request
-            && let Some(charges) = PrefixCharges::of(published, request)
+            && let Some(charges) = PrefixCharges::of(published, request, &largest)
         {
             reservation.by_prefix = self
                 .reserve(&charges)
@@ -92,15 +105,16 @@ impl QuotaUsage {
 
     fn reserve(&self, charges: &PrefixCharges<'_>) -> Result<Vec<(Key, u64)>, PrefixFull> {
         let mut reserved = self.reserved_by_prefix();
-        charges.check(|prefix| reserved.get(prefix).copied().unwrap_or(0))?;
+        charges.check(|prefix| reserved.get(prefix).map_or(0, |it| it.sum))?;
         let add = |(prefix, bytes): (&Key, u64)| {
-            *reserved.entry(prefix.clone()).or_default() += bytes;
+            let Reserved { sum, largest } = reserved.entry(prefix.clone()).or_default();
+            (*sum, *largest) = (*sum + bytes, bytes.max(*largest));
             (prefix.clone(), bytes)
         };
         Ok(charges.iter().map(add).collect())
     }
 
-    fn reserved_by_prefix(&self) -> MutexGuard<'_, BTreeMap<Key, u64>> {
+    fn reserved_by_prefix(&self) -> MutexGuard<'_, BTreeMap<Key, Reserved>> {
         self.reserved_by_prefix
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -146,8 +160,8 @@ impl Drop for QuotaReservation<'_> {
             while let Some((prefix, bytes)) = self.by_prefix.pop() {
                 if let Entry::Occupied(mut reserved) = self.usage.reserved_by_prefix().entry(prefix)
                 {
-                    *reserved.get_mut() -= bytes;
-                    if *reserved.get() == 0 {
+                    reserved.get_mut().sum -= bytes;
+                    if reserved.get().sum == 0 {
                         reserved.remove();
                     }
                 }

@@ -29,6 +29,8 @@ pub(crate) struct CompactedView {
     compacted_at: Instant,
     /// [`Published::removed_bytes`] before the compaction. This view keeps at most what was removed since.
     removed_bytes: u64,
+    /// Whether a snapshot has replaced the store. Then this view shares nothing with it.
+    is_replaced: bool,
 }
 
 impl CompactedViews {
@@ -41,15 +43,28 @@ impl CompactedViews {
 
     /// Keeps `now` if it is the first view with a compaction. Call it before readers can see that view.
     pub(crate) fn record(&self, before: &Published, now: &Published) {
-        let seen = before.view.compact_revision();
-        if now.view.compact_revision() == seen {
+        if Arc::ptr_eq(&before.compactions, &now.compactions) {
             return;
+        }
+        let (seen, last) = (before.view.compact_revision(), before.compactions.last());
+        if last.is_some_and(|last| {
+            now.compactions
+                .iter()
+                .all(|it| it.revision != last.revision)
+        }) {
+            let replaced = |it: &CompactedView| CompactedView {
+                is_replaced: true,
+                ..it.clone()
+            };
+            self.views
+                .rcu(|views| Vec::from_iter(views.iter().map(replaced)));
         }
         if let Some(first) = now.compactions.iter().find(|it| it.revision > seen) {
             let kept = CompactedView {
                 view: now.view.without_compaction(*first),
                 compacted_at: Instant::now(),
                 removed_bytes: now.removed_bytes,
+                is_replaced: false,
             };
             self.views
                 .rcu(|views| views.iter().chain([&kept]).cloned().collect::<Vec<_>>());
@@ -76,7 +91,8 @@ impl CompactedViews {
     ) -> Option<Arc<Vec<CompactedView>>> {
         let expired = |views: &[CompactedView]| {
             let is_over = |it: &&CompactedView| {
-                it.compacted_at.elapsed() >= self.retention
+                it.is_replaced
+                    || it.compacted_at.elapsed() >= self.retention
                     || published.removed_bytes.saturating_sub(it.removed_bytes) > bytes_max
             };
             views
@@ -159,5 +175,9 @@ mod tests {
         }
         views.expire(&published(&store), 1 << 20);
         assert_eq!(readable(&store, &views).len(), VIEWS_MAX);
+        let installed = Published::at_start(store.view(), 0);
+        views.record(&published(&store), &installed);
+        views.expire(&installed, 1 << 20);
+        assert_eq!(readable(&store, &views), [0; 0]);
     }
 }

@@ -38,7 +38,12 @@ pub(crate) struct AdminQueue {
     receiver: Arc<Mutex<mpsc::Receiver<Question>>>,
 }
 
-type Question = (AdminRequest, oneshot::Sender<AdminResult>);
+pub(crate) struct Question {
+    pub(crate) request: AdminRequest,
+    /// Whether its connection has shown a certificate of the members' CA.
+    pub(crate) is_authenticated: bool,
+    pub(crate) answer: oneshot::Sender<AdminResult>,
+}
 
 impl Default for AdminQueue {
     fn default() -> Self {
@@ -58,7 +63,11 @@ impl AdminQueue {
 }
 
 /// Answers a question of another member with one frame.
-pub(super) async fn serve(body: Incoming, local: &LocalMember) -> Result<Bytes, Status> {
+pub(super) async fn serve(
+    body: Incoming,
+    is_authenticated: bool,
+    local: &LocalMember,
+) -> Result<Bytes, Status> {
     let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
     let mut frames = FrameDecoder::default();
     frames.push(
@@ -74,7 +83,11 @@ pub(super) async fn serve(body: Incoming, local: &LocalMember) -> Result<Bytes, 
         ));
     }
     let (answer, answered) = oneshot::channel();
-    let queued = local.admin.sender.try_send((request, answer));
+    let queued = local.admin.sender.try_send(Question {
+        request,
+        is_authenticated,
+        answer,
+    });
     queued.map_err(|_| Status::unavailable("it is starting, or too busy"))?;
     let response = answered
         .await

@@ -119,9 +119,13 @@ async fn serve(
         (_, None) => None,
     };
     let Some(socket) = socket else { return };
+    // A certificate is asked for only if it is verified.
+    let is_authenticated =
+        matches!(&socket, Either::Right(tls) if tls.get_ref().1.peer_certificates().is_some());
     let service = service_fn(move |request: Request<Incoming>| {
         if request.uri().path() == admin::PATH {
-            return respond_to_admin(request, transport.borrow().local.clone()).left_future();
+            return respond_to_admin(request, is_authenticated, transport.borrow().local.clone())
+                .left_future();
         }
         let response = respond(request, &transport, &log_limit);
         if let PeerResponse::Acks(acks) = response.body()
@@ -171,10 +175,11 @@ fn respond(
 
 async fn respond_to_admin(
     request: Request<Incoming>,
+    is_authenticated: bool,
     local: LocalMember,
 ) -> Result<Response<PeerResponse>, Infallible> {
     Ok(with_headers(
-        match admin::serve(request.into_body(), &local).await {
+        match admin::serve(request.into_body(), is_authenticated, &local).await {
             Ok(frame) => PeerResponse::Single(Some(frame)),
             Err(status) => PeerResponse::Error(Some(status)),
         },

@@ -51,7 +51,8 @@ fn full(state: &State, request: &Request, pending_bytes: u64) -> Option<String> 
         prefix_sizes: state.kv().prefix_sizes().clone(),
         ..Published::at_start(state.kv().view(), 0)
     };
-    let checked = PrefixCharges::of(&published, request)?.check(|_| pending_bytes);
+    let checked =
+        PrefixCharges::of(&published, request, &|_| pending_bytes)?.check(|_| pending_bytes);
     Some(String::from_utf8_lossy(checked.err()?.prefix.as_bytes()).into())
 }
 
@@ -82,6 +83,11 @@ fn history_counts_until_it_is_compacted_and_other_prefixes_go_on() {
     while state.remove_compacted(1) == CompactionProgress::More {}
     assert_eq!(full(&state, &overwrite, 0), None);
     assert!(full(&state, &overwrite, 4000).is_some());
+    let of_pending = PutRequest {
+        ignore_value: true,
+        ..put("/a/new", 0)
+    };
+    assert!(full(&state, &Request::Put(of_pending), 4000).is_some());
 }
 
 #[test]

@@ -22,6 +22,9 @@ const LATENCIES: [(&str, &str); 2] = [
     ("etcd_server_request_duration_seconds", "type"),
 ];
 
+/// The key of this command's own read.
+pub(super) const PROBE_KEY: &[u8] = b"health";
+
 const PROBLEMS_MAX: usize = 3;
 
 /// What is known of one interval. An error says why a part is missing.
@@ -70,6 +73,9 @@ impl Frame {
         }];
         let read = match &self.answers.read_seconds {
             Ok(seconds) => format!("linearizable read {}", text::seconds(*seconds)),
+            Err(error) if error.ends_with("permission denied") => {
+                "with --user root there is more to see".into()
+            }
             Err(error) => format!("a linearizable read fails: {error}"),
         };
         match &self.metrics {
@@ -82,8 +88,7 @@ impl Frame {
                 ));
                 let rate = |name| grown.sum(name, &[]) / self.seconds;
                 lines.push(format!(
-                    "processor {:.0}%  memory {}  from clients {}/s  to clients {}/s",
-                    rate("process_cpu_seconds_total") * 100.0,
+                    "memory {}  from clients {}/s  to clients {}/s",
                     bytes(now.sum("process_resident_memory_bytes", &[])),
                     bytes(rate("etcd_network_client_grpc_received_bytes_total")),
                     bytes(rate("etcd_network_client_grpc_sent_bytes_total")),
@@ -138,7 +143,7 @@ impl Frame {
             ["METHOD", "CALLS/s ", "FAILED/s ", "P50 ", "P99 "],
             largest_first(rows),
         );
-        if !has_latencies {
+        if !has_latencies && grown.sum(HANDLED, &[("grpc_method", "Range")]) > 1.0 {
             lines[0] += "  (need --metrics=extensive)";
         }
         lines
@@ -156,7 +161,10 @@ impl Frame {
             (counts[0], counts[1]) = (counts[0] + writes, counts[1] + bytes);
         }
         let (reads, weight) = self.recent_reads();
-        for read in reads.iter().filter(|it| it.action() == Action::Read) {
+        for read in reads
+            .iter()
+            .filter(|it| it.action() == Action::Read && it.key != PROBE_KEY)
+        {
             all.entry(reported_prefix(&read.key)).or_default()[2] += weight;
         }
         let rows = all.into_iter().map(|(prefix, [writes, size, read])| {
@@ -211,7 +219,7 @@ impl Frame {
                 .zip(count("slow_watcher"));
             let line = |((all, streams), slow)| {
                 format!(
-                    "{all} watchers on {streams} streams, {slow} behind. Only MetaStore lists them, to root."
+                    "watchers {all}  streams {streams}  behind {slow}  Only MetaStore lists them, to root."
                 )
             };
             return Vec::from_iter(counts.map(line));

@@ -1,8 +1,10 @@
 //! Searches in the access logs.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use metastore_core::api::key::{KeyRange, prefix_end};
 use metastore_core::mvcc::View;
 use metastore_proto::metastorepb::{Access, ListAccessesRequest, ListAccessesResponse};
 use metastore_proto::peer::admin_request::Query;
@@ -42,7 +44,7 @@ pub(super) async fn of_this(
         let found = tokio::task::spawn_blocking(move || {
             let (_permit, kind, limit) = (permit, request.kind(), limit(&request));
             let filter = Filter {
-                deletes: deletes_with_lease(&view, &request.key),
+                deletes: deletes_with_lease(&view, &request),
                 key: request.key,
                 is_prefix: request.is_prefix,
             };
@@ -63,10 +65,18 @@ fn limit(request: &ListAccessesRequest) -> usize {
     }
 }
 
-/// The revisions that have deleted a key while it had a lease, each with that lease.
-fn deletes_with_lease(view: &View, key: &[u8]) -> Vec<(i64, i64)> {
-    let records = || view.history(key).into_iter().flat_map(|it| it.iter());
-    let pairs = records().zip(records().skip(1));
+/// The revisions that have deleted a wanted key while it had a lease, each with that lease.
+fn deletes_with_lease(view: &View, request: &ListAccessesRequest) -> BTreeSet<(i64, i64)> {
+    if request.key.is_empty() {
+        return BTreeSet::new();
+    }
+    let end = if request.is_prefix {
+        prefix_end(&request.key)
+    } else {
+        Vec::new()
+    };
+    let histories = view.histories(KeyRange::new(&request.key, &end));
+    let pairs = histories.flat_map(|it| it.iter().zip(it.iter().skip(1)));
     let deletes = pairs.filter(|(before, after)| before.lease() != 0 && after.is_tombstone());
     deletes
         .map(|(before, after)| (after.mod_revision(), before.lease()))

@@ -51,7 +51,7 @@ async fn begin(context: &Context, request: DrainRequest) -> Result<(), Status> {
         && let Some(reason) = lack_of_quorum(context.ids.member_id, &status::of_all(context).await?)
     {
         return Err(Status::failed_precondition(format!(
-            "a stop of this member would end {reason}. Mend that first, or use --force"
+            "a stop of this member would end {reason}. With --force it is drained nevertheless"
         )));
     }
     let jitter = Duration::from_millis(request.jitter_millis.into()).min(JITTER_MAX);
@@ -69,7 +69,8 @@ async fn hand_over(context: Context, drain: Drain) {
         let mut pause = LEADER_CHECK_INTERVAL;
         if context.published().leader == Some(id) {
             let members = status::of_all(&context).await.unwrap_or_default();
-            match successors(id, &members).min_by_key(|it| it.lag) {
+            // The lag of a member with an older release is not known.
+            match successors(id, &members).min_by_key(|it| (!it.error.is_empty(), it.lag)) {
                 // After a failure it still leads, and tries again.
                 Some(next) => drop(context.member.transfer_leader(next.id).await),
                 None => pause = Duration::from_secs(1),
@@ -123,6 +124,8 @@ fn lack_of_quorum(id: u64, members: &[MemberStatus]) -> Option<String> {
     let reasons = lost.map(|it| match it {
         _ if !it.error.is_empty() => format!("; {} does not answer", it.name),
         _ if it.is_draining => format!("; {} is draining", it.name),
+        _ if it.is_corrupt => format!("; {} is corrupt", it.name),
+        _ if it.is_disk_stalled => format!("; the disk of {} hangs", it.name),
         _ => format!("; {} is behind", it.name),
     });
     Some(format!(
@@ -134,14 +137,9 @@ fn lack_of_quorum(id: u64, members: &[MemberStatus]) -> Option<String> {
 /// One round.
 pub(super) async fn rebalance(context: &Context) -> Result<RebalanceResponse, Status> {
     Call::current().connection.is_operator.store(true, Relaxed);
-    let mut members = status::of_all(context).await?;
-    members.retain(|it| stays(it) && it.error.is_empty());
+    let members = serving(context).await?;
     let shed = |id| {
-        let member = members.iter().find(|it| it.id == id)?;
-        let surplus = Surplus {
-            streams: surplus(&members, member, |it| it.streams),
-            connections: surplus(&members, member, |it| it.connections),
-        };
+        let surplus = surplus_of(id, &members);
         (surplus != Surplus::default()).then_some(Query::Shed(surplus))
     };
     let answers = members::ask(context, |it| shed(it.id)).await?;
@@ -151,6 +149,26 @@ pub(super) async fn rebalance(context: &Context) -> Result<RebalanceResponse, St
         .map(|it| it.closed)
         .sum();
     Ok(RebalanceResponse { members, closed })
+}
+
+/// The surplus of this member by its own count.
+pub(super) async fn own_surplus(context: &Context) -> Result<Surplus, Status> {
+    Ok(surplus_of(context.ids.member_id, &serving(context).await?))
+}
+
+/// The members that clients should be spread over.
+async fn serving(context: &Context) -> Result<Vec<MemberStatus>, Status> {
+    let mut members = status::of_all(context).await?;
+    members.retain(|it| stays(it) && it.error.is_empty());
+    Ok(members)
+}
+
+fn surplus_of(id: u64, members: &[MemberStatus]) -> Surplus {
+    let member = members.iter().find(|it| it.id == id);
+    member.map_or_else(Surplus::default, |member| Surplus {
+        streams: surplus(members, member, |it| it.streams),
+        connections: surplus(members, member, |it| it.connections),
+    })
 }
 
 /// What a member has above the mean. Nothing if every member has about three quarters of that.
@@ -187,6 +205,8 @@ mod tests {
         let reason =
             "the quorum, which needs 3 other voters and has 2; m1 is draining; m2 is behind";
         assert_eq!(lack_of_quorum(0, &five).as_deref(), Some(reason));
+        (five[2].lag, five[2].is_corrupt) = (0, true);
+        assert!(lack_of_quorum(0, &five).is_some());
         five[0].is_learner = true;
         assert_eq!(lack_of_quorum(0, &five), None);
     }

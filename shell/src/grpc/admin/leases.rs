@@ -63,7 +63,8 @@ impl AdminState {
 impl Renewals {
     pub(super) fn get(&self, leases: &[i64]) -> Vec<Renewal> {
         let renewals = lock(&self.0);
-        let known = leases.iter().filter_map(|id| renewals.get_key_value(id));
+        let asked = leases.iter().take(LISTED_MAX * (QUEUE_MAX + 1));
+        let known = asked.filter_map(|id| renewals.get_key_value(id));
         let describe = |(lease, last): (&i64, &LastRenewal)| Renewal {
             lease: *lease,
             client: Some(describe_client(last.address, &last.caller)),

@@ -11,7 +11,7 @@ use metastore_proto::peer::admin_request::Query;
 use metastore_proto::peer::{AdminRequest, AdminResponse};
 use tonic::{Code, Status};
 
-use super::{accesses, lock, status};
+use super::{accesses, drain, lock, status};
 use crate::grpc::{Context, watch_streams};
 use crate::peers::admin::{self, AdminResult};
 
@@ -106,15 +106,34 @@ pub(super) fn sort_watchers(watchers: &mut [Watchers]) {
 pub(super) async fn answer_questions(context: Context) {
     let context = &context;
     let questions = stream::repeat(()).then(|()| context.admin.questions.next());
-    let answering = questions.for_each_concurrent(ANSWERS_MAX, |(request, sender)| async move {
-        let result = match request.query {
-            Some(query) => answer(context, query).await,
-            None => Err(Status::unimplemented("an unknown query")),
-        };
+    let answering = questions.for_each_concurrent(ANSWERS_MAX, |question| async move {
+        let result = answer_peer(context, question.request, question.is_authenticated).await;
         // The member may have stopped waiting.
-        let _ = sender.send(result);
+        let _ = question.answer.send(result);
     });
     answering.await;
+}
+
+/// Without a certificate anybody may be asking. With auth, such a one learns of no key and no client, and sends no
+/// client away that a rebalance would not.
+async fn answer_peer(
+    context: &Context,
+    request: AdminRequest,
+    is_authenticated: bool,
+) -> AdminResult {
+    let is_open =
+        context.has_joined(&context.published()) && !context.published().auth.is_enabled();
+    match request
+        .query
+        .ok_or_else(|| Status::unimplemented("an unknown query"))?
+    {
+        query if is_authenticated || is_open => answer(context, query).await,
+        query @ Query::Status(_) => answer(context, query).await,
+        Query::Shed(_) => answer(context, Query::Shed(drain::own_surplus(context).await?)).await,
+        _ => Err(Status::permission_denied(
+            "with auth it tells only members with a certificate; set --peer-client-cert-auth, or ask it directly",
+        )),
+    }
 }
 
 async fn answer(context: &Context, query: Query) -> AdminResult {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use metastore_proto::etcdserverpb::AlarmType;
 use metastore_proto::metastorepb::{MemberStatus, OverviewRequest};
 use metastore_proto::peer::admin_request::Query;
 use prometheus::core::Collector;
@@ -84,6 +85,11 @@ pub(super) fn of_this(context: &Context) -> MemberStatus {
         watchers: metrics::WATCHERS.get().unsigned_abs(),
         slow_watchers: metrics::SLOW_WATCHERS.get().unsigned_abs(),
         is_draining: context.admin.clients.drain().is_some(),
+        is_disk_stalled: published.log_stalled_for.is_some(),
+        is_corrupt: context
+            .alarms()
+            .iter()
+            .any(|it| (it.member_id, it.alarm()) == (context.ids.member_id, AlarmType::Corrupt)),
         sync_micros: whole((now.sync_seconds - before.sync_seconds) * 1e6) / syncs,
         leader_changes: now.leader_changes - before.leader_changes,
         slow_requests: now.slow_requests - before.slow_requests,
@@ -132,7 +138,12 @@ pub(super) async fn of_all(context: &Context) -> Result<Vec<MemberStatus>, Statu
 /// Whether a member takes part in a quorum now. One of an older release has answered, so it is taken to.
 pub(super) fn is_working_voter(member: &MemberStatus) -> bool {
     let is_working = match member.error.as_str() {
-        "" => member.leader != 0 && member.lag <= LAG_MAX && !member.is_disk_stalled,
+        "" => {
+            member.leader != 0
+                && member.lag <= LAG_MAX
+                && !member.is_disk_stalled
+                && !member.is_corrupt
+        }
         error => error == members::OLDER_RELEASE,
     };
     is_working && !member.is_learner

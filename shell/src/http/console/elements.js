@@ -82,10 +82,10 @@ function range({ key, range_end: end }) {
 }
 
 function client({ user, address, member } = {}) {
-  return [user && [element('strong', {}, user), ' '], address ?? (user ? '' : 'local'), styled('dim', ` via ${member}`)];
+  return [user && [element('strong', {}, user), ' '], styled('whole', address ?? (user ? '' : 'local'), styled('dim', ` via ${member}`))];
 }
 
-const renewal = (it) => (it ? [client(it.client), styled('dim', `, ${duration((it.age_millis ?? 0) / 1000)} ago`)] : styled('dim', 'not seen'));
+const renewal = (it) => (it ? [client(it.client), ' ', styled('dim whole', `(last heard ${duration((it.age_millis ?? 0) / 1000)} ago)`)] : styled('dim', 'not seen'));
 const missing = (members = []) => members.map((it) => element('p', { class: 'warning' }, `Nothing from ${it.member}: ${it.reason}.`));
 
 function usage(used = 0, allowed) {

@@ -60,6 +60,7 @@ async function show(isNew = false) {
   const name = Object.hasOwn(PAGES, wanted) ? wanted : 'overview';
   const page = PAGES[name];
   for (const tab of nav.children) tab.ariaCurrent = tab.hash === route(page.under ?? name) ? 'page' : null;
+  if (isNew) main.classList.add('stale');
   let children, failure, reason;
   try {
     if (isWritable === undefined && !page.isLive) await getOverview();

@@ -25,7 +25,7 @@ async function overviewPage() {
   const known = (show) => (member) => !member.error && show(member);
   const role = (it) => (it.error ? styled('critical', 'no answer') : it.is_learner ? 'learner'
     : it.leader === it.id ? element('strong', {}, 'leader') : it.leader ? 'follower' : styled('critical', 'no leader'));
-  const mayLead = (it) => own?.leader === header.member_id && it !== own && !it.is_learner;
+  const mayLead = (it) => it !== own && !it.is_learner;
   return [
     element('h1', { class: kind }, verdict),
     problems.map((it) => element('div', { class: `problem ${it.is_critical ? 'critical' : 'warning'}` }, p(it.what), p(withCommands(it.remedy)))),
@@ -43,7 +43,7 @@ async function overviewPage() {
       ['Disk sync ', known((it) => (it.sync_micros ? duration(it.sync_micros / 1e6) : '–'))],
       ['Connections ', known((it) => count(it.connections))],
       ['Watchers ', known((it) => count(it.watchers))],
-      isWritable && ['Change', known((it) => mayLead(it)
+      isWritable && own?.leader === header.member_id && ['Change', known((it) => mayLead(it)
         && action('Make leader', `Make ${it.name} the leader?`, 'maintenance/transfer-leadership', { targetID: it.id }))],
     ]),
   ];
@@ -64,14 +64,14 @@ async function keysPage(prefix = '', after = '') {
   return [
     h1(path(prefix)),
     form(find, 'Find', ['Keys that begin with', { name: 'key', type: 'search', spellcheck: false }]),
-    table(entries, 'There is no such key.', [
+    element('div', { class: 'names' }, table(entries, 'There is no such key.', [
       ['Name', (it) => [name(it), !it.keys && styled('dim', ' deleted')]],
       ['Keys ', (it) => it.is_prefix && count(it.keys)],
       ['Size ', (it) => size(it.bytes)],
-      ['Of it history ', (it) => size(it.history_bytes)],
+      ['History ', (it) => size(it.history_bytes)],
       ['Last revision ', (it) => it.mod_revision],
       ['Lease', (it) => leaseLink(it.lease)],
-    ]),
+    ])),
     more && p(link(route('keys', prefix, raw(entries.at(-1).name)), 'Next page')),
   ];
 }
@@ -88,7 +88,7 @@ async function keyPage(key = '') {
   return [
     h1(path(key)),
     !exists && p('This key does not exist now.'),
-    lease && p('It has the lease ', leaseLink(lease.id), ` of ${duration(Number(lease.ttl_seconds))}. Last renewal: `, renewal(lease.renewal), '.'),
+    lease && p('It has the lease ', leaseLink(lease.id), ` of ${duration(Number(lease.ttl_seconds))}. Held by `, renewal(lease.renewal), '.'),
     exists && action('Delete', `Delete ${readable(key)}?`, 'kv/deleterange', request),
     h2('History since the last compaction'),
     table(versions, 'There is none.', [
@@ -104,26 +104,25 @@ async function keyPage(key = '') {
 }
 
 function accesses(response, whenEmpty) {
-  const verbs = { MANY: 'change some of', OTHER: '' };
-  const what = (it) => [verbs[it.action ?? 'OTHER'] ?? it.action.toLowerCase(), ' ', range(it), it.is_truncated && '…',
+  const what = (it) => [it.action && `${it.action === 'MANY' ? 'change some of' : it.action.toLowerCase()} `, range(it), it.is_truncated && '…',
     it.lease && [' lease ', leaseLink(it.lease)], it.code !== 'OK' && styled('critical', ` ${it.code}`)];
   return [
     table(response.accesses, whenEmpty, [
       ['Time ', (it) => clock(it.unix_micros / 1000)],
       ['Who', (it) => client(it.client)],
-      ['Method ', (it) => it.method],
+      ['Method', (it) => it.method],
       ['What', what],
       ['Revision ', (it) => it.revision],
       ['Took ', (it) => duration((it.duration_micros ?? 0) / 1e6)],
       ['Keys ', (it) => count(it.keys)],
-      ['Answer ', (it) => size(it.response_bytes)],
+      ['Response ', (it) => size(it.response_bytes)],
     ]),
     missing(response.missing),
   ];
 }
 
 async function requestsPage() {
-  const [slow, changes] = await Promise.all(['SLOW', 'CHANGES'].map((kind) => call('admin/accesses', { kind, limit: 50 })));
+  const [slow, changes] = await Promise.all(['SLOW', 'CHANGES'].map((kind) => call('admin/accesses', { kind, limit: 25 })));
   return [
     h1('Slow and expensive requests'),
     note('Those that took longer than --warning-unary-request-duration, went over 10,000 keys, or got 1 MiB. Without --access-log, only those with a range of keys.'),
@@ -197,9 +196,10 @@ async function leasesPage(id) {
     table(response.leases, id ? 'It has ended.' : 'There are none.', [
       ['Lease', (it) => leaseLink(it.id)],
       ['TTL ', (it) => duration(Number(it.ttl_seconds))],
-      ['Last renewal', (it) => renewal(it.renewal)],
+      ['Left ', (it) => it.renewal && `about ${duration(Math.max(0, it.ttl_seconds - (it.renewal.age_millis ?? 0) / 1000))}`],
+      ['Held by', (it) => renewal(it.renewal)],
       ['Keys', (it) => [it.keys?.map((key) => element('div', {}, keyLink(raw(key)))), rest(it.key_count, it.keys)]],
-      isWritable && ['Change', (it) => action('Revoke', `Revoke ${hex(it.id)} and delete its ${count(it.key_count)} keys?`, 'lease/revoke', { ID: it.id })],
+      isWritable && ['Change', (it) => action('Revoke', `Revoke ${hex(it.id)} and delete all its keys (${count(it.key_count)})?`, 'lease/revoke', { ID: it.id })],
     ]),
     missing(response.missing),
   ];

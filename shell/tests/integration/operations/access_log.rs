@@ -1,5 +1,6 @@
 //! `--access-log` and `metastore who`.
 
+use metastore_test_support::certificates::Authority;
 use metastore_test_support::cluster::Cluster;
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::json_client::{JsonClient, bytes, key, start, watch};
@@ -9,8 +10,9 @@ use serde_json::{Value, json};
 use super::{error, expect_line, output};
 
 /// The user app writes and reads through the second member. Root deletes and compacts through the first.
-async fn make_calls(cluster: &Cluster) {
-    let [first, second] = [0, 1].map(|it| JsonClient::new(&cluster.members[it].client_url()));
+async fn make_calls(cluster: &Cluster, ca: &Authority) {
+    let [first, second] = [0, 1]
+        .map(|it| JsonClient::with_tls(&cluster.members[it].client_url(), ca.client("server")));
     first.add_user("app").await;
     first.grant("app", "READWRITE", "/app/", "/app0").await;
     let (root, app) = (first.enable_auth().await, second.log_in("app").await);
@@ -34,12 +36,20 @@ async fn who_finds_the_changes_of_a_key_through_any_member_also_after_a_compacti
     let folder = tempfile::tempdir().unwrap();
     let flag = format!("--access-log={}", folder.path().display());
     let mut cluster = Cluster::of(3, &[&flag, "--bcrypt-cost=4"]);
+    let ca = Authority::new("ca");
+    cluster.use_tls(&ca.flags());
     cluster.start();
-    make_calls(&cluster).await;
+    make_calls(&cluster, &ca).await;
+    let [ca, cert, key] = ["ca.crt", "server.crt", "server.key"].map(|it| ca.path(it));
+    let command = format!("who --cacert={ca} --cert={cert} --key={key}");
     cluster.members[1].stop();
     let names = [0, 1].map(|it| cluster.members[it].name().to_owned());
     let who = async |member: &ServerProcess, words| {
-        output(member, &format!("who --user=root:secret-root {words}")).await
+        output(
+            member,
+            &format!("{command} --user=root:secret-root {words}"),
+        )
+        .await
     };
     expect_line(
         &who(&cluster.members[2], "/app/a").await,
@@ -65,7 +75,8 @@ async fn who_finds_the_changes_of_a_key_through_any_member_also_after_a_compacti
         &changes,
         &[" 2 ", "app", "127.0.0.1:", &names[1], "Txn", "put /app/a"],
     );
-    assert_eq!(changes.lines().count(), 3, "{changes}");
+    expect_line(&changes, &["does not exist now"]);
+    assert_eq!(changes.lines().count(), 4, "{changes}");
     assert!(!who(member, "--prefix /app/").await.contains("/app/not"));
     let reads = who(member, "--reads --prefix /").await;
     for what in [
@@ -75,14 +86,20 @@ async fn who_finds_the_changes_of_a_key_through_any_member_also_after_a_compacti
     ] {
         expect_line(&reads, &["app", what]);
     }
-    let newest: Value =
-        serde_json::from_str(&who(member, "--all --limit=1 -w json").await).unwrap();
+    let newest: Value = serde_json::from_str(
+        who(member, "--all --limit=1 -w json")
+            .await
+            .lines()
+            .next()
+            .unwrap(),
+    )
+    .unwrap();
     assert_eq!(
         (&newest["method"], &newest["user"]),
         (&json!("Compact"), &json!("root"))
     );
     expect_line(
-        &error(member, "who --user=app:secret-app /app/a").await,
+        &error(member, &format!("{command} --user=app:secret-app /app/a")).await,
         &["permission denied", "role root"],
     );
     for file in std::fs::read_dir(folder.path()).unwrap() {
@@ -113,9 +130,10 @@ async fn who_explains_the_end_of_a_lease_and_a_key_of_a_large_batch() {
     })
     .await;
     expect_line(
-        &output(&server, "who revoked").await,
+        &output(&server, "who --prefix revoked").await,
         &["LeaseRevoke", "revoke lease a"],
     );
+    expect_line(&output(&server, "who revoked").await, &["revoke lease a"]);
     let expired = output(&server, "who expired").await;
     expect_line(
         &expired,

@@ -26,7 +26,7 @@ async fn a_tenant_cannot_fill_the_store_for_the_others() {
     let [first, second] = [0, 1].map(|it| JsonClient::new(&cluster.members[it].client_url()));
     put(&first, "/greedy/key").await.unwrap();
     let set = output(&cluster.members[2], "quota set /greedy/ 200KB").await;
-    expect_line(&set, &["/greedy/", "9.8", "195.31 KiB", "5%"]);
+    expect_line(&set, &["/greedy/", "10.0", "200.00 kB", "5%"]);
     // All at once, and always the same key: only its history grows.
     let replies = join_all((0..200).map(|_| put(&first, "/greedy/key"))).await;
     let written = replies.iter().flatten().count();

@@ -62,5 +62,5 @@ async fn top_shows_calls_prefixes_and_watchers() {
 async fn top_works_with_etcd() {
     let screens = under_load(ServerProcess::of(&etcd(), &[])).await;
     assert!(cells(&screens, "/hot/keys/")[0].parse::<f64>().unwrap() > 0.0);
-    expect_line(&screens, &["2 watchers on 2 streams"]);
+    expect_line(&screens, &["watchers 2  streams 2"]);
 }
