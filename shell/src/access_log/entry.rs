@@ -46,7 +46,7 @@ impl AccessLog {
     #[inline]
     pub(crate) fn range(&self, request: &RangeRequest, caller: &Caller) -> Option<Box<Entry<'_>>> {
         self.records(|| !request.range_end.is_empty()).then(|| {
-            let mut entry = self.begin(Call::try_current().as_deref(), caller);
+            let mut entry = self.begin_for_current(caller);
             entry.record.set_target(read(request));
             entry
         })
@@ -61,7 +61,7 @@ impl AccessLog {
             _ => false,
         };
         self.records(has_range).then(|| {
-            let mut entry = self.begin(Call::try_current().as_deref(), command.caller());
+            let mut entry = self.begin_for_current(command.caller());
             entry.command = Some(command.clone());
             entry
         })
@@ -92,6 +92,11 @@ impl AccessLog {
         self.files.is_some() || self.slow.is_some() && has_range()
     }
 
+    fn begin_for_current(&self, caller: &Caller) -> Box<Entry<'_>> {
+        Call::with_current(|call| self.begin(Some(call), caller))
+            .unwrap_or_else(|| self.begin(None, caller))
+    }
+
     /// Without a call, the server itself acts.
     fn begin(&self, call: Option<&Call>, caller: &Caller) -> Box<Entry<'_>> {
         let (address, method, arrived) = match call {
@@ -102,13 +107,16 @@ impl AccessLog {
             ),
             None => (None, "", Instant::now()),
         };
-        Box::new(Entry {
+        let mut entry = Box::new(Entry {
             log: self,
-            record: Record::new(address, user_of(caller), method),
+            record: Record::EMPTY,
             arrived,
             command: None,
             has_ended: false,
-        })
+        });
+        // In its place, so that it is not copied.
+        entry.record.set_client(address, user_of(caller), method);
+        entry
     }
 }
 

@@ -72,19 +72,22 @@ pub(crate) struct Filter {
 }
 
 impl Record {
-    pub(super) fn new(address: Option<SocketAddr>, user: &str, method: &str) -> Self {
-        let mut record = Self([0; RECORD_BYTES]);
+    pub(super) const EMPTY: Self = Self([0; RECORD_BYTES]);
+
+    /// Call it once.
+    pub(super) fn set_client(&mut self, address: Option<SocketAddr>, user: &str, method: &str) {
         if let Some(address) = address {
             let ip = match address.ip() {
                 IpAddr::V4(ip) => ip.to_ipv6_mapped(),
                 IpAddr::V6(ip) => ip,
             };
-            record.set(IP, &ip.octets());
-            record.set(PORT, &address.port().to_le_bytes());
+            self.0[IP].copy_from_slice(&ip.octets());
+            self.0[PORT].copy_from_slice(&address.port().to_le_bytes());
         }
-        record.set(METHOD, method.as_bytes());
-        record.set(USER, user.as_bytes());
-        record
+        self.set(METHOD, method.as_bytes());
+        if !user.is_empty() {
+            self.set(USER, user.as_bytes());
+        }
     }
 
     /// `None` for the zeros that a crash may leave in a file.
@@ -104,31 +107,34 @@ impl Record {
             KeyRange::Between(key, end) if is_prefix_end(key, end) => (PREFIX, key, &[]),
             KeyRange::Between(key, end) => (BETWEEN, key, end),
         };
-        let room = KEY_BYTES - end.len().min(KEY_BYTES / 2);
-        let key_length = self.set(KEY.start..KEY.start + room, key);
-        let end_length = self.set(KEY.start + usize::from(key_length)..KEY.end, end);
+        if end.is_empty() {
+            self.0[KEY_LENGTH] = self.set(KEY, key);
+        } else {
+            let key_length = self.set(KEY.start..KEY.end - end.len().min(KEY_BYTES / 2), key);
+            self.0[END_LENGTH] = self.set(KEY.start + usize::from(key_length)..KEY.end, end);
+            self.0[KEY_LENGTH] = key_length;
+        }
         if key.len() + end.len() > KEY_BYTES {
             self.0[IS_TRUNCATED] = 1;
-            self.set(KEY_CHECKSUM, &crc32c::crc32c(key).to_le_bytes());
+            self.0[KEY_CHECKSUM].copy_from_slice(&crc32c::crc32c(key).to_le_bytes());
         }
-        (self.0[KEY_LENGTH], self.0[END_LENGTH]) = (key_length, end_length);
         (self.0[SHAPE], self.0[ACTION]) = (shape, target.action as u8);
         if target.lease != 0 {
-            self.set(LEASE, &target.lease.to_le_bytes());
+            self.0[LEASE].copy_from_slice(&target.lease.to_le_bytes());
         }
     }
 
     pub(super) fn set_outcome(&mut self, outcome: Outcome, unix_micros: u64, duration_micros: u32) {
         self.0[CODE] = outcome.code as u8;
-        self.set(TIME, &unix_micros.to_le_bytes());
-        self.set(REVISION, &outcome.revision.to_le_bytes());
-        self.set(DURATION, &duration_micros.to_le_bytes());
+        self.0[TIME].copy_from_slice(&unix_micros.to_le_bytes());
+        self.0[REVISION].copy_from_slice(&outcome.revision.to_le_bytes());
+        self.0[DURATION].copy_from_slice(&duration_micros.to_le_bytes());
         let bytes = u32::try_from(outcome.response_bytes).unwrap_or(u32::MAX);
-        self.set(RESPONSE_BYTES, &bytes.to_le_bytes());
+        self.0[RESPONSE_BYTES].copy_from_slice(&bytes.to_le_bytes());
     }
 
     pub(super) fn set_keys(&mut self, keys: i64) {
-        self.set(KEYS, &u32::try_from(keys).unwrap_or(u32::MAX).to_le_bytes());
+        self.0[KEYS].copy_from_slice(&u32::try_from(keys).unwrap_or(u32::MAX).to_le_bytes());
     }
 
     pub(super) fn to_access(&self) -> Access {
@@ -191,9 +197,7 @@ impl Record {
     #[expect(clippy::cast_possible_truncation, reason = "no field has 256 bytes")]
     fn set(&mut self, field: Range<usize>, bytes: &[u8]) -> u8 {
         let length = bytes.len().min(field.end - field.start);
-        if length > 0 {
-            self.0[field.start..field.start + length].copy_from_slice(&bytes[..length]);
-        }
+        self.0[field.start..field.start + length].copy_from_slice(&bytes[..length]);
         length as u8
     }
 

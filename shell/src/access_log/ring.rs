@@ -24,6 +24,8 @@ pub(super) struct Ring {
     file_bytes_max: usize,
     /// Ascending, and never empty.
     numbers: VecDeque<u64>,
+    /// The newest file and its length. `None` after an error, which may have torn a record.
+    open: Option<(File, usize)>,
 }
 
 impl Ring {
@@ -44,26 +46,29 @@ impl Ring {
         numbers.sort_unstable();
         numbers.extend(numbers.is_empty().then_some(1));
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        let ring = Self {
+        let mut ring = Self {
             dir: dir.into(),
             name,
             file_bytes_max: bytes_max / FILES / RECORD_BYTES * RECORD_BYTES,
             numbers: numbers.into(),
+            open: None,
         };
-        ring.open_newest()?;
+        ring.open = Some(ring.open_newest()?);
         Ok(ring)
     }
 
-    /// Appends whole records. The file is opened each time, so an operator may move or remove any.
+    /// Appends whole records.
     pub(super) fn append(&mut self, mut records: &[u8]) -> io::Result<()> {
         while !records.is_empty() {
-            let (mut file, length) = self.open_newest()?;
+            let open = self.open.take();
+            let (mut file, length) = open.map_or_else(|| self.open_newest(), Ok)?;
             let room = self.file_bytes_max.saturating_sub(length);
             let (now, later) = records.split_at(room.min(records.len()));
             file.write_all(now)?;
             records = later;
-            if !later.is_empty() {
-                self.rotate()?;
+            match later.is_empty() {
+                true => self.open = Some((file, length + now.len())),
+                false => self.rotate()?,
             }
         }
         Ok(())

@@ -111,7 +111,7 @@ proptest! {
     ) {
         let end = [vec![], vec![0], prefix_end(&start), end][shape].clone();
         let range = KeyRange::new(&start, &end);
-        let mut record = Record::new(None, "", "");
+        let mut record = Record::EMPTY;
         record.set_target(Target { action: Action::Read, range, lease: 0 });
         let expected = range.contains(&wanted) || is_prefix && start.starts_with(&wanted);
         let passes = Filter { key: wanted, is_prefix, ..Filter::default() }.passes(&record);

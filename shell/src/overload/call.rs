@@ -122,6 +122,11 @@ impl Call {
         CURRENT.try_with(Arc::clone).ok()
     }
 
+    /// The same without a handle of its own.
+    pub(crate) fn with_current<T>(act: impl FnOnce(&Self) -> T) -> Option<T> {
+        CURRENT.try_with(|call| act(call)).ok()
+    }
+
     /// When its headers arrived.
     pub(crate) fn arrived(&self) -> Instant {
         self.arrived
