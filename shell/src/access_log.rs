@@ -35,6 +35,9 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes of one ring that may wait.
 const PENDING_BYTES_MAX: usize = 16 << 20;
 
+/// The memory that an empty buffer may keep, in bytes.
+const KEPT_BYTES_MIN: usize = 256 << 10;
+
 /// The slow calls that are kept.
 const SLOW_MAX: usize = 256;
 
@@ -45,10 +48,17 @@ pub(crate) struct AccessLog {
     slow: Option<Arc<SlowCalls>>,
 }
 
-/// Both arrays have the changes first, and then all other records.
+/// All arrays have the changes first, and then all other records.
 struct Files {
     pending: Mutex<[Vec<u8>; 2]>,
-    rings: Mutex<([Ring; 2], LogRateLimit)>,
+    writer: Mutex<Writer>,
+}
+
+struct Writer {
+    rings: [Ring; 2],
+    /// Empty between two writes.
+    batches: [Vec<u8>; 2],
+    log_limit: LogRateLimit,
 }
 
 struct SlowCalls {
@@ -102,7 +112,7 @@ impl AccessLog {
         }
         let files = self.files.as_ref().ok_or("it runs without --access-log")?;
         files.flush();
-        let opened = lock(&files.rings).0[usize::from(kind == Kind::Reads)].open_all();
+        let opened = lock(&files.writer).rings[usize::from(kind == Kind::Reads)].open_all();
         let mut found = Vec::new();
         let read = opened.and_then(|files| {
             ring::read_backwards(&files, |record| {
@@ -136,7 +146,11 @@ impl Files {
         };
         let files = Arc::new(Self {
             pending: Mutex::default(),
-            rings: Mutex::new(([ring("changes")?, ring("reads")?], LogRateLimit::default())),
+            writer: Mutex::new(Writer {
+                rings: [ring("changes")?, ring("reads")?],
+                batches: Default::default(),
+                log_limit: LogRateLimit::default(),
+            }),
         });
         let weak = Arc::downgrade(&files);
         background::spawn("access-log", move || {
@@ -149,19 +163,22 @@ impl Files {
 
     fn flush(&self) {
         // This lock first, so that batches are written in their order.
-        let (rings, log_limit) = &mut *lock(&self.rings);
-        for (index, ring) in rings.iter_mut().enumerate() {
-            let batch = match &mut lock(&self.pending)[index] {
-                pending if pending.is_empty() => continue,
-                // The next batch is probably as large.
-                pending => std::mem::replace(pending, Vec::with_capacity(pending.len())),
-            };
-            if let Err(error) = ring.append(&batch) {
+        let Writer {
+            rings,
+            batches,
+            log_limit,
+        } = &mut *lock(&self.writer);
+        std::mem::swap(batches, &mut *lock(&self.pending));
+        for (ring, batch) in rings.iter_mut().zip(batches) {
+            if let Err(error) = ring.append(batch) {
                 metrics::LOST_ACCESS_RECORDS.inc_by((batch.len() / RECORD_BYTES) as u64);
                 if log_limit.allows("write", tokio::time::Instant::now()) {
                     tracing::warn!(%error, "cannot write the access log; its records are lost until that is mended");
                 }
             }
+            // The buffer is used again, but does not keep the size of a burst.
+            batch.shrink_to(KEPT_BYTES_MIN.max(2 * batch.len()));
+            batch.clear();
         }
     }
 }

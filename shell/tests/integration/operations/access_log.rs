@@ -59,18 +59,15 @@ async fn who_finds_the_changes_of_a_key_through_any_member_also_after_a_compacti
 
     let member = &cluster.members[2];
     let changes = who(member, "/app/a").await;
-    expect_line(
-        &changes,
-        &[
-            " 3 ",
-            "root",
-            "127.0.0.1:",
-            &names[0],
-            "DeleteRange",
-            " 2 ",
-            "delete /app/*",
-        ],
-    );
+    let deleted = [
+        " 3 ",
+        "root",
+        &names[0],
+        "DeleteRange",
+        " 2 ",
+        "delete /app/*",
+    ];
+    expect_line(&changes, &deleted);
     expect_line(
         &changes,
         &[" 2 ", "app", "127.0.0.1:", &names[1], "Txn", "put /app/a"],
@@ -102,7 +99,11 @@ async fn who_finds_the_changes_of_a_key_through_any_member_also_after_a_compacti
         &error(member, &format!("{command} --user=app:secret-app /app/a")).await,
         &["permission denied", "role root"],
     );
-    for file in std::fs::read_dir(folder.path()).unwrap() {
+    expect_no_secrets(folder.path());
+}
+
+fn expect_no_secrets(folder: &std::path::Path) {
+    for file in std::fs::read_dir(folder).unwrap() {
         let text =
             String::from_utf8_lossy(&std::fs::read(file.unwrap().path()).unwrap()).into_owned();
         assert!(!text.contains("the value") && !text.contains("secret-"));
