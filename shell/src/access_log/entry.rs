@@ -1,5 +1,7 @@
 //! The records of one call, from its beginning to its end.
 
+use std::time::{Duration, SystemTime};
+
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::api::key::KeyRange;
@@ -12,7 +14,6 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::metastorepb::access::Action;
 use prost::Message;
-use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -271,11 +272,11 @@ impl Entry<'_> {
     /// Returns whether the call was slow or expensive.
     fn set_outcome(&mut self, outcome: Outcome, keys: i64) -> bool {
         self.has_ended = true;
-        // The wall clock only says when. `SystemTime` would cost a subtraction more.
-        let (took, now) = (self.arrived.elapsed(), clock_gettime(ClockId::Realtime));
-        let unix_micros = now.tv_sec * 1_000_000 + now.tv_nsec / 1000;
-        let duration = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-        self.record.set_outcome(outcome, unix_micros, duration);
+        let (took, now) = (self.arrived.elapsed(), SystemTime::UNIX_EPOCH.elapsed());
+        let micros = |time: Duration| time.as_secs() * 1_000_000 + u64::from(time.subsec_micros());
+        let duration = u32::try_from(micros(took)).unwrap_or(u32::MAX);
+        self.record
+            .set_outcome(outcome, now.map_or(1, micros), duration);
         keys >= EXPENSIVE_KEYS
             || outcome.response_bytes >= EXPENSIVE_BYTES
             || self.log.slow.as_ref().is_some_and(|it| took >= it.after)

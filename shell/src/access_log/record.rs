@@ -124,7 +124,7 @@ impl Record {
         }
     }
 
-    pub(super) fn set_outcome(&mut self, outcome: Outcome, unix_micros: i64, duration_micros: u32) {
+    pub(super) fn set_outcome(&mut self, outcome: Outcome, unix_micros: u64, duration_micros: u32) {
         self.0[CODE] = outcome.code as u8;
         self.0[TIME].copy_from_slice(&unix_micros.to_le_bytes());
         self.0[REVISION].copy_from_slice(&outcome.revision.to_le_bytes());

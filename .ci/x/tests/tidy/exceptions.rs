@@ -32,6 +32,11 @@ pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
 /// Imports from outside a folder's world.
 pub(crate) const IMPORTS: &[Exception] = &[
     Exception {
+        file: "shell/src/access_log/entry.rs",
+        path: "std::time::SystemTime",
+        why: "a record says when its call ended; nothing is decided by it",
+    },
+    Exception {
         file: "shell/src/auth/jwt.rs",
         path: "std::time::SystemTime",
         why: "a JWT names its end by the wall clock",
