@@ -142,9 +142,11 @@ impl Entry<'_> {
     }
 
     pub(crate) fn end_read_txn(&mut self, result: &Result<TxnSelection, Status>) {
-        let (Ok(found), Some(command)) = (result, self.command.clone()) else {
-            return self.end_with(result.as_ref().map_or_else(Status::code, |_| Code::Ok));
+        let found = match result {
+            Ok(found) => found,
+            Err(status) => return self.end_with(status.code()),
         };
+        let command = self.command.take().expect("the entry is that of a command");
         let Request::Txn(request) = command.request() else {
             unreachable!("the command is a transaction");
         };

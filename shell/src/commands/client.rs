@@ -193,8 +193,11 @@ impl Client {
         self.reach_with("Maintenance/Status").await
     }
 
-    /// The same with the empty request of another method.
-    pub(super) async fn reach_with(&self, method: &str) -> Result<(), CallError> {
+    /// The same with the empty request of another method, whose response it returns.
+    pub(super) async fn reach_with<T: Message + Default + 'static>(
+        &self,
+        method: &str,
+    ) -> Result<T, CallError> {
         let mut errors = Vec::new();
         for _ in &self.endpoints {
             match self.call_once(method, &()).await {

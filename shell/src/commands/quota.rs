@@ -95,8 +95,7 @@ impl Quota {
         };
         // No call but those of Admin: a rate limit of this user must not stand in the way of its removal.
         let client = Client::new(&cluster.endpoints, &cluster.credentials)?;
-        client.reach_with("Admin/SetQuotas").await?;
-        check_removal(&client, &change).await?;
+        check_removal(&client.reach_with("Admin/SetQuotas").await?, &change)?;
         print(&client.call("Admin/SetQuotas", &change).await?);
         if change
             .prefixes
@@ -110,8 +109,7 @@ impl Quota {
 }
 
 /// A mistyped name must not look like a success.
-async fn check_removal(client: &Client, change: &Quotas) -> Result<()> {
-    let now: QuotasResponse = client.call("Admin/SetQuotas", &Quotas::default()).await?;
+fn check_removal(now: &QuotasResponse, change: &Quotas) -> Result<()> {
     let has_prefix =
         |it: &PrefixQuota| it.bytes > 0 || now.prefixes.iter().any(|now| now.prefix == it.prefix);
     let has_user =

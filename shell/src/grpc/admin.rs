@@ -38,6 +38,9 @@ use crate::tls::Tls;
 /// The longest prefix with a quota, and the longest name of a user with a limit, in bytes.
 const QUOTA_NAME_BYTES_MAX: usize = 1024;
 
+/// Longer keys are cut in the lists of watchers and leases.
+const LISTED_KEY_BYTES: usize = 1024;
+
 /// What a member keeps for this service.
 pub(crate) struct AdminState {
     pub(crate) clients: Clients,
@@ -208,7 +211,8 @@ impl Admin for AdminService {
     }
 }
 
-fn quotas(published: &Published) -> QuotasResponse {
+/// All quotas, those of prefixes with the space that is used.
+pub(crate) fn quotas(published: &Published) -> QuotasResponse {
     let prefixes = published
         .quotas
         .prefixes
@@ -223,6 +227,11 @@ fn quotas(published: &Published) -> QuotasResponse {
         prefixes: prefixes.collect(),
         users: published.quotas.users.clone(),
     }
+}
+
+/// A key as the lists of watchers and leases have it.
+pub(super) fn listed_key(key: &[u8]) -> Vec<u8> {
+    key[..key.len().min(LISTED_KEY_BYTES)].to_vec()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

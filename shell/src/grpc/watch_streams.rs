@@ -21,6 +21,7 @@ use metastore_proto::etcdserverpb::WatchCreateRequest;
 use metastore_proto::metastorepb::Watchers;
 use tokio::sync::watch;
 
+use super::admin::listed_key;
 use crate::access_log::describe_client;
 use crate::member::handle::MemberHandle;
 use crate::member::view_feed::ViewFeed;
@@ -142,8 +143,8 @@ pub(crate) fn list(count_max: usize) -> Vec<Watchers> {
         groups.sort_by_key(|(_, (lag, count, _))| std::cmp::Reverse((*lag, *count)));
         let describe =
             |((key, end, address), (lag, count, caller)): ((&[u8], &[u8], _), _)| Watchers {
-                key: key[..key.len().min(LISTED_KEY_BYTES)].to_vec(),
-                range_end: end[..end.len().min(LISTED_KEY_BYTES)].to_vec(),
+                key: listed_key(key),
+                range_end: listed_key(end),
                 client: Some(describe_client(address, caller)),
                 count,
                 lag,
@@ -151,9 +152,6 @@ pub(crate) fn list(count_max: usize) -> Vec<Watchers> {
         groups.into_iter().take(count_max).map(describe).collect()
     })
 }
-
-/// Longer keys are cut in that list.
-const LISTED_KEY_BYTES: usize = 1024;
 
 /// Ends all streams of this thread, because the server stops.
 pub(crate) fn stop() {

@@ -8,7 +8,7 @@ use tonic::body::Body;
 
 use super::{respond, text};
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
-use crate::grpc::{Context, allocated, methods, status};
+use crate::grpc::{Context, admin, allocated, methods, status};
 use crate::metrics;
 use crate::overload::Call;
 
@@ -98,18 +98,13 @@ fn read_members(context: &Context) {
 fn read_quotas(context: &Context) {
     metrics::PREFIX_BYTES.reset();
     metrics::PREFIX_QUOTA.reset();
-    let published = context.published();
-    for ((prefix, used), quota) in published
-        .prefix_sizes
-        .iter()
-        .zip(&published.quotas.prefixes)
-    {
-        let label = [prefix.as_bytes().escape_ascii().to_string()];
+    for usage in admin::quotas(&context.published()).prefixes {
+        let label = [usage.prefix.escape_ascii().to_string()];
         let set = |gauge: &IntGaugeVec, bytes: u64| {
             let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
             gauge.with_label_values(&label).set(bytes);
         };
-        set(&metrics::PREFIX_BYTES, used);
-        set(&metrics::PREFIX_QUOTA, quota.bytes);
+        set(&metrics::PREFIX_BYTES, usage.used_bytes);
+        set(&metrics::PREFIX_QUOTA, usage.allowed_bytes);
     }
 }

@@ -166,6 +166,12 @@ impl Client {
         ending
     }
 
+    /// Performs a write that needs no space and changes nothing.
+    pub(crate) async fn delete_missing_key(&mut self) -> Ending {
+        let (key, end) = (b"k99".to_vec(), Vec::new());
+        self.perform(Op::Delete { key, end }).await
+    }
+
     /// Returns the number of the event.
     fn trace_request(&self, op: &Op) -> u64 {
         let (trace, client, member) = (&self.cluster.trace, self.number, self.member);

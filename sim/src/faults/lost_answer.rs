@@ -118,11 +118,7 @@ async fn fill_log(cluster: &Rc<Cluster>, leader: u64, until: Duration) {
             while left.get() > 0 && now() < until && client.is_active() {
                 left.set(left.get() - 1);
                 client.member = leader;
-                let (key, end) = (b"k99".to_vec(), Vec::new());
-                if !matches!(
-                    client.perform(Op::Delete { key, end }).await,
-                    Ending::Wrote(_)
-                ) {
+                if !matches!(client.delete_missing_key().await, Ending::Wrote(_)) {
                     return;
                 }
             }

@@ -125,25 +125,20 @@ pub(crate) fn draw_more(seed: u64, members: u64, phase: Duration, scheduled: u64
             kind: FaultKind::LostFiles(rare.between(1, members)),
         });
     }
-    let mut rng = Rng::new(seed, "hung disks");
-    for number in 1..=[0, 0, 1, 3][rng.index(4)] {
-        faults.push(Fault {
-            number: scheduled + LOST_FILES + number,
-            at: Duration::from_millis(rng.between(500, phase_ms)),
-            duration: Duration::from_millis(rng.between(300, 8000)),
-            kind: FaultKind::HungDisk(rng.between(1, members)),
-        });
-    }
     // A random stream of its own leaves the rest of the schedule as it is.
-    let mut rng = Rng::new(seed, "strangers");
-    for number in 1..=[0, 0, 1, 3][rng.index(4)] {
-        faults.push(Fault {
-            number: scheduled + count + number,
-            at: Duration::from_millis(rng.between(500, phase_ms)),
-            duration: Duration::from_millis(rng.between(20, 8000)),
-            kind: FaultKind::NonMember(rng.between(1, members)),
-        });
-    }
+    let mut add_few = |stream, offset, duration_ms_min, kind: fn(u64) -> FaultKind| {
+        let mut rng = Rng::new(seed, stream);
+        for number in 1..=[0, 0, 1, 3][rng.index(4)] {
+            faults.push(Fault {
+                number: scheduled + offset + number,
+                at: Duration::from_millis(rng.between(500, phase_ms)),
+                duration: Duration::from_millis(rng.between(duration_ms_min, 8000)),
+                kind: kind(rng.between(1, members)),
+            });
+        }
+    };
+    add_few("hung disks", LOST_FILES, 300, FaultKind::HungDisk);
+    add_few("strangers", count, 20, FaultKind::NonMember);
     faults
 }
 

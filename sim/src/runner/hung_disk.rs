@@ -134,13 +134,8 @@ async fn write(
 ) -> Result<(), String> {
     while now() < over {
         client.member = member;
-        // This needs no space and changes nothing.
-        let op = Op::Delete {
-            key: b"k99".to_vec(),
-            end: Vec::new(),
-        };
         let began = now();
-        let ending = client.perform(op).await;
+        let ending = client.delete_missing_key().await;
         let is_late = now() > began.max(fast_from) + WRITE_MAX;
         if is_late || began >= fast_from && !matches!(ending, Ending::Wrote(_)) {
             return Err(format!(

@@ -22,7 +22,6 @@ use crate::runner::trace::now;
 use crate::story::event::Kind;
 use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
-use metastore_checkers::model::Op;
 
 /// Which links are cut.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,12 +140,7 @@ impl MajorityClients {
 async fn write_until_served(mut client: Client, id: u64, until: Duration, served: &Cell<bool>) {
     while !served.get() && now() < until {
         client.member = id;
-        // This needs no space and changes nothing.
-        let op = Op::Delete {
-            key: b"k99".to_vec(),
-            end: Vec::new(),
-        };
-        if let Ending::Wrote(_) = client.perform(op).await {
+        if let Ending::Wrote(_) = client.delete_missing_key().await {
             served.set(true);
         }
         sleep(Duration::from_millis(100)).await;

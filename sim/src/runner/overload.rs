@@ -8,7 +8,6 @@ use std::rc::Rc;
 use madsim::task::spawn_local;
 use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
-use metastore_checkers::model::Op;
 use metastore_core::api::error::RequestError;
 
 use super::majority::voters;
@@ -37,14 +36,7 @@ pub(crate) async fn is_answered(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let write = |(number, member)| {
         let mut client = Client::new(Rc::clone(cluster), number);
         client.member = member;
-        let (key, end) = (b"k99".to_vec(), Vec::new());
-        spawn_local(async move {
-            (
-                number,
-                member,
-                client.perform(Op::Delete { key, end }).await,
-            )
-        })
+        spawn_local(async move { (number, member, client.delete_missing_key().await) })
     };
     let writes: Vec<_> = (FIRST_CLIENT..).zip(members).map(write).collect();
     let mut verdict = Ok(());

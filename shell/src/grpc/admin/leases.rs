@@ -16,14 +16,13 @@ use metastore_proto::peer::admin_request::Query;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{AdminState, lock, members};
+use super::{AdminState, listed_key, lock, members};
 use crate::access_log::describe_client;
 use crate::config::Console;
 use crate::grpc::{Context, blocking_read, status};
 
 const LISTED_MAX: usize = 200;
 const LISTED_KEYS_MAX: usize = 5;
-const LISTED_KEY_BYTES: usize = 1024;
 const QUEUE_MAX: usize = 20;
 
 /// Of further leases it is not known who renews them.
@@ -151,7 +150,6 @@ fn read(state: &StateView, only: i64, work: &mut Work) -> Result<ListLeasesRespo
             }
         }
     }
-    let cut = |key: &[u8]| key[..key.len().min(LISTED_KEY_BYTES)].to_vec();
     leases.sort_by_key(|(_, it)| Reverse(it.keys.len()));
     let leases = leases
         .into_iter()
@@ -160,7 +158,12 @@ fn read(state: &StateView, only: i64, work: &mut Work) -> Result<ListLeasesRespo
             id,
             ttl_seconds: lease.ttl_seconds,
             key_count: lease.keys.len() as u64,
-            keys: lease.keys.iter().take(LISTED_KEYS_MAX).map(cut).collect(),
+            keys: lease
+                .keys
+                .iter()
+                .take(LISTED_KEYS_MAX)
+                .map(listed_key)
+                .collect(),
             renewal: None,
         });
     let mut locks = Vec::from_iter(locks);
@@ -170,7 +173,7 @@ fn read(state: &StateView, only: i64, work: &mut Work) -> Result<ListLeasesRespo
         queue.sort_by_key(|it| it.create_revision);
         queue.truncate(QUEUE_MAX);
         Lock {
-            name: cut(name),
+            name: listed_key(name),
             queue,
             length,
         }
