@@ -316,7 +316,7 @@ impl State {
         self.applied = Some(index);
     }
 
-    /// Applies an entry that removes members. Their ids are never used again.
+    /// Applies an entry that removes members. No new member gets one of their ids.
     ///
     /// # Panics
     /// See [`State::apply`].
@@ -329,6 +329,13 @@ impl State {
         if !ids.is_empty() {
             Arc::make_mut(&mut self.removed).extend(ids);
             self.cluster.raise_version(&self.members);
+        }
+    }
+
+    /// These are the members now. Only the survivor of a forced new cluster can have been removed before.
+    pub(crate) fn readmit_members(&mut self, mut ids: impl Iterator<Item = u64>) {
+        if let Some(id) = ids.find(|id| self.removed.contains(id)) {
+            Arc::make_mut(&mut self.removed).remove(&id);
         }
     }
 

@@ -187,7 +187,7 @@ impl MemberDiscovery {
     /// Forgets members that the log lists as removed. A leader also notifies them, and then returns true.
     pub(super) fn poll_removed(&mut self, cx: &Context, is_raft_leader: bool) -> bool {
         let removed = Arc::clone(cx.state_machine.borrow().state.removed());
-        if removed.len() == self.notified.len() {
+        if Arc::ptr_eq(&removed, &self.notified) {
             return false;
         }
         self.discovered.retain(|id, _| !removed.contains(id));
@@ -244,7 +244,14 @@ impl MemberDiscovery {
     /// without a leader: a member that was made a new cluster (`--force-new-cluster`) has removed all others, and they go on.
     pub(super) fn is_removed(&self, cx: &Context, is_raft_leader: bool) -> bool {
         let is_ignored = cx.config.failpoints().is(Failpoint::IgnoresRemoval);
-        let by_own_log = is_removed(cx, cx.id) && !is_raft_leader;
+        // A later entry may make it a new cluster.
+        let is_forced = || {
+            metrics::newest_membership(&cx.raft)
+                .membership()
+                .get_node(&cx.id)
+                .is_some()
+        };
+        let by_own_log = is_removed(cx, cx.id) && !is_raft_leader && !is_forced();
         let by_others = || cx.leader().is_none() && self.is_removed_by_majority(cx);
         !is_ignored && (by_own_log || by_others())
     }

@@ -129,6 +129,8 @@ impl StateMachineData {
         let left = before.filter(|id| membership.get_node(id).is_none());
         let left: Vec<u64> = left.collect();
         self.state.remove_members(log_id.index(), &left);
+        self.state
+            .readmit_members(membership.nodes().map(|(id, _)| *id));
         self.membership = StoredMembership::new(Some(log_id), membership.clone());
     }
 

@@ -1,6 +1,7 @@
 //! Force new cluster: one member continues with its data after the others are lost.
 
 use super::*;
+use crate::api::membership::MembershipChange;
 use crate::raft::force_new_cluster;
 use crate::raft::types::Vote;
 use crate::storage::codec;
@@ -78,4 +79,28 @@ fn the_other_members_of_a_forced_new_cluster_are_removed() {
     assert_eq!(cluster.leader(), Some(1));
     cluster.removed.sort_unstable();
     assert_eq!(cluster.removed, [2, 3]);
+}
+
+/// Found by the simulator. The survivor stopped at each start, as a removed member does.
+#[test]
+fn a_new_cluster_can_be_forced_on_a_member_whose_log_has_its_removal() {
+    let mut cluster = super::membership::three();
+    let leader = cluster.leader().expect("a leader");
+    cluster.handle(leader, client::transfer(1, 1));
+    cluster.pass(Duration::from_secs(5));
+    cluster.change(1, 2, MembershipChange::Remove { id: 1 });
+    cluster.pass(Duration::from_secs(5));
+    assert!(cluster.membership_answers[&2].is_ok());
+    let Recovered { checkpoint, log } = cluster.disks[&1].recovered();
+    let state = crate::raft::replay(checkpoint, log).expect("a state");
+    assert!(state.removed().contains(&1));
+    cluster.removed.clear();
+    force_new_cluster_on_member_1(&mut cluster);
+    assert_serves_alone(&mut cluster, 100);
+    // A new member would not listen to a leader that it finds among the removed ones.
+    cluster.add(101, 4, true);
+    cluster.join(4);
+    cluster.pass(Duration::from_secs(5));
+    assert_eq!(cluster.members[&4].published().view.revision(), 2);
+    assert!(cluster.removed.is_empty() && !cluster.members[&4].state_view().removed.contains(&1));
 }
