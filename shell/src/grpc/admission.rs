@@ -19,10 +19,7 @@ use super::{metadata, require_leader, status};
 use crate::auth::ConnectionAuth;
 use crate::metrics;
 
-/// The beginning of the paths by which operators look after any member.
-pub(super) const ADMIN: &str = "/metastorepb.Admin/";
-
-/// The calls that a learner serves beside those; of ranges only the serializable ones.
+/// The calls that a learner serves beside those of operators; of ranges only the serializable ones.
 const SERVED_BY_LEARNERS: [&str; 3] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",
@@ -30,8 +27,7 @@ const SERVED_BY_LEARNERS: [&str; 3] = [
 ];
 
 /// The beginnings of the paths that a member serves although it serves no data: operators need its state.
-const SERVED_WITHOUT_DATA: [&str; 6] = [
-    ADMIN,
+const SERVED_WITHOUT_DATA: [&str; 5] = [
     "/etcdserverpb.Maintenance/Alarm",
     "/etcdserverpb.Maintenance/Hash",
     "/etcdserverpb.Maintenance/Status",
@@ -54,7 +50,7 @@ impl Context {
         headers: &HeaderMap,
         connection: &ConnectionAuth,
     ) -> Result<Caller, Status> {
-        self.check_served(method.path, headers)?;
+        self.check_served(method, headers)?;
         let caller = self.authenticate(method, headers, connection).await?;
         if let Caller::User(name, _) = &caller {
             self.check_rate(method, name)?;
@@ -67,7 +63,7 @@ impl Context {
         match rate_limit(&self.published().quotas, user) {
             Some(limit)
                 if !method.kind.has_request_stream()
-                    && !method.path.starts_with(ADMIN)
+                    && !method.is_admin
                     && !self.rate_limits.allows(user, limit, Instant::now()) =>
             {
                 metrics::OVER_QUOTA.with_label_values(&["rate"]).inc();
@@ -78,12 +74,9 @@ impl Context {
     }
 
     /// Rejects a call that this member does not serve now, whatever its request says.
-    fn check_served(&self, path: &str, headers: &HeaderMap) -> Result<(), Status> {
-        let published = self.published();
-        if self.is_learner(&published)
-            && !SERVED_BY_LEARNERS.contains(&path)
-            && !path.starts_with(ADMIN)
-        {
+    fn check_served(&self, method: &Method, headers: &HeaderMap) -> Result<(), Status> {
+        let (path, published) = (method.path, self.published());
+        if self.is_learner(&published) && !SERVED_BY_LEARNERS.contains(&path) && !method.is_admin {
             return Err(status::not_supported_for_learner());
         }
         let mut versions = metadata::get_all(headers, "client-api-version");
@@ -91,6 +84,7 @@ impl Context {
             return Err(status::invalid_client_api_version());
         }
         if let Some(error) = &published.rejection
+            && !method.is_admin
             && !SERVED_WITHOUT_DATA.iter().any(|it| path.starts_with(it))
         {
             return Err(status::from_request_error(error));

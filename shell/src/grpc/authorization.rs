@@ -12,7 +12,6 @@ use metastore_core::auth::token::{self, SimpleToken};
 use tokio::task::futures::TaskLocalFuture;
 use tonic::Status;
 
-use super::admission::ADMIN;
 use super::methods::{Method, Right};
 use super::{Context, metadata, status};
 use crate::auth::ConnectionAuth;
@@ -52,7 +51,7 @@ impl Context {
             Right::Handler(_) => return self.identify(headers, connection).await,
             Right::NoBadToken => Access::Public,
             Right::AnyUser => Access::AnyUser,
-            Right::Root if method.path.starts_with(ADMIN) => {
+            Right::Root if method.is_admin => {
                 return Box::pin(self.authenticate_operator(headers, connection)).await;
             }
             Right::Root => Access::Root,

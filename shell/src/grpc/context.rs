@@ -9,6 +9,7 @@ use metastore_core::api::error::RequestError;
 use metastore_core::api::response::{CommandResponse, MemberInfo};
 use metastore_core::member::admission::{AdmissionLimits, Operation};
 use metastore_core::state::published::Published;
+use metastore_disk::data_dir::MemberIdentity;
 use metastore_proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 
@@ -19,7 +20,6 @@ use super::rate_limits::RateLimits;
 use super::status;
 use crate::access_log::{AccessLog, Entry};
 use crate::auth::Authenticator;
-use crate::disk::data_dir::MemberIdentity;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::handle::MemberHandle;

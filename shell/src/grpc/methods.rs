@@ -18,6 +18,9 @@ pub struct Method {
     /// What its caller needs.
     pub right: Right,
     pub(crate) kind: CallKind,
+    /// Whether operators look after a member with it. It is served by a learner, by a member that serves no data, beyond any
+    /// rate limit, and without waiting long for a quorum.
+    pub(crate) is_admin: bool,
 }
 
 /// What the caller of a method needs. All but [`Right::Handler`] are checked before the request is read.
@@ -46,6 +49,14 @@ const fn method(
         json_path,
         right,
         kind,
+        is_admin: false,
+    }
+}
+
+const fn admin(path: &'static str, json_path: &'static str) -> Method {
+    Method {
+        is_admin: true,
+        ..method(path, json_path, Unary, Root)
     }
 }
 
@@ -103,16 +114,16 @@ pub static METHODS: &[Method] = &[
     method("/v3electionpb.Election/Observe", "election/observe", LongLived, Handler("READ below the name")),
     method("/metastorepb.Batch/BatchPut", "batch/put", Unary, Handler("what each put needs")),
     method("/metastorepb.Batch/BatchDelete", "batch/delete", Unary, Handler("what each delete needs")),
-    method("/metastorepb.Admin/Overview", "admin/overview", Unary, Root),
-    method("/metastorepb.Admin/ListKeys", "admin/keys", Unary, Root),
-    method("/metastorepb.Admin/KeyHistory", "admin/history", Unary, Root),
-    method("/metastorepb.Admin/SpaceHistory", "admin/space", Unary, Root),
-    method("/metastorepb.Admin/ListWatchers", "admin/watchers", Unary, Root),
-    method("/metastorepb.Admin/ListLeases", "admin/leases", Unary, Root),
-    method("/metastorepb.Admin/ListAccesses", "admin/accesses", Unary, Root),
-    method("/metastorepb.Admin/SetQuotas", "admin/quotas", Unary, Root),
-    method("/metastorepb.Admin/Drain", "admin/drain", Unary, Root),
-    method("/metastorepb.Admin/Rebalance", "admin/rebalance", Unary, Root),
+    admin("/metastorepb.Admin/Overview", "admin/overview"),
+    admin("/metastorepb.Admin/ListKeys", "admin/keys"),
+    admin("/metastorepb.Admin/KeyHistory", "admin/history"),
+    admin("/metastorepb.Admin/SpaceHistory", "admin/space"),
+    admin("/metastorepb.Admin/ListWatchers", "admin/watchers"),
+    admin("/metastorepb.Admin/ListLeases", "admin/leases"),
+    admin("/metastorepb.Admin/ListAccesses", "admin/accesses"),
+    admin("/metastorepb.Admin/SetQuotas", "admin/quotas"),
+    admin("/metastorepb.Admin/Drain", "admin/drain"),
+    admin("/metastorepb.Admin/Rebalance", "admin/rebalance"),
     method("/grpc.health.v1.Health/Check", "", Unary, Nothing),
     method("/grpc.health.v1.Health/Watch", "", LongLived, Nothing),
     method("/grpc.health.v1.Health/List", "", Unary, Nothing),
