@@ -51,6 +51,15 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     Child::cargo("test --workspace --exclude x --lib interleavings")
         .variable("METASTORE_TEST_ROUNDS", "20")
         .run()?;
+    Child::cargo("build --release --target-dir target --package metastore").run()?;
+    Child::cargo(
+        "test --workspace --exclude x --test integration -- --ignored --nocapture process::cost",
+    )
+    .variable(
+        "METASTORE_TEST_PROGRAM",
+        &at_root("target/release/metastore").display().to_string(),
+    )
+    .run()?;
     crate::fuzz::fuzz(&words("all 120"))
 }
 

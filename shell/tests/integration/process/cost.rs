@@ -22,9 +22,11 @@ const KEYS: usize = 500;
 /// Gets that are sent together. Puts go one by one: their batches would depend on the order of threads.
 const BATCH: usize = 10;
 
-/// What an access log, a quota and the options for pages may add together. The release build has to stay within 3%, and
-/// is measured with `METASTORE_TEST_PROGRAM`. In the debug build their many small copies weigh more.
-const OPTIONS_MAX: f64 = 1.04;
+/// What an access log, a quota and the options for pages may add together. `cargo x nightly` measures the release
+/// build, which it names in `METASTORE_TEST_PROGRAM`.
+const OPTIONS_MAX: f64 = 1.03;
+/// In the debug build their many small copies weigh more.
+const OPTIONS_DEBUG_MAX: f64 = 1.04;
 
 #[test]
 #[ignore = "needs valgrind"]
@@ -33,15 +35,21 @@ fn a_get_and_a_put_cost_what_is_recorded_and_little_more_with_all_options() {
     println!(
         "instructions and allocations of a put, and of a get: {plain:.1?}; with all options: {full:.1?}"
     );
+    let is_release = std::env::var_os("METASTORE_TEST_PROGRAM").is_some();
+    let options_max = if is_release {
+        OPTIONS_MAX
+    } else {
+        OPTIONS_DEBUG_MAX
+    };
     let mut pairs = plain.as_flattened().iter().zip(RECORDED.as_flattened());
     assert!(
-        pairs.all(|(now, then)| TOLERATED.contains(&(now / then))),
+        is_release || pairs.all(|(now, then)| TOLERATED.contains(&(now / then))),
         "{plain:.1?}, but {RECORDED:?} is recorded"
     );
     assert!(
         full.iter()
             .zip(plain)
-            .all(|(full, plain)| full[0] / plain[0] <= OPTIONS_MAX)
+            .all(|(full, plain)| full[0] / plain[0] <= options_max)
     );
 }
 
