@@ -12,6 +12,7 @@
 //! | [`state`] | the replicated state: a function of the log |
 //! | [`config`] | the configuration of a member |
 //! | [`raft`] | raft, by openraft |
+//! | [`peers`] | the messages of a connection between members, as bytes |
 //! | [`backend`] | etcd's snapshots as bytes |
 //! | [`watch`] | which watcher receives which event |
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
@@ -32,6 +33,7 @@ pub mod failpoint;
 pub mod flight_recorder;
 pub mod member;
 pub mod mvcc;
+pub mod peers;
 pub mod raft;
 pub mod sizes;
 pub mod state;

@@ -14,11 +14,11 @@ use chrono::{SubsecRound, TimeDelta, Utc};
 use metastore_core::backend::{Contents, LeaseTime};
 use metastore_core::mvcc::{Record, View};
 use metastore_core::state::{Digest, StateView};
+use metastore_disk::data_dir::MemberIdentity;
 
 use self::catalog::BackupFile;
 use self::location::Location;
 use crate::config::{BackupConfig, Config};
-use crate::disk::data_dir::MemberIdentity;
 use crate::member::handle::MemberHandle;
 use crate::snapshot::stream::{self, Selection};
 use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};

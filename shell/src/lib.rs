@@ -16,7 +16,7 @@
 //! | `access_log` | who has read or changed which key | `overload`, `disk` |
 //! | `clients` | the open connections of clients, and their drain | `overload` |
 //! | `overload` | the shares of each connection and call | `transport` |
-//! | `disk` | the data directory, the log, checkpoints | |
+//! | `disk` | the threads of the log and of checkpoints; their files are in `shell/disk/` | |
 //! | `transport` | sockets and their limits | |
 //! | `metrics` | what all other parts count | |
 //! | `memory` | how much memory the process may use | |

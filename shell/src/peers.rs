@@ -16,11 +16,9 @@ mod connectivity;
 pub(crate) mod dial;
 pub(crate) mod discovery;
 mod dns;
-mod frame;
 mod handshake;
 mod inbound_limit;
 mod local_task;
-mod send_queue;
 mod server;
 pub(crate) mod unary;
 

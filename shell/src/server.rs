@@ -5,10 +5,10 @@
 //! | thread | what it does |
 //! |---|---|
 //! | main | waits for a signal, or for a thread that cannot go on |
-//! | `recovery` | loads the checkpoint at a start, see `disk/recovery.rs` |
+//! | `recovery` | loads the checkpoint at a start, see `shell/disk/src/recovery.rs` |
 //! | `member` | runs the core, see `member/driver.rs` |
-//! | `wal` | writes the log, see [`crate::disk::log_thread`] |
-//! | `wal-segments` | prepares and removes files of the log |
+//! | `wal` | writes the log, see `disk/log_thread.rs` |
+//! | `wal-segments` | prepares and removes files of the log, see `disk/segment_thread.rs` |
 //! | `checkpoint` | writes checkpoints, see `disk/checkpoint_thread.rs` |
 //! | `backup` | writes and checks backups, see `backup.rs` |
 //! | `snapshot` | encodes one snapshot, see `snapshot/stream.rs` |
@@ -41,6 +41,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::published::Published;
+use metastore_disk::data_dir::{DataDir, DataDirError};
+use metastore_disk::files::RealFiles;
+use metastore_disk::recovery::{self, Loading, OpenedData, RecoveryError};
 
 use self::connections::{Connections, ThreadQueues};
 use self::threads::MemberThread;
@@ -51,11 +54,8 @@ use crate::backup::location::Location;
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
 use crate::cluster::discovery;
 use crate::config::{Config, Side, Url};
-use crate::disk::data_dir::{DataDir, DataDirError};
-use crate::disk::files::RealFiles;
 use crate::disk::log_stats::LogStats;
 use crate::disk::log_thread::LogThread;
-use crate::disk::recovery::{self, DataPaths, OpenedData, RecoveryError};
 use crate::flight_recorder::FlightRecorder;
 use crate::flight_recorder::ring::Recording;
 use crate::grpc::admin::AdminState;
@@ -433,7 +433,7 @@ fn open_data(
     config: &Config,
     data: &mut DataDir,
     tls: Option<&Tls>,
-) -> Result<(Bootstrap, OpenedData), StartError> {
+) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
     let fresh = data.identity().is_none();
     let discover = || discovery::resolve(config).map_err(StartError::Bootstrap);
     let config = if fresh { &discover()? } else { config };
@@ -443,14 +443,16 @@ fn open_data(
     if let Some(path) = &config.wal_dir {
         data.set_wal_dir(path)?;
     }
-    let paths = DataPaths {
-        wal: data.wal_dir(),
-        snap: data.snap_dir(),
-    };
-    let mut opened = recovery::open(&paths, identity.log(), options::wal_options(config), fresh)?;
+    let mut opened = recovery::open(
+        data,
+        &identity,
+        options::wal_options(config),
+        Loading::Parallel,
+    )?;
     if fresh {
-        data.claim(&RealFiles, identity)?;
-    } else if config.force_new_cluster {
+        return Ok((bootstrap, opened));
+    }
+    if config.force_new_cluster {
         let urls = config.initial_advertise_peer_urls.iter();
         let urls = urls.map(Url::to_string).collect();
         opened.force_new_cluster(identity.member_id, urls)?;

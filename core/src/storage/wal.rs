@@ -15,7 +15,7 @@
 //!
 //! # Guarantees of the writer
 //!
-//! 1. A batch is written only after the previous one is durable, and only over durable zeros. The file has the length
+//! 1. A batch is written only after the previous one is durable, and only over zeros. The file has the length
 //!    in the batch header, and the batch ends at least [`SEGMENT_END_BYTES`] before its end.
 //! 2. A segment gets its name only after its header, its first batch and all earlier segments are durable. The first
 //!    batch repeats the vote, the committed position and the purged position, so that a segment does not need earlier
@@ -54,6 +54,9 @@
 //! A crash between two segments can leave one more state: the new segment has its name, but the end of the previous one
 //! is missing or torn. Then the new segment has only its first batch (guarantee 3), and the next start writes the end
 //! again ([`Chain::unfinished`]). In any other case, a missing end before another segment is damage.
+//!
+//! What a start reads may be only in the page cache, if its sync has failed. No later sync writes it. So the writer writes
+//! again all that it cannot know to be durable: the last batch, that end, and the zeros of a reopened segment.
 //!
 //! Zeros from one of the newest batches to the end of the file look as if those batches were never written. No file can
 //! prove the contrary. In a cluster the log of the leader does.

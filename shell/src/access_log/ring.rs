@@ -6,9 +6,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use metastore_disk::directories;
+use metastore_disk::files::FILE_MODE;
+
 use super::record::{RECORD_BYTES, Record};
-use crate::disk::directories;
-use crate::disk::files::FILE_MODE;
 
 const FILES: usize = 8;
 

@@ -6,6 +6,8 @@ use std::{fs, io};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures_util::TryStreamExt;
+use metastore_disk::directories;
+use metastore_disk::files::RealFiles;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::buffered::BufWriter;
 use object_store::local::LocalFileSystem;
@@ -17,8 +19,6 @@ use tokio::sync::mpsc::Receiver;
 
 use super::catalog::BackupFile;
 use crate::config;
-use crate::disk::directories;
-use crate::disk::files::RealFiles;
 use crate::snapshot::stream::{Chunk, HashCheck};
 
 /// The least that S3 allows. Its 10,000 parts are then 48 GiB.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_core::api::response::MemberInfo;
+use metastore_disk::data_dir::MemberIdentity;
 
 use super::ids::{self, ClusterIds};
 use crate::config::{ClusterState, Config, ConfigError, Url};
-use crate::disk::data_dir::MemberIdentity;
 use crate::peers::discovery::{self, DiscoveredCluster, DiscoveryTimeout};
 use crate::tls::Tls;
 

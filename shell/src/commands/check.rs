@@ -7,13 +7,12 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use metastore_core::raft;
 use metastore_core::state::StateView;
 use metastore_core::state::cluster::VERSION;
-
-use crate::disk::checkpoint_file::Checkpoints;
-use crate::disk::data_dir::{DataDir, SNAP_DIR, WAL_DIR};
-use crate::disk::files::RealFiles;
-use crate::disk::recovery::{decode_log, load_checkpoint};
-use crate::disk::wal_error::WalError;
-use crate::disk::wal_recovery::read_chain;
+use metastore_disk::checkpoint_file::Checkpoints;
+use metastore_disk::data_dir::{DataDir, SNAP_DIR, WAL_DIR};
+use metastore_disk::files::RealFiles;
+use metastore_disk::recovery::{decode_log, load_checkpoint};
+use metastore_disk::wal_error::WalError;
+use metastore_disk::wal_recovery::read_chain;
 
 /// Say what a data directory holds and what is damaged, without changing it
 ///
@@ -51,7 +50,7 @@ impl Check {
 
         let files = Checkpoints::at(Arc::new(RealFiles), &self.data_dir.join(SNAP_DIR)).list()?;
         let newest = files.first();
-        let checkpoint = newest.map(load_checkpoint).transpose();
+        let checkpoint = newest.map(|it| load_checkpoint(&RealFiles, it)).transpose();
         match (&checkpoint, newest) {
             (Err(error), _) => say!("checkpoint  DAMAGED: {error}"),
             (_, Some(file)) => say!(
@@ -62,7 +61,7 @@ impl Check {
             (_, None) => say!("checkpoint  none yet"),
         }
         let dir = self.wal_dir.unwrap_or_else(|| self.data_dir.join(WAL_DIR));
-        let log = read_chain(&dir, identity.log(), newest.map(|it| it.index))
+        let log = read_chain(&RealFiles, &dir, identity.log(), newest.map(|it| it.index))
             .and_then(|it| it.ok_or(WalError::Missing { dir }));
         match &log {
             Err(error) => say!("log         DAMAGED: {error}"),

@@ -14,6 +14,10 @@ use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, Utc};
 use metastore_core::backend::Imported;
 use metastore_core::raft::RESTORED_INDEX;
+use metastore_disk::checkpoint_file::Checkpoints;
+use metastore_disk::data_dir::{DataDir, MemberIdentity};
+use metastore_disk::files::{Files, RealFiles};
+use metastore_disk::wal_file::{Wal, WalOptions};
 use tempfile::NamedTempFile;
 
 use super::POLL_INTERVAL;
@@ -21,10 +25,6 @@ use crate::backup::catalog::{self, BackupFile, RecoveryPoint};
 use crate::backup::location::Location;
 use crate::cluster::ids;
 use crate::config::Config;
-use crate::disk::checkpoint_file::Checkpoints;
-use crate::disk::data_dir::{DataDir, MemberIdentity};
-use crate::disk::files::{Files, RealFiles};
-use crate::disk::wal_file::{Wal, WalOptions};
 use crate::snapshot::conversion::{Conversion, Options};
 use crate::snapshot::file::SnapshotFile;
 
@@ -310,12 +310,9 @@ impl Destination {
                 files,
                 &data.wal_dir(),
                 identity.log(),
-                WalOptions {
-                    background: false,
-                    ..WalOptions::default()
-                },
+                WalOptions::default(),
             )?;
-            Ok(data.claim(&RealFiles, identity)?)
+            Ok(data.claim(identity)?)
         };
         fill().inspect_err(|_| {
             // The first error is the one to report.

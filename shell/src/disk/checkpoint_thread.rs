@@ -4,9 +4,9 @@ use std::io;
 
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::snapshot::Encoder;
+use metastore_disk::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints, Pace};
+use metastore_disk::files::Files;
 
-use super::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints, Pace};
-use super::files::Files;
 use crate::sync::mpsc::Receiver;
 use crate::sync::thread::JoinHandle;
 use crate::{background, metrics};
@@ -49,10 +49,5 @@ fn write(
         false => Pace::SlicesWithPauses,
     };
     let chunks = Encoder::new(checkpoint.view, &checkpoint.description.encode());
-    let file = files.write(checkpoint.index, pace, chunks)?;
-    // The new checkpoint is valid even if the older ones stay. The next one tries again to remove them.
-    if let Err(error) = files.remove_older_than(&file) {
-        tracing::warn!(%error, "cannot remove older checkpoints; they take up space");
-    }
-    Ok(file)
+    files.replace(checkpoint.index, pace, chunks)
 }

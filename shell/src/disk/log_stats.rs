@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use metastore_disk::wal_file::LogObserver;
+
 use crate::metrics;
 
 /// Counters that the log thread writes, and other threads read.
@@ -43,19 +45,20 @@ impl LogStats {
     pub fn sync(&self) -> &Histogram {
         &self.sync
     }
+}
 
-    pub(super) fn batch_written(&self, records: u32, bytes: usize) {
+impl LogObserver for LogStats {
+    fn batch_written(&self, records: u32, bytes: usize, sync: Option<Duration>) {
         metrics::BATCH_RECORDS.observe(records.into());
         metrics::LOG_BYTES.add(bytes as i64);
         self.batches.fetch_add(1, Ordering::Relaxed);
         self.records
             .fetch_add(u64::from(records), Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    pub(super) fn synced(&self, took: Duration) {
-        metrics::SYNC_SECONDS.observe(took.as_secs_f64());
-        self.sync.observe(took);
+        if let Some(took) = sync {
+            metrics::SYNC_SECONDS.observe(took.as_secs_f64());
+            self.sync.observe(took);
+        }
     }
 }
 

@@ -14,10 +14,9 @@ use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, NaiveDateTime, Utc};
 use metastore_core::flight_recorder::{Base, FRAME_HEAD_BYTES, frame_len};
-
-use crate::disk::directories;
-use crate::disk::files::{Files, RealFiles};
-use crate::disk::paced_file::{Pace, PacedFile};
+use metastore_disk::directories;
+use metastore_disk::files::{Files, RealFiles};
+use metastore_disk::paced_file::{Pace, PacedFile};
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 const BASE: &str = "base";

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use metastore_core::peers::frame::{self, FrameDecoder};
 use metastore_proto::peer::{AdminRequest, AdminResponse};
 use prost::Message;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::Status;
 
-use super::frame::{self, FrameDecoder};
+use super::unary::frame_status;
 use super::{LocalMember, unary};
 use crate::config::Url;
 use crate::tls::Tls;
@@ -75,7 +76,12 @@ pub(super) async fn serve(
             .map_err(|it| Status::invalid_argument(it.to_string()))?
             .to_bytes(),
     );
-    let request = AdminRequest::decode(frames.next()?.unwrap_or_default());
+    let request = AdminRequest::decode(
+        frames
+            .next_frame()
+            .map_err(frame_status)?
+            .unwrap_or_default(),
+    );
     let request = request.map_err(|it| Status::invalid_argument(it.to_string()))?;
     if (request.cluster_id, request.member_id) != (local.cluster_id, local.member_id) {
         return Err(Status::failed_precondition(

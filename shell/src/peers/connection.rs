@@ -16,6 +16,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::body::{Body, Incoming};
+use metastore_core::peers::frame::FrameDecoder;
+use metastore_core::peers::send_queue::Health;
 use metastore_core::raft::PeerMessage;
 use metastore_proto::peer::Receipt;
 use prost::Message;
@@ -24,11 +26,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 
 use super::LocalMember;
 use super::connectivity::PeerConnectivity;
-use super::dial::{self, AcceptedStream, DialError};
-use super::frame::FrameDecoder;
+use super::dial::{self, AcceptedStream, DialError, SharedSendQueue};
 use super::handshake::Handshake;
 use super::local_task::LocalTask;
-use super::send_queue::{SendQueue, SharedSendQueue};
 use crate::config::Url;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::handle::MemberCall;
@@ -126,7 +126,7 @@ impl PeerConnections {
             lost: Notify::new(),
             log_limit: RefCell::default(),
         });
-        let [urgent, bulk] = [(); 2].map(|()| Rc::new(RefCell::new(SendQueue::new())));
+        let [urgent, bulk] = [(); 2].map(|()| dial::send_queue());
         let keep = |queue: &SharedSendQueue, bulk| {
             let connection = PeerConnection {
                 peer: Rc::clone(&shared),
@@ -170,7 +170,7 @@ impl PeerConnections {
         };
         queue
             .borrow_mut()
-            .push(message)
+            .push(Instant::now(), message)
             .inspect(|_| self.shared.count_failures(1))
     }
 }
@@ -210,7 +210,7 @@ impl PeerConnection {
                 None => self.connect(pause).await,
             };
             let began = Instant::now();
-            let number = self.queue.borrow_mut().connect();
+            let number = self.queue.borrow_mut().connect(began);
             stream.gate.open(number);
             if !self.bulk {
                 self.peer.connectivity.connected(self.peer.id);
@@ -226,7 +226,7 @@ impl PeerConnection {
                 }
                 ConnectionEnd::Lost(reason) => {
                     let failed = began.elapsed() < FAILED_MAX;
-                    self.queue.borrow_mut().disconnect();
+                    self.queue.borrow_mut().disconnect(Instant::now());
                     if !self.bulk {
                         self.peer.connectivity.disconnected(self.peer.id);
                     }
@@ -418,7 +418,7 @@ impl PeerConnection {
     fn acknowledge(&self, receipt: Receipt) {
         let (mut queue, id) = (self.queue.borrow_mut(), metrics::id(self.peer.id));
         let (sent_at, before) = queue.in_flight();
-        queue.acknowledge(receipt.messages);
+        queue.acknowledge(Instant::now(), receipt.messages);
         metrics::PEER_SENT
             .with_label_values(&id)
             .inc_by((before - queue.in_flight().1) as u64);
@@ -435,46 +435,18 @@ impl PeerConnection {
         }
     }
 
-    /// Rates the connection by how long the receiver has owed an acknowledgement.
     fn check_health(&self, losses: u64) -> Health {
+        let is_suspect = self.peer.losses.get() != losses;
         let election_timeout = self.peer.local.election_timeout;
-        let suspect = self.peer.losses.get() != losses;
         let mut queue = self.queue.borrow_mut();
-        let Some(since) = queue.unacknowledged_since() else {
-            if suspect || queue.sent_at().elapsed() >= election_timeout / 4 {
-                queue.ping();
-            }
-            return Health::Good;
-        };
-        // On a slow network a frame full of entries takes a while, which is no reason to reconnect.
-        let (suspect_after, dead_after) = match self.bulk && !suspect {
-            true => (election_timeout, election_timeout * 2),
-            false => (election_timeout / 4, election_timeout),
-        };
-        match since.elapsed() {
-            silence if silence >= dead_after => Health::Dead,
-            silence if silence >= suspect_after => Health::Suspect,
-            _ => Health::Good,
-        }
+        queue.check_health(Instant::now(), election_timeout, self.bulk, is_suspect)
     }
-}
-
-/// The health of a connection.
-enum Health {
-    Good,
-    /// Another connection is tried beside it.
-    Suspect,
-    /// It counts as lost.
-    Dead,
 }
 
 /// The next acknowledgement of the receiver.
 async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> Result<Receipt, String> {
     loop {
-        if let Some(ack) = frames
-            .next()
-            .map_err(|status| status.message().to_owned())?
-        {
+        if let Some(ack) = frames.next_frame().map_err(|error| error.to_string())? {
             return Receipt::decode(ack).map_err(|error| error.to_string());
         }
         let frame = poll_fn(|cx| Pin::new(&mut *acks).poll_frame(cx)).await;

@@ -1,6 +1,6 @@
 //! Opens connections to another member, up to its acceptance of the handshake.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -13,17 +13,29 @@ use http::{HeaderValue, Request};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
+use metastore_core::peers::send_queue::{QueueLimits, SendQueue};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::time::Instant;
 use tokio_util::either::Either;
 use tonic::{Code, Status};
 
 use super::dns;
 use super::handshake::Handshake;
 use super::local_task::{LocalExecutor, LocalTask};
-use super::send_queue::SharedSendQueue;
 use crate::config::{Endpoint, Url};
 use crate::tls::Tls;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
+
+/// Shared by the owner of the peer, the task that keeps the connection, and the connection itself.
+pub(super) type SharedSendQueue = Rc<RefCell<SendQueue<Instant>>>;
+
+/// An empty queue.
+pub(super) fn send_queue() -> SharedSendQueue {
+    Rc::new(RefCell::new(SendQueue::new(
+        QueueLimits::default(),
+        Instant::now(),
+    )))
+}
 
 /// The path of the method that receives messages.
 pub(super) const DELIVER: &str = "/metastore.peer.v1.Peer/Deliver";
@@ -119,7 +131,14 @@ impl Body for OutgoingFrames {
             GateState::Waiting => Poll::Pending,
             GateState::Closed => Poll::Ready(None),
             GateState::Open(connection) => {
-                let frame = self.queue.borrow_mut().poll_frame(connection, cx);
+                let mut queue = self.queue.borrow_mut();
+                let frame = queue.poll_frame(Instant::now(), connection, cx);
+                if let messages @ 1.. = queue.take_too_long() {
+                    tracing::error!(
+                        messages,
+                        "messages to another member are too long to be sent, and count as lost"
+                    );
+                }
                 frame.map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
             }
         }
@@ -228,7 +247,6 @@ pub(super) async fn connect(url: &Url) -> io::Result<Stream> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
     use std::future::poll_fn;
     use std::pin::pin;
 
@@ -240,7 +258,6 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::super::local_task::on_one_thread;
-    use super::super::send_queue::SendQueue;
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(5);
@@ -281,13 +298,13 @@ mod tests {
             let _ = seen.send(Seen::Ended);
         });
         // The response has a body that never sends anything, behind a gate that stays closed.
-        let queue = Rc::new(RefCell::new(SendQueue::new()));
+        let queue = send_queue();
         let gate = Rc::default();
         Ok(http::Response::new(OutgoingFrames { queue, gate }))
     }
 
     async fn attempt(url: &Url) -> Result<AcceptedStream, DialError> {
-        attempt_with(url, &Rc::new(RefCell::new(SendQueue::new()))).await
+        attempt_with(url, &send_queue()).await
     }
 
     async fn attempt_with(url: &Url, queue: &SharedSendQueue) -> Result<AcceptedStream, DialError> {
@@ -333,10 +350,10 @@ mod tests {
     fn a_used_connection_that_is_dropped_ends_at_the_receiver_too() {
         on_one_thread(async {
             let (url, mut seen) = receiver().await;
-            let queue = Rc::new(RefCell::new(SendQueue::new()));
+            let queue = send_queue();
             let used = attempt_with(&url, &queue).await.expect("accepted");
             assert_eq!(within_a_second(&mut seen).await, Some(Seen::Accepted));
-            let number = queue.borrow_mut().connect();
+            let number = queue.borrow_mut().connect(Instant::now());
             used.gate.open(number);
             sleep(Duration::from_millis(50)).await;
             drop(used);

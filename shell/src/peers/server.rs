@@ -18,6 +18,7 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use metastore_core::peers::frame::{self, FrameDecoder, NextFrame};
 use metastore_proto::peer::{ListMembersResponse, Member, Receipt};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::either::Either;
@@ -25,10 +26,10 @@ use tonic::Status;
 
 use super::dial::{DELIVER, HTTP2_FRAME_BYTES_MAX};
 use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
-use super::frame::{self, FrameDecoder, NextFrame};
 use super::handshake::Handshake;
 use super::inbound_limit::{InboundConnections, InboundPermit};
 use super::local_task::{LocalExecutor, LocalTask};
+use super::unary::frame_status;
 use super::{LocalMember, PeerTransport};
 use super::{address_check, admin};
 use crate::logging::rate_limit::LogRateLimit;
@@ -291,13 +292,13 @@ async fn receive_messages(
         let (mut frames, mut bytes) = (0, 0);
         // A sender that is no member has only short messages.
         let is_member = transport.borrow().may_be_member(from);
-        while let Some(next) = decoder.next_from(is_member)? {
+        while let Some(next) = decoder.next_from(is_member).map_err(frame_status)? {
             frames += 1;
             let NextFrame::Contents(contents) = next else {
                 continue;
             };
             bytes += contents.len();
-            let (decoded, undecodable) = frame::decode_messages(contents)?;
+            let (decoded, undecodable) = frame::decode_messages(contents).map_err(frame_status)?;
             if undecodable > 0 {
                 tracing::error!(
                     remote_peer_id = format!("{from:x}"),

@@ -456,7 +456,7 @@ async fn connect_as_non_member(from: u64, url: &crate::config::Url) -> dial::Acc
         peer_urls: Vec::new(),
     };
     let stream = dial::connect(url).await.expect("a listener");
-    let queue = Rc::new(RefCell::new(send_queue::SendQueue::new()));
+    let queue = dial::send_queue();
     let accepted = dial::shake_hands(
         (tokio_util::either::Either::Left(stream), ()),
         url,

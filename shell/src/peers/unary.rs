@@ -7,11 +7,11 @@ use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::Builder;
 use hyper_util::rt::TokioIo;
+use metastore_core::peers::frame::{self, FrameDecoder, FrameError};
 use prost::Message;
 use tonic::{Code, Status};
 
 use super::dial::{connect, request_uri, secure};
-use super::frame::{self, FrameDecoder};
 use super::local_task::{LocalExecutor, LocalTask};
 use crate::config::Url;
 use crate::tls::Tls;
@@ -49,7 +49,7 @@ pub(crate) async fn call<T: Message + Default>(
         let piece = piece.map_err(failed)?;
         piece.trailers_ref().map_or(Ok(()), check_status)?;
         frames.push(&piece.into_data().unwrap_or_default());
-        if let Some(contents) = frames.next()? {
+        if let Some(contents) = frames.next_frame().map_err(frame_status)? {
             return T::decode(contents).map_err(failed);
         }
     }
@@ -61,6 +61,16 @@ pub(crate) fn check_status(headers: &HeaderMap) -> Result<(), Status> {
     Status::from_header_map(headers)
         .filter(|it| it.code() != Code::Ok)
         .map_or(Ok(()), Err)
+}
+
+/// What ends a call whose frames cannot be read.
+pub(super) fn frame_status(error: FrameError) -> Status {
+    let code = match error {
+        FrameError::Compressed => Code::Unimplemented,
+        FrameError::TooLong(_) => Code::ResourceExhausted,
+        FrameError::Malformed(_) => Code::InvalidArgument,
+    };
+    Status::new(code, error.to_string())
 }
 
 fn failed(error: impl Display) -> Status {

@@ -8,12 +8,12 @@ use metastore_core::api::command::{Command, MemberAttributes, Request};
 use metastore_core::api::validate::TxnLimits;
 use metastore_core::config::{MemberConfig, MemberLimits};
 use metastore_core::member::admission::{AdmissionLimits, lease_ttl_seconds_min};
+use metastore_disk::data_dir::MemberIdentity;
+use metastore_disk::wal_file::WalOptions;
 
 use super::connections::ConnectionOptions;
 use crate::cluster::bootstrap::Bootstrap;
 use crate::config::{AutoCompaction, Config, Url};
-use crate::disk::data_dir::MemberIdentity;
-use crate::disk::wal_file::WalOptions;
 use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits};
 use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;

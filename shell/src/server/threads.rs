@@ -13,16 +13,17 @@ use metastore_core::member::{Member, Recovered};
 use metastore_core::mvcc::View;
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::state::published::Published;
+use metastore_disk::checkpoint_file::Checkpoints;
+use metastore_disk::files::Files;
+use metastore_disk::wal_file::Wal;
 
 use super::Stopped;
 use super::connections::ThreadQueues;
 use crate::auth::Tokens;
 use crate::background;
-use crate::disk::checkpoint_file::Checkpoints;
 use crate::disk::checkpoint_thread;
-use crate::disk::files::Files;
 use crate::disk::log_thread::{LogLimits, LogOp, LogThread};
-use crate::disk::wal_file::Wal;
+use crate::disk::segment_thread::SegmentThread;
 use crate::flight_recorder::FlightRecorder;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHasher;
@@ -176,7 +177,8 @@ impl Drop for PanicGuard {
     }
 }
 
-pub(super) fn spawn_log(wal: Wal<impl Files>, calls: CallQueue) -> io::Result<LogThread> {
+pub(super) fn spawn_log(mut wal: Wal<impl Files>, calls: CallQueue) -> io::Result<LogThread> {
+    wal.start_background(SegmentThread::spawn)?;
     LogThread::spawn(wal, LogLimits::default(), move |done| {
         let result = done.result.map_err(|error| error.to_string());
         // An error means that the member thread has ended first.

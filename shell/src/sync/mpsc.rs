@@ -15,7 +15,7 @@ pub(crate) enum Sender<T> {
 
 /// Public because the log thread returns one.
 #[derive(Debug)]
-pub enum SyncSender<T> {
+pub(crate) enum SyncSender<T> {
     /// Made outside a model.
     Real(real::SyncSender<T>),
     /// Made in a model.

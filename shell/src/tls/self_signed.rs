@@ -7,13 +7,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use metastore_disk::directories;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::certificate;
 use crate::config::{Config, Endpoint, Side};
-use crate::disk::directories;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

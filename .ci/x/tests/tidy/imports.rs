@@ -132,7 +132,7 @@ const BANS: &[Ban] = &[
             "shell/src/member/",
             "shell/src/disk/checkpoint_thread.rs",
             "shell/src/disk/log_thread.rs",
-            "shell/src/disk/segment_files.rs",
+            "shell/src/disk/segment_thread.rs",
         ],
         // Its locks are never held while its thread waits for another.
         except: &["shell/src/member/compaction_hashes.rs"],

@@ -16,6 +16,7 @@ const LAYERS: &[&str] = &[
     "state",
     "config",
     "raft",
+    "peers",
     "backend",
     "watch",
     "member",

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Result, bail, ensure};
+use metastore_disk::data_dir::DataDir;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::commands::restore::Destination;
 use crate::commands::{POLL_INTERVAL, member_config};
 use crate::config::Config;
-use crate::disk::data_dir::DataDir;
 use crate::snapshot::conversion::{Conversion, Options};
 use crate::snapshot::file::SnapshotFile;
 use crate::snapshot::progress::check_signals;

@@ -1,13 +1,14 @@
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use metastore_core::storage::wal::LogIdentity;
+use metastore_disk::files::RealFiles;
+use metastore_disk::files::faulty::{Fault, FaultyFiles};
+use metastore_disk::wal_file::WalOptions;
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::files::RealFiles;
-use crate::disk::files::faulty::{Fault, FaultyFiles};
-use crate::disk::wal_file::WalOptions;
 
 const IDENTITY: LogIdentity = LogIdentity {
     cluster_id: 7,
@@ -18,7 +19,6 @@ const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 1 << 16,
     first_segment_bytes_max: 1 << 16,
     sync: true,
-    background: false,
 };
 const LONG: Duration = Duration::from_secs(3600);
 
@@ -94,7 +94,10 @@ fn waiting_records_are_written_as_one_batch_and_reported_once() {
 fn a_write_of_any_size_goes_in_batches_and_is_reported_once() {
     let dir = TempDir::new().unwrap();
     let limits = LogLimits {
-        batch_bytes_max: 1_000,
+        batch: BatchLimits {
+            bytes_max: 1_000,
+            ..BatchLimits::default()
+        },
         ..LogLimits::default()
     };
     let (log, _, completions) = start(dir.path(), limits);
@@ -122,7 +125,10 @@ fn a_batch_takes_no_more_than_its_bytes() {
     let (log, _, completions) = start(
         dir.path(),
         LogLimits {
-            batch_bytes_max: 1,
+            batch: BatchLimits {
+                bytes_max: 1,
+                ..BatchLimits::default()
+            },
             ..LogLimits::default()
         },
     );
@@ -139,7 +145,10 @@ fn a_batch_takes_no_more_than_its_bytes() {
 fn records_that_nobody_waits_for_are_written_after_the_delay() {
     let dir = TempDir::new().unwrap();
     let limits = LogLimits {
-        lazy_delay: Duration::from_millis(5),
+        batch: BatchLimits {
+            lazy_delay: Duration::from_millis(5),
+            ..BatchLimits::default()
+        },
         ..LogLimits::default()
     };
     let (log, _, completions) = start(dir.path(), limits);
@@ -156,7 +165,10 @@ fn records_that_nobody_waits_for_are_written_when_the_log_stops() {
         let (log, _, completions) = start(
             dir.path(),
             LogLimits {
-                lazy_delay: LONG,
+                batch: BatchLimits {
+                    lazy_delay: LONG,
+                    ..BatchLimits::default()
+                },
                 ..LogLimits::default()
             },
         );

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::files::scheduled::ScheduledFiles;
 use crate::disk::log_thread::{LogLimits, LogThread};
+use crate::disk::scheduled_files::ScheduledFiles;
+use crate::disk::segment_thread::SegmentThread;
 use crate::sync::model::{check, draw};
 use crate::sync::mpsc::{Receiver, channel};
 
@@ -28,7 +29,10 @@ fn start(dir: &Path) -> (Arc<ScheduledFiles>, LogThread, Receiver<Result<u64, ()
     };
     let (disk, (done, completions)) = (Arc::clone(&files), channel());
     let mut reported = Ok(0);
-    let log = LogThread::spawn(files.create_log(dir, SEGMENT_BYTES), limits, move |it| {
+    let mut wal = files.create_log(dir, SEGMENT_BYTES);
+    wal.start_background(SegmentThread::spawn)
+        .expect("a thread");
+    let log = LogThread::spawn(wal, limits, move |it| {
         let before = reported.expect("an error is the last completion");
         reported = it.result.map(|()| it.up_to_ticket).map_err(drop);
         if let Ok(up_to) = reported {

@@ -21,7 +21,7 @@ use prost::Message;
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::files::scheduled::ScheduledFiles;
+use crate::disk::scheduled_files::ScheduledFiles;
 use crate::grpc::watch_streams::{self, WatchStream};
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::handle::MemberHandle;

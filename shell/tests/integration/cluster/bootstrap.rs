@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use metastore::disk::{
+use metastore_disk::{
     data_dir::{DataDir, MemberIdentity},
     files::RealFiles,
     wal_file::{Wal, WalOptions},
@@ -175,10 +175,7 @@ fn members_of_another_cluster_are_rejected_and_both_sides_log_it() {
 fn write_identity_only(root: &Path, identity_file: &[u8]) {
     let identity: MemberIdentity = serde_json::from_slice(identity_file).expect("an identity");
     let mut data = DataDir::open(root).expect("an empty directory");
-    let options = WalOptions {
-        background: false,
-        ..WalOptions::default()
-    };
+    let options = WalOptions::default();
     Wal::create(
         Arc::new(RealFiles),
         &data.wal_dir(),
@@ -186,8 +183,7 @@ fn write_identity_only(root: &Path, identity_file: &[u8]) {
         options,
     )
     .expect("a log");
-    data.claim(&RealFiles, identity)
-        .expect("an unclaimed directory");
+    data.claim(identity).expect("an unclaimed directory");
 }
 
 /// Members of a new cluster that were all killed before their first log entry.

@@ -2,24 +2,27 @@
 //! fdatasync.
 
 use std::collections::VecDeque;
-use std::fs;
-use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use metastore_core::storage::wal::{
-    Encoder, LogIdentity, Record, RecordRef, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES,
-    SegmentHeader, UnfinishedEnd, segment_end,
+    Encoder, LogIdentity, Record, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
+    UnfinishedEnd, segment_end,
 };
 
-use super::files::Files;
-use super::log_stats::LogStats;
-use super::segment_files::{SegmentFiles, Spare, ZEROS, remove_spare, segment_path};
-use super::wal_error::WalError;
-pub use super::wal_recovery::TornSegment;
-use super::wal_recovery::{LastSegment, SealedSegment, SegmentChain, read_chain};
+use crate::files::{Files, read_whole};
+use crate::segment_files::{
+    Background, SPARE_NAME, SegmentFiles, SegmentWorker, Spare, ZEROS, remove_spare, segment_path,
+};
+use crate::wal_error::WalError;
+pub use crate::wal_recovery::TornSegment;
+use crate::wal_recovery::{LastSegment, SealedSegment, SegmentChain, read_chain};
+use segment_head::SegmentHead;
 
+mod segment_head;
 #[cfg(test)]
 mod tests;
 
@@ -47,7 +50,7 @@ pub struct Wal<F: Files> {
     head: SegmentHead,
     /// The changes of the records that are pushed but not written.
     pending: SegmentHead,
-    stats: Arc<LogStats>,
+    observer: Option<Arc<dyn LogObserver>>,
     failed: bool,
 }
 
@@ -60,8 +63,12 @@ pub struct WalOptions {
     pub first_segment_bytes_max: u64,
     /// Whether to sync. Without it nothing is durable, and after a crash of the machine the log may be unusable.
     pub sync: bool,
-    /// Whether a background thread prepares the next segment and removes old ones.
-    pub background: bool,
+}
+
+/// Counts what a log writes.
+pub trait LogObserver: Send + Sync {
+    /// A batch of so many records and bytes is written. `sync` is how long its sync took, if it had one.
+    fn batch_written(&self, records: u32, bytes: usize, sync: Option<Duration>);
 }
 
 /// What an opened log contains.
@@ -85,14 +92,9 @@ struct CurrentSegment<F: Files> {
     prepared: u64,
     /// A batch that would end after this offset starts the next segment, as soon as there is one.
     full_at: u64,
-    last_index: Option<u64>,
-}
-
-#[derive(Debug, Default)]
-struct SegmentHead {
-    vote: Option<Vec<u8>>,
-    committed: Option<Vec<u8>>,
-    purged: Option<(u64, Vec<u8>)>,
+    /// The length of the file when the log was opened; 0 for a later segment. An earlier start may have cut off a torn
+    /// tail, and failed to sync that. Then the zeros up to here are only in the page cache.
+    reopened_bytes: u64,
     last_index: Option<u64>,
 }
 
@@ -104,7 +106,12 @@ impl<F: Files> Wal<F> {
         identity: LogIdentity,
         options: WalOptions,
     ) -> Result<Wal<F>, WalError> {
-        match read_chain(dir, interrupted_identity(dir, identity), None) {
+        match read_chain(
+            &*files,
+            dir,
+            interrupted_identity(&*files, dir, identity),
+            None,
+        ) {
             Ok(None) => {}
             Ok(Some(chain)) if chain.replayed == Replayed::default() && chain.sealed.is_empty() => {
                 files
@@ -119,7 +126,7 @@ impl<F: Files> Wal<F> {
             }
         }
         remove_spare(&*files, dir).map_err(WalError::io("clear", dir))?;
-        let mut segments = SegmentFiles::new(
+        let segments = SegmentFiles::new(
             Arc::clone(&files),
             dir.to_owned(),
             options.segment_bytes,
@@ -133,15 +140,10 @@ impl<F: Files> Wal<F> {
             identity,
             segment: 1,
             first_batch: 1,
-            nonce: nonce(),
+            nonce: files.nonce(),
         };
         let head = SegmentHead::default().encode(0);
         let current = name_segment(&*files, dir, spare, header, head, options.sync)?;
-        if options.background {
-            segments
-                .prepare_ahead()
-                .map_err(WalError::io("prepare segments in", dir))?;
-        }
         Ok(Wal {
             files,
             dir: dir.to_owned(),
@@ -155,7 +157,7 @@ impl<F: Files> Wal<F> {
             encoder: Encoder::new(),
             head: SegmentHead::default(),
             pending: SegmentHead::default(),
-            stats: Arc::default(),
+            observer: None,
             failed: false,
         })
     }
@@ -172,9 +174,10 @@ impl<F: Files> Wal<F> {
         checkpoint: Option<u64>,
         options: WalOptions,
     ) -> Result<(Wal<F>, WalContents), WalError> {
-        let chain = read_chain(dir, identity, checkpoint)?.ok_or_else(|| WalError::Missing {
-            dir: dir.to_owned(),
-        })?;
+        let chain =
+            read_chain(&*files, dir, identity, checkpoint)?.ok_or_else(|| WalError::Missing {
+                dir: dir.to_owned(),
+            })?;
         let SegmentChain {
             replayed,
             sealed,
@@ -192,7 +195,7 @@ impl<F: Files> Wal<F> {
         if let Some(end) = unfinished {
             write_end(&*files, dir, &end, options.sync)?;
         }
-        let mut segments = SegmentFiles::new(
+        let segments = SegmentFiles::new(
             Arc::clone(&files),
             dir.to_owned(),
             options.segment_bytes,
@@ -200,11 +203,6 @@ impl<F: Files> Wal<F> {
         );
         let next_batch = last.next_batch;
         let current = reopen(&*files, last, options)?;
-        if options.background {
-            segments
-                .prepare_ahead()
-                .map_err(WalError::io("prepare segments in", dir))?;
-        }
         let head = SegmentHead {
             vote: replayed.vote.clone(),
             committed: replayed.committed.clone(),
@@ -224,11 +222,14 @@ impl<F: Files> Wal<F> {
             encoder: Encoder::new(),
             head,
             pending: SegmentHead::default(),
-            stats: Arc::default(),
+            observer: None,
             failed: false,
         };
+        // A start does not wait for a new segment.
+        let full_at = std::mem::replace(&mut wal.current.full_at, u64::MAX);
         wal.push(Record::Opened)?;
         wal.commit()?;
+        wal.current.full_at = full_at;
         Ok((wal, WalContents { replayed, torn }))
     }
 
@@ -305,9 +306,22 @@ impl<F: Files> Wal<F> {
         self.commit()
     }
 
-    /// The counters.
-    pub fn stats(&self) -> Arc<LogStats> {
-        Arc::clone(&self.stats)
+    /// From now on what `start` returns prepares the next segment and removes old ones.
+    pub fn start_background<B: Background<F> + 'static>(
+        &mut self,
+        start: impl FnOnce(SegmentWorker<F>) -> io::Result<B>,
+    ) -> io::Result<()> {
+        self.segments.start_background(start)
+    }
+
+    /// Tells the observer of each further batch.
+    pub fn observe(&mut self, observer: Arc<dyn LogObserver>) {
+        self.observer = Some(observer);
+    }
+
+    /// One more than the highest index of any entry that the log ever had; 0 without any.
+    pub fn next_index(&self) -> u64 {
+        self.next_index
     }
 
     /// The number of segments on the disk, without the spare.
@@ -333,14 +347,19 @@ impl<F: Files> Wal<F> {
     fn grow(&mut self) -> Result<(), WalError> {
         let step = self.options.segment_bytes.min(GROWTH_STEP_BYTES);
         let longer = self.needed_bytes().next_multiple_of(step);
-        let current = &mut self.current;
-        while current.prepared < longer {
-            let left = usize::try_from(longer - current.prepared).unwrap_or(usize::MAX);
-            let zeros = &ZEROS[..left.min(ZEROS.len())];
+        self.write_zeros(self.current.prepared..longer)?;
+        self.current.prepared = longer;
+        Ok(())
+    }
+
+    /// Writes zeros into the current segment, durably.
+    fn write_zeros(&self, range: Range<u64>) -> Result<(), WalError> {
+        let current = &self.current;
+        for offset in range.clone().step_by(ZEROS.len()) {
+            let left = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
             self.files
-                .write_at(&current.file, zeros, current.prepared)
-                .map_err(WalError::io("lengthen", &current.path))?;
-            current.prepared += zeros.len() as u64;
+                .write_at(&current.file, &ZEROS[..left.min(ZEROS.len())], offset)
+                .map_err(WalError::io("write zeros to", &current.path))?;
         }
         if self.options.sync {
             self.files
@@ -366,11 +385,15 @@ impl<F: Files> Wal<F> {
             .take(must)
             .map_err(WalError::io("prepare a segment in", &self.dir))?;
         let Some(spare) = spare else { return Ok(()) };
+        // Only the last segment may have anything after its batches.
+        if self.current.end < self.current.reopened_bytes {
+            self.write_zeros(self.current.end..self.current.reopened_bytes)?;
+        }
         let header = SegmentHeader {
             identity: self.identity,
             segment: self.current.header.segment + 1,
             first_batch: self.next_batch + 1,
-            nonce: nonce(),
+            nonce: self.files.nonce(),
         };
         let (head, sync) = (self.head.encode(self.next_index), self.options.sync);
         let current = name_segment(&*self.files, &self.dir, spare, header, head, sync)?;
@@ -394,52 +417,24 @@ impl<F: Files> Wal<F> {
         self.files
             .write_at(&current.file, bytes, current.end)
             .map_err(WalError::io("write", &current.path))?;
+        let observed = self.observer.as_ref().map(|it| (it, Instant::now()));
         if self.options.sync {
-            let began = Instant::now();
             self.files
                 .sync(&current.file)
                 .map_err(WalError::io("fdatasync", &current.path))?;
-            self.stats.synced(began.elapsed());
         }
         current.end += bytes.len() as u64;
         current.last_index = current.last_index.max(self.pending.last_index);
         let next_index = self.pending.last_index.map_or(0, |last| last + 1);
         self.next_index = self.next_index.max(next_index);
-        self.stats
-            .batch_written(self.encoder.records(), self.encoder.sealed_len());
+        if let Some((observer, began)) = observed {
+            let sync = self.options.sync.then(|| began.elapsed());
+            observer.batch_written(self.encoder.records(), self.encoder.sealed_len(), sync);
+        }
         self.next_batch += 1;
         self.encoder.clear();
         self.head.absorb(std::mem::take(&mut self.pending));
         Ok(())
-    }
-}
-
-impl SegmentHead {
-    fn absorb(&mut self, newer: SegmentHead) {
-        self.vote = newer.vote.or(self.vote.take());
-        self.committed = newer.committed.or(self.committed.take());
-        self.purged = newer.purged.or(self.purged.take());
-    }
-
-    /// The first batch of a segment. The log before it had entries below `next_index`.
-    fn encode(&self, next_index: u64) -> Encoder {
-        let vote = self.vote.as_deref().map(RecordRef::Vote);
-        let committed = self.committed.as_deref().map(RecordRef::Committed);
-        let purged = self
-            .purged
-            .as_ref()
-            .map(|(index, payload)| RecordRef::Purge {
-                payload,
-                index: *index,
-            });
-        let mut encoder = Encoder::new();
-        let begin = Some(RecordRef::SegmentBegin { next_index });
-        for record in [begin, vote, committed, purged].into_iter().flatten() {
-            encoder
-                .push(record)
-                .expect("records that each fitted into a batch with entries are small");
-        }
-        encoder
     }
 }
 
@@ -457,7 +452,7 @@ fn name_segment<F: Files>(
     bytes.extend_from_slice(head.seal(header.first_batch, &header, spare.bytes));
     write_durably(files, &spare.file, &path, &bytes, 0, sync)?;
     files
-        .rename(&spare_path(dir), &path)
+        .rename(&dir.join(SPARE_NAME), &path)
         .map_err(WalError::io("name", &path))?;
     if sync {
         files.sync_dir(dir).map_err(WalError::io("fsync", dir))?;
@@ -475,6 +470,7 @@ fn name_segment<F: Files>(
         body: end,
         prepared: spare.bytes,
         full_at: spare.bytes,
+        reopened_bytes: 0,
         last_index: None,
     })
 }
@@ -497,7 +493,7 @@ fn write_durably<F: Files>(
     }
 }
 
-/// Writes the end of a segment, if the last process ended before it did. The name of the next segment must be durable.
+/// Writes the end of a segment, which the last process may not have made durable. The name of the next segment must be durable.
 fn write_end<F: Files>(
     files: &F,
     dir: &Path,
@@ -512,8 +508,8 @@ fn write_end<F: Files>(
 }
 
 /// The identity of the log of an interrupted creation. It had another random id, and may have had other flags.
-fn interrupted_identity(dir: &Path, identity: LogIdentity) -> LogIdentity {
-    let found = fs::read(segment_path(dir, 1)).ok();
+fn interrupted_identity(files: &impl Files, dir: &Path, identity: LogIdentity) -> LogIdentity {
+    let found = read_whole(files, &segment_path(dir, 1)).ok();
     let header = found.and_then(|bytes| SegmentHeader::decode(&bytes).ok());
     header.map_or(identity, |header| header.identity)
 }
@@ -542,6 +538,7 @@ fn reopen<F: Files>(
         header,
         last_index,
         file_bytes,
+        length,
         tail_offset,
         tail,
         end,
@@ -561,17 +558,9 @@ fn reopen<F: Files>(
         body: SEGMENT_HEADER_BYTES as u64,
         prepared: file_bytes,
         full_at: file_bytes.min(options.segment_bytes),
+        reopened_bytes: length,
         last_index,
     })
-}
-
-fn spare_path(dir: &Path) -> PathBuf {
-    dir.join(super::segment_files::SPARE_NAME)
-}
-
-/// A random number. The keys of the standard library's hasher come from the random source of the system.
-fn nonce() -> u64 {
-    RandomState::new().hash_one(std::process::id())
 }
 
 impl Default for WalOptions {
@@ -580,7 +569,6 @@ impl Default for WalOptions {
             segment_bytes: 64 << 20,
             first_segment_bytes_max: 1 << 20,
             sync: true,
-            background: true,
         }
     }
 }

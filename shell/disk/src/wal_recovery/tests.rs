@@ -9,8 +9,8 @@ use metastore_core::storage::wal::Record;
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::files::RealFiles;
-use crate::disk::wal_file::{Wal, WalOptions};
+use crate::files::RealFiles;
+use crate::wal_file::{Wal, WalOptions};
 
 const IDENTITY: LogIdentity = LogIdentity {
     cluster_id: 7,
@@ -21,7 +21,6 @@ const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 2048,
     first_segment_bytes_max: 2048,
     sync: false,
-    background: false,
 };
 
 /// Writes the entries, which fill a segment with five or so, and ends without closing the log.
@@ -38,7 +37,10 @@ fn log(identity: LogIdentity) -> TempDir {
     let dir = TempDir::new().unwrap();
     let mut wal = Wal::create(Arc::new(RealFiles), dir.path(), identity, OPTIONS).unwrap();
     write(&mut wal, 0..24);
-    assert_eq!(list_segments(dir.path()).unwrap(), [1, 2, 3, 4, 5]);
+    assert_eq!(
+        list_segments(&RealFiles, dir.path()).unwrap(),
+        [1, 2, 3, 4, 5]
+    );
     dir
 }
 

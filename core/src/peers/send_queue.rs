@@ -6,72 +6,98 @@
 //! Messages are encoded only when the connection can send. Then all that wait share a frame, up to a size. So a message
 //! costs less under load, and nothing is encoded that cannot be sent.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
+use std::ops::Sub;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
-use metastore_core::raft::PeerMessage;
-use tokio::time::Instant;
 
 use super::frame::FrameBuilder;
+use crate::raft::PeerMessage;
 
-/// Shared by the owner of the peer, the task that keeps the connection, and the connection itself.
-pub(super) type SharedSendQueue = Rc<RefCell<SendQueue>>;
-
-/// The messages for one connection.
-pub(super) struct SendQueue {
-    waiting: VecDeque<QueuedMessage>,
+/// The messages for one connection. `T` is a point in time.
+pub struct SendQueue<T> {
+    limits: QueueLimits,
+    waiting: VecDeque<QueuedMessage<T>>,
     waiting_bytes: usize,
     /// Frames that were sent on the present connection and are not acknowledged.
-    in_flight: VecDeque<SentFrame>,
+    in_flight: VecDeque<SentFrame<T>>,
     in_flight_bytes: usize,
     /// The number of frames sent on the present connection.
     frames: u64,
     /// When the receiver last acknowledged a frame.
-    acknowledged_at: Instant,
+    acknowledged_at: T,
     /// When a frame was last sent.
-    sent_at: Instant,
+    sent_at: T,
     /// Whether to send an empty frame, only for its acknowledgement.
     ping: bool,
     /// The number of the connection that takes frames.
     connection: u64,
     /// Wakes that connection.
     waker: Option<Waker>,
+    too_long: usize,
 }
 
-struct QueuedMessage {
+struct QueuedMessage<T> {
     message: PeerMessage,
     bytes: usize,
-    since: Instant,
+    since: T,
 }
 
-struct SentFrame {
-    at: Instant,
-    messages: Vec<QueuedMessage>,
+struct SentFrame<T> {
+    at: T,
+    messages: Vec<QueuedMessage<T>>,
 }
 
-/// Messages and bytes that may wait. With more, the next message is returned at once.
-const WAITING_MESSAGES_MAX: usize = 8192;
-const WAITING_BYTES_MAX: usize = 32 << 20;
+/// The limits of a queue.
+#[derive(Debug, Clone, Copy)]
+pub struct QueueLimits {
+    /// Messages that may wait. The next one is returned at once.
+    pub waiting_messages: usize,
+    /// The same in bytes.
+    pub waiting_bytes: usize,
+    /// Unacknowledged bytes after which no further frame is sent.
+    pub in_flight_bytes: usize,
+    /// Bytes after which no further message is added to a frame.
+    pub frame_bytes: usize,
+}
 
-/// Unacknowledged bytes after which no further frame is sent.
-const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
-
-/// Bytes after which no further message is added to a frame.
-const FRAME_BYTES: usize = 256 << 10;
-
-impl SendQueue {
-    pub(super) fn new() -> Self {
+impl Default for QueueLimits {
+    fn default() -> Self {
         Self {
+            waiting_messages: 8192,
+            waiting_bytes: 32 << 20,
+            in_flight_bytes: 8 << 20,
+            frame_bytes: 256 << 10,
+        }
+    }
+}
+
+/// The health of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Health {
+    /// It is kept.
+    Good,
+    /// Another connection is tried beside it.
+    Suspect,
+    /// It counts as lost.
+    Dead,
+}
+
+impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
+    /// An empty queue without a connection.
+    pub fn new(limits: QueueLimits, now: T) -> Self {
+        Self {
+            limits,
+            too_long: 0,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             frames: 0,
-            acknowledged_at: Instant::now(),
-            sent_at: Instant::now(),
+            acknowledged_at: now,
+            sent_at: now,
             ping: false,
             connection: 0,
             waker: None,
@@ -79,20 +105,19 @@ impl SendQueue {
     }
 
     /// Queues a message, or returns it if too many wait.
-    pub(super) fn push(&mut self, message: PeerMessage) -> Option<PeerMessage> {
+    pub fn push(&mut self, now: T, message: PeerMessage) -> Option<PeerMessage> {
         let bytes = message.encoded_size();
-        let full = self.waiting.len() >= WAITING_MESSAGES_MAX
-            || self.waiting_bytes + bytes > WAITING_BYTES_MAX;
+        let full = self.waiting.len() >= self.limits.waiting_messages
+            || self.waiting_bytes + bytes > self.limits.waiting_bytes;
         // An empty queue takes any message: a single one may be larger than the limit.
         if full && !self.waiting.is_empty() {
             return Some(message);
         }
         self.waiting_bytes += bytes;
-        let since = Instant::now();
         self.waiting.push_back(QueuedMessage {
             message,
             bytes,
-            since,
+            since: now,
         });
         self.wake();
         None
@@ -100,11 +125,11 @@ impl SendQueue {
 
     /// Sends on a new connection from now on, and returns its number. It begins with the messages that the previous
     /// connection may have lost.
-    pub(super) fn connect(&mut self) -> u64 {
+    pub fn connect(&mut self, now: T) -> u64 {
         self.connection += 1;
         self.frames = 0;
-        self.acknowledged_at = Instant::now();
-        self.sent_at = Instant::now();
+        self.acknowledged_at = now;
+        self.sent_at = now;
         self.in_flight_bytes = 0;
         for sent in std::mem::take(&mut self.in_flight).into_iter().rev() {
             for message in sent.messages.into_iter().rev() {
@@ -117,12 +142,12 @@ impl SendQueue {
     }
 
     /// The connection is lost. Nothing is sent until there is another.
-    pub(super) fn disconnect(&mut self) {
-        self.connect();
+    pub fn disconnect(&mut self, now: T) {
+        self.connect(now);
     }
 
     /// The receiver has so many frames of the present connection.
-    pub(super) fn acknowledge(&mut self, frames: u64) {
+    pub fn acknowledge(&mut self, now: T, frames: u64) {
         let open = self.frames.saturating_sub(frames);
         while self.in_flight.len() as u64 > open {
             let Some(sent) = self.in_flight.pop_front() else {
@@ -130,34 +155,68 @@ impl SendQueue {
             };
             self.in_flight_bytes -= bytes(&sent.messages);
         }
-        self.acknowledged_at = Instant::now();
+        self.acknowledged_at = now;
         self.wake();
     }
 
     /// When the oldest unacknowledged frame was sent, and the bytes of all.
-    pub(super) fn in_flight(&self) -> (Option<Instant>, usize) {
+    pub fn in_flight(&self) -> (Option<T>, usize) {
         (self.in_flight.front().map(|it| it.at), self.in_flight_bytes)
     }
 
-    /// Since when the receiver has owed an acknowledgement without sending any.
-    pub(super) fn unacknowledged_since(&self) -> Option<Instant> {
-        let first = self.in_flight.front()?;
-        Some(first.at.max(self.acknowledged_at))
+    /// Rates the connection by how long the receiver has owed an acknowledgement. If it owes none, an empty frame is sent
+    /// now and then. `is_suspect` says that the other connection to the member was lost since the last acknowledgement.
+    pub fn check_health(
+        &mut self,
+        now: T,
+        election_timeout: Duration,
+        is_bulk: bool,
+        is_suspect: bool,
+    ) -> Health {
+        let Some(first) = self.in_flight.front() else {
+            if is_suspect || now - self.sent_at >= election_timeout / 4 {
+                self.ping = true;
+                self.wake();
+            }
+            return Health::Good;
+        };
+        // On a slow network a frame full of entries takes a while, which is no reason to reconnect.
+        let (suspect_after, dead_after) = match is_bulk && !is_suspect {
+            true => (election_timeout, election_timeout * 2),
+            false => (election_timeout / 4, election_timeout),
+        };
+        match now - first.at.max(self.acknowledged_at) {
+            silence if silence >= dead_after => Health::Dead,
+            silence if silence >= suspect_after => Health::Suspect,
+            _ => Health::Good,
+        }
     }
 
-    /// When a frame was last sent.
-    pub(super) fn sent_at(&self) -> Instant {
-        self.sent_at
+    /// How many messages were too long to be sent since the last call. They count as lost.
+    pub fn take_too_long(&mut self) -> usize {
+        std::mem::take(&mut self.too_long)
     }
 
-    /// Sends a frame even if no message waits.
-    pub(super) fn ping(&mut self) {
-        self.ping = true;
-        self.wake();
+    /// Checks that the counts of bytes are right.
+    ///
+    /// # Panics
+    /// If they are not.
+    pub fn validate(&self) {
+        assert_eq!(
+            self.waiting_bytes,
+            self.waiting.iter().map(|it| it.bytes).sum::<usize>()
+        );
+        assert_eq!(
+            self.in_flight_bytes,
+            self.in_flight
+                .iter()
+                .map(|it| bytes(&it.messages))
+                .sum::<usize>()
+        );
     }
 
     /// Removes and returns the waiting messages that were queued before this time.
-    pub(super) fn take_expired(&mut self, before: Instant) -> Vec<PeerMessage> {
+    pub fn take_expired(&mut self, before: T) -> Vec<PeerMessage> {
         let mut expired = Vec::new();
         while let Some(queued) = self.waiting.pop_front_if(|it| it.since < before) {
             self.waiting_bytes -= queued.bytes;
@@ -167,8 +226,9 @@ impl SendQueue {
     }
 
     /// The next frame for this connection; `None` when another connection has replaced it.
-    pub(super) fn poll_frame(
+    pub fn poll_frame(
         &mut self,
+        now: T,
         connection: u64,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Bytes>> {
@@ -176,17 +236,17 @@ impl SendQueue {
             return Poll::Ready(None);
         }
         let nothing = self.waiting.is_empty() && !self.ping;
-        if nothing || self.in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
+        if nothing || self.in_flight_bytes >= self.limits.in_flight_bytes {
             self.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        Poll::Ready(Some(self.next_frame()))
+        Poll::Ready(Some(self.next_frame(now)))
     }
 
-    fn next_frame(&mut self) -> Bytes {
+    fn next_frame(&mut self, now: T) -> Bytes {
         let mut messages = Vec::new();
         let mut total = 0;
-        while total < FRAME_BYTES
+        while total < self.limits.frame_bytes
             && let Some(queued) = self.waiting.pop_front()
         {
             total += queued.bytes;
@@ -194,21 +254,14 @@ impl SendQueue {
         }
         let mut frame = FrameBuilder::with_capacity(total);
         for queued in &messages {
-            if !frame.add(&queued.message) {
-                let message = format!("{:?}", queued.message);
-                tracing::error!(
-                    message,
-                    "a message to another member is too long to be sent and counts as lost"
-                );
-            }
+            self.too_long += usize::from(!frame.add(&queued.message));
         }
         self.waiting_bytes -= total;
         self.in_flight_bytes += total;
         self.frames += 1;
         self.ping = false;
-        self.sent_at = Instant::now();
-        let at = self.sent_at;
-        self.in_flight.push_back(SentFrame { at, messages });
+        self.sent_at = now;
+        self.in_flight.push_back(SentFrame { at: now, messages });
         frame.finish()
     }
 
@@ -219,6 +272,6 @@ impl SendQueue {
     }
 }
 
-fn bytes(messages: &[QueuedMessage]) -> usize {
+fn bytes<T>(messages: &[QueuedMessage<T>]) -> usize {
     messages.iter().map(|message| message.bytes).sum()
 }

@@ -12,10 +12,10 @@ use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::files::Files;
+use crate::files::Files;
 
 /// A file that is written at some pace.
-pub(crate) struct PacedFile<'a, F: Files> {
+pub struct PacedFile<'a, F: Files> {
     files: &'a F,
     file: F::File,
     pace: Pace,
@@ -38,7 +38,8 @@ pub enum Pace {
 }
 
 impl<'a, F: Files> PacedFile<'a, F> {
-    pub(crate) fn new(files: &'a F, file: F::File, pace: Pace) -> PacedFile<'a, F> {
+    /// Writes an empty file from its beginning.
+    pub fn new(files: &'a F, file: F::File, pace: Pace) -> PacedFile<'a, F> {
         PacedFile {
             files,
             file,
@@ -50,7 +51,7 @@ impl<'a, F: Files> PacedFile<'a, F> {
     }
 
     /// Appends bytes of any length.
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         for slice in bytes.chunks(SLICE_BYTES) {
             self.files.write_at(&self.file, slice, self.written)?;
             self.written += slice.len() as u64;
@@ -69,7 +70,7 @@ impl<'a, F: Files> PacedFile<'a, F> {
     }
 
     /// Syncs the last slice, and returns the file and its length.
-    pub(crate) fn finish(self) -> io::Result<(F::File, u64)> {
+    pub fn finish(self) -> io::Result<(F::File, u64)> {
         if self.pace != Pace::Unsynced {
             self.files.sync(&self.file)?;
         }

@@ -1,8 +1,8 @@
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::files::RealFiles;
-use crate::disk::files::faulty::{Fault, FaultyFiles};
+use crate::files::RealFiles;
+use crate::files::faulty::{Fault, FaultyFiles};
 
 fn open(dir: &Path) -> Checkpoints<RealFiles> {
     Checkpoints::open(Arc::new(RealFiles), dir, true).unwrap()
@@ -13,7 +13,10 @@ fn chunks(seed: u8) -> impl Iterator<Item = Vec<u8>> {
 }
 
 fn read(file: &CheckpointFile) -> Vec<u8> {
-    file.read().unwrap().flat_map(Result::unwrap).collect()
+    file.read(&RealFiles)
+        .unwrap()
+        .flat_map(Result::unwrap)
+        .collect()
 }
 
 #[test]
@@ -29,7 +32,7 @@ fn a_checkpoint_is_read_back_in_chunks_of_at_most_a_mebibyte() {
         assert_eq!((written.index, written.bytes), (42, 4_000_000));
         assert!(read(&written) == chunks(1).flatten().collect::<Vec<_>>());
         let lengths: Vec<_> = written
-            .read()
+            .read(&RealFiles)
             .unwrap()
             .map(|chunk| chunk.unwrap().len())
             .collect();

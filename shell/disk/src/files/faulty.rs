@@ -10,23 +10,26 @@ use super::{Files, RealFiles};
 
 /// The real files with a journal.
 #[derive(Default)]
-pub(crate) struct FaultyFiles {
+pub struct FaultyFiles {
     state: Mutex<JournalState>,
 }
 
 /// An open file, and its number, which stays when it is renamed.
-pub(crate) struct FaultyFile {
+pub struct FaultyFile {
     file: std::fs::File,
     id: usize,
 }
 
 /// How an operation fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// The next sync of a file fails, as on a broken disk.
     FailSync,
     /// The next write stops after so many bytes: the disk is full.
-    NoSpace { written: usize },
+    NoSpace {
+        /// The bytes that are written.
+        written: usize,
+    },
     /// The next sync of a directory fails.
     FailSyncDir,
 }
@@ -83,12 +86,12 @@ enum NameChange {
 
 impl FaultyFiles {
     /// The number of operations so far.
-    pub(crate) fn ops(&self) -> usize {
+    pub fn ops(&self) -> usize {
         self.state().ops.len()
     }
 
     /// The directories that were synced, in order.
-    pub(crate) fn synced_dirs(&self) -> Vec<PathBuf> {
+    pub fn synced_dirs(&self) -> Vec<PathBuf> {
         let state = self.state();
         let synced = state.ops.iter().filter_map(|op| match op {
             Op::SyncDir { path } => Some(path.clone()),
@@ -98,7 +101,7 @@ impl FaultyFiles {
     }
 
     /// The files that were synced, in order, with their present names.
-    pub(crate) fn synced_files(&self) -> Vec<PathBuf> {
+    pub fn synced_files(&self) -> Vec<PathBuf> {
         let state = self.state();
         let name = |synced| state.names.iter().find(|(_, id)| **id == synced);
         let synced = state.ops.iter().filter_map(|op| match op {
@@ -109,24 +112,19 @@ impl FaultyFiles {
     }
 
     /// Makes the next operation of this kind fail.
-    pub(crate) fn inject(&self, fault: Fault) {
+    pub fn inject(&self, fault: Fault) {
         self.state().fault = Some(fault);
     }
 
     /// The number of writes and syncs after the fault; `None` if there was no fault yet.
-    pub(crate) fn tried_after_fault(&self) -> Option<usize> {
+    pub fn tried_after_fault(&self) -> Option<usize> {
         self.state().after_fault
     }
 
     /// Writes a possible state of the disk, after a crash that follows the first `prefix` operations, into the empty
     /// directory `into`. It has everything that was synced, any sectors of the rest, and the changes of names up to any
     /// point after the last sync of the directory. `draw(n)` returns a random number below `n`.
-    pub(crate) fn draw_crash(
-        &self,
-        prefix: usize,
-        into: &Path,
-        mut draw: impl FnMut(usize) -> usize,
-    ) {
+    pub fn draw_crash(&self, prefix: usize, into: &Path, mut draw: impl FnMut(usize) -> usize) {
         let state = self.state();
         let mut image = DiskImage::default();
         for op in &state.ops[..prefix] {
@@ -255,7 +253,7 @@ impl Files for FaultyFiles {
         if state.fault == Some(Fault::FailSync) {
             state.fault = None;
             state.after_fault = Some(0);
-            return Err(io::Error::from_raw_os_error(libc::EIO));
+            return Err(io::Error::other("the disk has failed"));
         }
         state.ops.push(Op::Sync { id: file.id });
         Ok(())
@@ -288,7 +286,7 @@ impl Files for FaultyFiles {
         if state.fault == Some(Fault::FailSyncDir) {
             state.fault = None;
             state.after_fault = Some(0);
-            return Err(io::Error::from_raw_os_error(libc::EIO));
+            return Err(io::Error::other("the disk has failed"));
         }
         state.ops.push(Op::SyncDir {
             path: path.to_owned(),

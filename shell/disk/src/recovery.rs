@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::{io, panic, thread};
 
 use metastore_core::member::Recovered;
@@ -10,34 +9,42 @@ use metastore_core::mvcc::Store;
 use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
 use metastore_core::storage::codec;
 use metastore_core::storage::snapshot::{Decoder, SnapshotError};
-use metastore_core::storage::wal::{LogIdentity, Replayed};
+use metastore_core::storage::wal::Replayed;
 
-use super::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
-use super::files::RealFiles;
-use super::wal_error::WalError;
-use super::wal_file::{Wal, WalOptions};
+use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
+use crate::data_dir::{DataDir, DataDirError, MemberIdentity};
+use crate::files::Files;
+use crate::wal_error::WalError;
+use crate::wal_file::{TornSegment, Wal, WalOptions};
 
 /// What the disk held, and the log, open for writing.
-pub(crate) struct OpenedData {
-    pub(crate) recovered: Recovered,
-    pub(crate) wal: Wal<RealFiles>,
-    pub(crate) checkpoints: Checkpoints<RealFiles>,
+pub struct OpenedData<F: Files> {
+    /// What the member starts from.
+    pub recovered: Recovered,
+    /// The log.
+    pub wal: Wal<F>,
+    /// The directory of the checkpoints.
+    pub checkpoints: Checkpoints<F>,
+    /// An unfinished last write that was cut off.
+    pub torn: Option<TornSegment>,
+    /// Whether the last process has closed the log.
+    pub closed_cleanly: bool,
 }
 
-impl OpenedData {
+impl<F: Files> OpenedData<F> {
     /// Whether the log is empty: the member has neither voted nor acknowledged anything.
-    pub(crate) fn has_empty_log(&self) -> bool {
+    pub fn has_empty_log(&self) -> bool {
         let log = &self.recovered.log;
         log.vote.is_none() && log.entries.is_empty() && log.purged.is_none()
     }
 
     /// See [`raft::restored_members`].
-    pub(crate) fn restored_members(&self) -> Option<BTreeMap<u64, Vec<String>>> {
+    pub fn restored_members(&self) -> Option<BTreeMap<u64, Vec<String>>> {
         raft::restored_members(&self.recovered.log, &self.recovered.checkpoint.as_ref()?.1)
     }
 
     /// Makes this member the only one of its cluster, durably.
-    pub(crate) fn force_new_cluster(
+    pub fn force_new_cluster(
         &mut self,
         id: u64,
         peer_urls: Vec<String>,
@@ -57,9 +64,14 @@ impl OpenedData {
 
 /// Why the data cannot be used. Each text is one line that names the file.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RecoveryError {
+pub enum RecoveryError {
+    /// The identity cannot be written.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The log cannot be read or written.
     #[error(transparent)]
     Wal(#[from] WalError),
+    /// The directory of the checkpoints cannot be used.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
     /// The log and the identity are lost together. If the member started, a later start would take the old checkpoint
@@ -67,101 +79,134 @@ pub(crate) enum RecoveryError {
     #[error(
         "{path}: there is a checkpoint although the data directory names no member; restore the file `identity` and the log, or empty the data directory to start anew"
     )]
-    NoIdentity { path: PathBuf },
+    NoIdentity {
+        /// The checkpoint.
+        path: PathBuf,
+    },
+    /// The checkpoint cannot be read.
     #[error("{path}: cannot read: {source}")]
-    Unreadable { path: PathBuf, source: io::Error },
+    Unreadable {
+        /// Its file.
+        path: PathBuf,
+        /// The error of the system.
+        source: io::Error,
+    },
+    /// The checkpoint is damaged.
     #[error(
         "{path}: {source}; restore the file; if that cannot be done, and this is a member of several, remove it from the cluster and add it anew; if it is alone, restore its data directory from a backup (`metastore snapshot restore`)"
     )]
     Damaged {
+        /// Its file.
         path: PathBuf,
+        /// What is wrong.
         source: SnapshotError,
     },
+    /// The records of the log are whole, but cannot be decoded.
     #[error("{path}: {what}; the log was written by another version or is damaged")]
-    Malformed { path: PathBuf, what: String },
+    Malformed {
+        /// The directory of the log.
+        path: PathBuf,
+        /// What is wrong.
+        what: String,
+    },
 }
 
-/// The directories of a member's data.
-pub(crate) struct DataPaths {
-    pub(crate) wal: PathBuf,
-    pub(crate) snap: PathBuf,
+/// When the checkpoint is loaded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loading {
+    /// On another thread while the log is read, which can take just as long.
+    Parallel,
+    /// After the log is read.
+    Sequential,
 }
 
-/// Opens the data of a member. `fresh` makes an empty log, and there must be no data yet.
-pub(crate) fn open(
-    paths: &DataPaths,
-    identity: LogIdentity,
+/// Opens the data of a member. A directory without an owner must have no data. It gets an empty log, and then this
+/// identity.
+pub fn open<F: Files>(
+    data: &mut DataDir<F>,
+    identity: &MemberIdentity,
     options: WalOptions,
-    fresh: bool,
-) -> Result<OpenedData, RecoveryError> {
-    let files = Arc::new(RealFiles);
-    let checkpoints = Checkpoints::open(Arc::clone(&files), &paths.snap, options.sync)?;
+    loading: Loading,
+) -> Result<OpenedData<F>, RecoveryError> {
+    let (files, wal_dir) = (data.files(), data.wal_dir());
+    let checkpoints = Checkpoints::open(data.files(), &data.snap_dir(), options.sync)?;
     let newest = checkpoints.list()?.into_iter().next();
-    if fresh {
+    if data.identity().is_none() {
         if let Some(CheckpointFile { path, .. }) = newest {
             return Err(RecoveryError::NoIdentity { path });
         }
-        let wal = Wal::create(files, &paths.wal, identity, options)?;
+        let wal = Wal::create(files, &wal_dir, identity.log(), options)?;
+        data.claim(identity.clone())?;
         return Ok(OpenedData {
             recovered: Recovered::default(),
             wal,
             checkpoints,
+            torn: None,
+            closed_cleanly: false,
         });
     }
-    let (opened, checkpoint) = load_checkpoint_beside(newest.as_ref(), || {
+    let (opened, checkpoint) = load_checkpoint_beside(&*files, newest.as_ref(), loading, || {
         let index = newest.as_ref().map(|file| file.index);
-        let (wal, contents) = Wal::open(files, &paths.wal, identity, index, options)?;
+        let (wal, contents) = Wal::open(data.files(), &wal_dir, identity.log(), index, options)?;
         if let Some(torn) = &contents.torn {
             tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
                 "cut a torn tail off the log: a write that was never acknowledged");
         }
-        Ok::<_, WalError>((wal, decode_records(contents.replayed)))
+        let closed_cleanly = contents.replayed.closed_cleanly;
+        let log = decode_records(contents.replayed);
+        Ok::<_, WalError>((wal, log, contents.torn, closed_cleanly))
     });
-    let (wal, log) = opened?;
+    let (wal, log, torn, closed_cleanly) = opened?;
     let checkpoint = checkpoint.transpose()?;
     let log = log
         .and_then(|log| after_checkpoint(log, newest.as_ref(), checkpoint.as_ref()))
         .map_err(|what| RecoveryError::Malformed {
-            path: paths.wal.clone(),
+            path: wal_dir,
             what,
         })?;
     Ok(OpenedData {
         recovered: Recovered { checkpoint, log },
         wal,
         checkpoints,
+        torn,
+        closed_cleanly,
     })
 }
 
 /// The store of a checkpoint and its description.
 type LoadResult = Result<(Store, Vec<u8>), RecoveryError>;
 
-/// Loads the checkpoint on another thread while `work` runs. Reading the log can take just as long.
+/// Does `work`, and loads the checkpoint if there is one.
 fn load_checkpoint_beside<T>(
+    files: &impl Files,
     file: Option<&CheckpointFile>,
+    loading: Loading,
     work: impl FnOnce() -> T,
 ) -> (T, Option<LoadResult>) {
-    let Some(file) = file else {
-        return (work(), None);
-    };
+    let load = || file.map(|file| load_checkpoint(files, file));
+    if file.is_none() || loading == Loading::Sequential {
+        return (work(), load());
+    }
     thread::scope(|scope| {
         let builder = thread::Builder::new().name("recovery".into());
-        let loader = builder.spawn_scoped(scope, || load_checkpoint(file));
+        let loader = builder.spawn_scoped(scope, load);
         let result = work();
         let loaded = match loader {
             Ok(loader) => loader.join().unwrap_or_else(|it| panic::resume_unwind(it)),
-            Err(_) => load_checkpoint(file),
+            Err(_) => load(),
         };
-        (result, Some(loaded))
+        (result, loaded)
     })
 }
 
-pub(crate) fn load_checkpoint(file: &CheckpointFile) -> LoadResult {
+/// Reads a checkpoint: its store and its description.
+pub fn load_checkpoint(files: &impl Files, file: &CheckpointFile) -> LoadResult {
     let damaged = |source| RecoveryError::Damaged {
         path: file.path.clone(),
         source,
     };
     let mut decoder = Decoder::new();
-    for chunk in file.read()? {
+    for chunk in file.read(files)? {
         let chunk = chunk.map_err(|source| RecoveryError::Unreadable {
             path: file.path.clone(),
             source,
@@ -171,7 +216,11 @@ pub(crate) fn load_checkpoint(file: &CheckpointFile) -> LoadResult {
     decoder.finish().map_err(damaged)
 }
 
-pub(crate) fn decode_log(
+/// Decodes the records of a log that follows this checkpoint.
+///
+/// # Errors
+/// What is wrong with them.
+pub fn decode_log(
     replayed: Replayed,
     file: Option<&CheckpointFile>,
     checkpoint: Option<&(Store, Vec<u8>)>,
@@ -216,39 +265,33 @@ fn after_checkpoint(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use metastore_core::storage::snapshot::Encoder;
     use tempfile::TempDir;
 
     use super::*;
-    use crate::disk::checkpoint_file::Pace;
-
-    const IDENTITY: LogIdentity = LogIdentity {
-        cluster_id: 1,
-        member_id: 2,
-        log_id: 3,
-    };
+    use crate::checkpoint_file::Pace;
+    use crate::files::RealFiles;
 
     /// Opens a data directory without a log, with a checkpoint at this index if there is one. Returns the error, or an
     /// empty text.
     fn open_without_log(fresh: bool, checkpoint: Option<u64>) -> String {
         let root = TempDir::new().expect("a folder");
-        let paths = DataPaths {
-            wal: root.path().join("wal"),
-            snap: root.path().join("snap"),
-        };
-        for dir in [&paths.wal, &paths.snap] {
-            std::fs::create_dir(dir).expect("a folder");
+        let mut data = DataDir::open(root.path()).expect("a data directory");
+        let identity = MemberIdentity::new(1, 2, "m2".into());
+        if !fresh {
+            data.claim(identity.clone()).expect("it has no owner");
         }
         if let Some(index) = checkpoint {
-            let path = paths.snap.join(format!("{index:016x}.checkpoint"));
+            let path = data.snap_dir().join(format!("{index:016x}.checkpoint"));
             std::fs::write(path, b"a state").expect("a file");
         }
         let options = WalOptions {
             sync: false,
-            background: false,
             ..WalOptions::default()
         };
-        let opened = open(&paths, IDENTITY, options, fresh);
+        let opened = open(&mut data, &identity, options, Loading::Parallel);
         opened
             .err()
             .map_or(String::new(), |error| error.to_string())
@@ -275,7 +318,12 @@ mod tests {
         let frames: Vec<_> = Encoder::new(Store::new().view(), b"extra").collect();
         let load = |frames: &[Vec<u8>]| {
             let file = checkpoints.write(7, Pace::Unsynced, frames.to_vec());
-            let ((), loaded) = load_checkpoint_beside(Some(&file.expect("a file")), || ());
+            let ((), loaded) = load_checkpoint_beside(
+                &RealFiles,
+                Some(&file.expect("a file")),
+                Loading::Parallel,
+                || (),
+            );
             loaded.expect("there is a checkpoint")
         };
         assert_eq!(load(&frames).expect("a whole checkpoint").1, b"extra");

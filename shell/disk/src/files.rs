@@ -1,18 +1,18 @@
-//! The file operations whose order and errors decide what survives a crash. Tests replace them.
-//!
-//! Reading is not among them: a running member reads nothing back that it wrote.
+//! The operations on files. Their order and their errors decide what survives a crash.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 
-#[cfg(test)]
-pub(crate) mod faulty;
-#[cfg(test)]
-pub(crate) mod scheduled;
+use crate::directories;
 
-/// The writing half of a file system.
+#[cfg(any(test, feature = "faulty-files"))]
+pub mod faulty;
+
+/// A file system. The provided methods ask the operating system, since tests replace only the writes. The simulator
+/// replaces all.
 pub trait Files: Send + Sync + 'static {
     /// An open file.
     type File: Send + 'static;
@@ -29,6 +29,55 @@ pub trait Files: Send + Sync + 'static {
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+
+    /// See [`directories::make`].
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        directories::make(dir)
+    }
+
+    /// Takes the lock of a file, which is created if it is missing. `None` means that another process has it.
+    fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
+        Ok(directories::lock(path)?.map(|file| Box::new(file) as Lock))
+    }
+
+    /// The paths in a directory, in any order.
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        fs::read_dir(dir)?.map(|it| Ok(it?.path())).collect()
+    }
+
+    /// What a path names. It follows links.
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        fs::metadata(path).map(|it| Metadata {
+            is_dir: it.is_dir(),
+            bytes: it.len(),
+            device: it.dev(),
+        })
+    }
+
+    /// Opens a file for reading from its beginning.
+    fn read(&self, path: &Path) -> io::Result<Box<dyn Read>> {
+        Ok(Box::new(File::open(path)?))
+    }
+
+    /// A random number, which tells a file from earlier ones of its name.
+    fn nonce(&self) -> u64 {
+        // The keys of the standard library's hasher come from the random source of the system.
+        RandomState::new().hash_one(std::process::id())
+    }
+}
+
+/// Holds a lock until it is dropped.
+pub type Lock = Box<dyn std::fmt::Debug + Send + Sync>;
+
+/// What a file system knows about a path.
+#[derive(Debug, Clone, Copy)]
+pub struct Metadata {
+    /// Whether it is a directory.
+    pub is_dir: bool,
+    /// The length of a file.
+    pub bytes: u64,
+    /// The number of its file system.
+    pub device: u64,
 }
 
 /// The operating system's files.
@@ -68,6 +117,13 @@ impl Files for RealFiles {
     }
 }
 
+/// The contents of a file.
+pub(crate) fn read_whole(files: &impl Files, path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    files.read(path)?.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// Writes a small file. After a crash it has either the old or the new contents.
 pub fn write_atomically<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let dir = path
@@ -82,4 +138,4 @@ pub fn write_atomically<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> io::R
 }
 
 /// Only this user may read keys and values.
-pub(crate) const FILE_MODE: u32 = 0o600;
+pub const FILE_MODE: u32 = 0o600;

@@ -1,11 +1,13 @@
 //! Frames of the peer connections: each is one gRPC message (a flag, a length, the message) with a batch of peer
 //! messages.
 
+use std::fmt;
+
 use bytes::{Buf, Bytes, BytesMut};
-use metastore_core::raft::PeerMessage;
 use metastore_proto::peer::MessageBatch;
 use prost::Message;
-use tonic::Status;
+
+use crate::raft::PeerMessage;
 
 /// Flag and length.
 const PREFIX_BYTES: usize = 5;
@@ -60,7 +62,7 @@ impl FrameBuilder {
 }
 
 /// Any protobuf message as a frame.
-pub(super) fn encode(message: &impl Message) -> Bytes {
+pub fn encode(message: &impl Message) -> Bytes {
     let mut bytes = vec![0; PREFIX_BYTES];
     message
         .encode(&mut bytes)
@@ -76,7 +78,7 @@ fn write_length(mut bytes: Vec<u8>) -> Bytes {
 
 /// Finds the frames in the data of a stream.
 #[derive(Default)]
-pub(super) struct FrameDecoder {
+pub struct FrameDecoder {
     bytes: BytesMut,
     /// Bytes still to come of a frame that is skipped.
     skipped: usize,
@@ -84,26 +86,50 @@ pub(super) struct FrameDecoder {
 
 /// The next frame of a stream.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NextFrame {
+pub enum NextFrame {
     /// The contents of a whole frame.
     Contents(Bytes),
     /// The frame is longer than this sender's may be, and is skipped.
     TooLong,
 }
 
+/// Why a stream cannot be read any further.
+#[derive(Debug)]
+pub enum FrameError {
+    /// A frame is compressed.
+    Compressed,
+    /// A frame announces so many bytes, more than any may have.
+    TooLong(usize),
+    /// The contents of a frame are no batch of messages.
+    Malformed(prost::DecodeError),
+}
+
+impl fmt::Display for FrameError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Compressed => f.write_str("compressed messages are not understood"),
+            Self::TooLong(bytes) => write!(f, "a frame of {bytes} bytes is longer than any may be"),
+            Self::Malformed(error) => error.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for FrameError {}
+
 /// The longest frame that is accepted from a sender that is no member, in bytes. No message that such a sender may send
 /// is longer.
-pub(super) const NON_MEMBER_FRAME_BYTES_MAX: usize = 64 << 10;
+const NON_MEMBER_FRAME_BYTES_MAX: usize = 64 << 10;
 
 impl FrameDecoder {
-    pub(super) fn push(&mut self, data: &[u8]) {
+    /// Takes the next bytes of the stream.
+    pub fn push(&mut self, data: &[u8]) {
         let skipped = self.skipped.min(data.len());
         self.skipped -= skipped;
         self.bytes.extend_from_slice(&data[skipped..]);
     }
 
     /// The contents of the next frame, if all of it has arrived.
-    pub(super) fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub fn next_frame(&mut self) -> Result<Option<Bytes>, FrameError> {
         Ok(match self.next_from(true)? {
             Some(NextFrame::Contents(contents)) => Some(contents),
             Some(NextFrame::TooLong) | None => None,
@@ -111,21 +137,17 @@ impl FrameDecoder {
     }
 
     /// The next frame of a sender that is a member or not, if enough of it has arrived.
-    pub(super) fn next_from(&mut self, is_member: bool) -> Result<Option<NextFrame>, Status> {
+    pub fn next_from(&mut self, is_member: bool) -> Result<Option<NextFrame>, FrameError> {
         let Some(prefix) = self.bytes.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
         let [flag, length @ ..] = *prefix;
         if flag != 0 {
-            return Err(Status::unimplemented(
-                "compressed messages are not understood",
-            ));
+            return Err(FrameError::Compressed);
         }
         let length = u32::from_be_bytes(length) as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(Status::resource_exhausted(format!(
-                "a frame of {length} bytes is longer than any may be"
-            )));
+            return Err(FrameError::TooLong(length));
         }
         if !is_member && length > NON_MEMBER_FRAME_BYTES_MAX {
             let here = self.bytes.len().min(PREFIX_BYTES + length);
@@ -144,9 +166,8 @@ impl FrameDecoder {
 
 /// The peer messages of a frame, and how many of them cannot be decoded. Those count as lost. If one of them ended the
 /// connection, it would be the first on the next connection, and no message would ever get through.
-pub(super) fn decode_messages(contents: Bytes) -> Result<(Vec<PeerMessage>, usize), Status> {
-    let encoded = MessageBatch::decode(contents)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
+pub fn decode_messages(contents: Bytes) -> Result<(Vec<PeerMessage>, usize), FrameError> {
+    let encoded = MessageBatch::decode(contents).map_err(FrameError::Malformed)?;
     let encoded = encoded.messages;
     let decoded = encoded.iter().filter_map(|it| PeerMessage::decode(it).ok());
     let decoded: Vec<PeerMessage> = decoded.collect();
@@ -184,7 +205,7 @@ mod tests {
         }
         assert_eq!((decoded, skipped), (3, 3));
         decoder.push(&long);
-        let next = decoder.next().expect("a good frame");
+        let next = decoder.next_frame().expect("a good frame");
         assert_eq!(next.map(|contents| contents.len()), Some(1 << 20));
     }
 

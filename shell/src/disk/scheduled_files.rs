@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use metastore_core::storage::wal::LogIdentity;
+use metastore_disk::files::Files;
+use metastore_disk::wal_file::{Wal, WalOptions};
 
-use super::Files;
-use crate::disk::wal_file::{Wal, WalOptions};
 use crate::sync::model;
 use crate::sync::thread::{self, Thread};
 
@@ -26,8 +26,7 @@ struct DiskState {
 }
 
 impl ScheduledFiles {
-    /// A new log with segments of this size, which its background thread prepares. The directory has to exist, and
-    /// stays empty.
+    /// A new log with segments of this size. The directory has to exist, and stays empty.
     pub(crate) fn create_log(self: &Arc<Self>, dir: &Path, segment_bytes: u64) -> Wal<Self> {
         let identity = LogIdentity {
             cluster_id: 1,

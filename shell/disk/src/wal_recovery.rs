@@ -1,6 +1,5 @@
 //! Reads the log back from its directory, segment by segment.
 
-use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
@@ -9,47 +8,54 @@ use metastore_core::storage::wal::{
     UnfinishedEnd,
 };
 
-use super::segment_files::{list_segments, segment_path};
-use super::wal_error::WalError;
+use crate::files::Files;
+use crate::segment_files::{list_segments, segment_path};
+use crate::wal_error::WalError;
 
 #[cfg(test)]
 mod tests;
 
 /// A complete log, and what its writer needs to go on.
-pub(crate) struct SegmentChain {
-    pub(crate) replayed: Replayed,
+pub struct SegmentChain {
+    /// The entries and the state of consensus.
+    pub replayed: Replayed,
     /// All segments but the last, ascending.
-    pub(super) sealed: Vec<SealedSegment>,
-    /// The end of the segment before the last one, if it is missing. It has to be durable before anything is written to
-    /// the last one.
-    pub(super) unfinished: Option<UnfinishedEnd>,
-    pub(super) last: LastSegment,
-    pub(crate) torn: Option<TornSegment>,
+    pub(crate) sealed: Vec<SealedSegment>,
+    /// The end of the segment before the last one, unless the last one proves that it is durable. It has to be before
+    /// anything is written to the last one. It may be missing, or only in the page cache because its sync has failed.
+    pub(crate) unfinished: Option<UnfinishedEnd>,
+    pub(crate) last: LastSegment,
+    /// An unfinished last write, which a start cuts off.
+    pub torn: Option<TornSegment>,
     /// One more than the highest index of any entry that the log ever had.
-    pub(super) next_index: u64,
+    pub(crate) next_index: u64,
 }
 
 /// A segment that is not written to any more.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SealedSegment {
-    pub(super) segment: u64,
+pub(crate) struct SealedSegment {
+    pub(crate) segment: u64,
     /// The highest index of its entries.
-    pub(super) last_index: Option<u64>,
+    pub(crate) last_index: Option<u64>,
 }
 
 /// The segment that is written to next.
-pub(super) struct LastSegment {
-    pub(super) path: PathBuf,
-    pub(super) header: SegmentHeader,
-    pub(super) last_index: Option<u64>,
+pub(crate) struct LastSegment {
+    pub(crate) path: PathBuf,
+    pub(crate) header: SegmentHeader,
+    pub(crate) last_index: Option<u64>,
     /// The least length that the file durably has.
-    pub(super) file_bytes: u64,
+    pub(crate) file_bytes: u64,
+    /// The length that it has.
+    pub(crate) length: u64,
+    /// Whether it has more than its head.
+    is_in_use: bool,
     /// Where the last batch begins, and its bytes, followed by zeros for everything that was cut off.
-    pub(super) tail_offset: u64,
-    pub(super) tail: Vec<u8>,
+    pub(crate) tail_offset: u64,
+    pub(crate) tail: Vec<u8>,
     /// Where the next batch goes, and its sequence.
-    pub(super) end: u64,
-    pub(super) next_batch: u64,
+    pub(crate) end: u64,
+    pub(crate) next_batch: u64,
 }
 
 /// An unfinished last write that was cut off.
@@ -64,25 +70,30 @@ pub struct TornSegment {
 }
 
 /// Reads all segments; `None` if there are none. It changes nothing.
-pub(crate) fn read_chain(
+pub fn read_chain(
+    files: &impl Files,
     dir: &Path,
     identity: LogIdentity,
     checkpoint: Option<u64>,
 ) -> Result<Option<SegmentChain>, WalError> {
-    let segments = list_segments(dir).map_err(WalError::io("list", dir))?;
+    let segments = list_segments(files, dir).map_err(WalError::io("list", dir))?;
     let Some((&newest, older)) = segments.split_last() else {
         return Ok(None);
     };
     let mut reader = SegmentReader {
+        files,
         dir,
         chain: wal::Chain::new(identity),
         replay: Replay::new(checkpoint),
         next_index: 0,
         buffer: Vec::new(),
     };
-    let mut sealed = Vec::new();
+    let (mut sealed, mut last_end) = (Vec::new(), None);
     for &segment in older {
-        let last_index = reader.segment(segment, false, |_, _, last_index| last_index)?;
+        let last_index = reader.segment(segment, false, |bytes, contents, last_index| {
+            last_end = end_of(segment, bytes, contents);
+            last_index
+        })?;
         sealed.push(SealedSegment {
             segment,
             last_index,
@@ -92,7 +103,11 @@ pub(crate) fn read_chain(
     let (last, torn) = reader.segment(newest, true, |bytes, contents, last_index| {
         last_segment(path, bytes, contents, last_index)
     })?;
-    let unfinished = reader.chain.unfinished().cloned();
+    let unfinished = reader
+        .chain
+        .unfinished()
+        .cloned()
+        .or(last_end.filter(|_| !last.is_in_use));
     let replayed = reader
         .replay
         .finish()
@@ -111,7 +126,8 @@ pub(crate) fn read_chain(
 }
 
 /// The state while segments are read.
-struct SegmentReader<'a> {
+struct SegmentReader<'a, F> {
+    files: &'a F,
     dir: &'a Path,
     chain: wal::Chain,
     replay: Replay,
@@ -120,7 +136,7 @@ struct SegmentReader<'a> {
     buffer: Vec<u8>,
 }
 
-impl SegmentReader<'_> {
+impl<F: Files> SegmentReader<'_, F> {
     /// Reads a segment. `keep` gets its bytes, its contents and the highest index in it, and returns what is needed
     /// later.
     fn segment<T>(
@@ -131,7 +147,8 @@ impl SegmentReader<'_> {
     ) -> Result<T, WalError> {
         let path = segment_path(self.dir, segment);
         self.buffer.clear();
-        File::open(&path)
+        self.files
+            .read(&path)
             .and_then(|mut file| file.read_to_end(&mut self.buffer))
             .map_err(WalError::io("read", &path))?;
         let bytes = self.buffer.as_slice();
@@ -173,6 +190,16 @@ fn chain_error(dir: &Path, error: ChainError) -> WalError {
     }
 }
 
+/// The end of a segment, if it has one.
+fn end_of(segment: u64, bytes: &[u8], contents: &SegmentContents<'_>) -> Option<UnfinishedEnd> {
+    let offset = contents.next_nonce.and(contents.batches.last())?.offset;
+    Some(UnfinishedEnd {
+        segment,
+        offset,
+        bytes: bytes[offset..contents.end].to_vec(),
+    })
+}
+
 fn last_segment(
     path: PathBuf,
     bytes: &[u8],
@@ -198,6 +225,8 @@ fn last_segment(
         header: contents.header,
         last_index,
         file_bytes: contents.file_bytes,
+        length: bytes.len() as u64,
+        is_in_use: contents.batches.len() > 1,
         tail_offset: tail_offset as u64,
         tail,
         end: contents.end as u64,

@@ -4,9 +4,9 @@ use metastore_core::storage::wal::CorruptionKind;
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::files::RealFiles;
-use crate::disk::files::faulty::{Fault, FaultyFiles};
-use crate::disk::segment_files::list_segments;
+use crate::files::RealFiles;
+use crate::files::faulty::{Fault, FaultyFiles};
+use crate::segment_files::list_segments;
 
 const IDENTITY: LogIdentity = LogIdentity {
     cluster_id: 7,
@@ -17,7 +17,6 @@ const SMALL: WalOptions = WalOptions {
     segment_bytes: 2048,
     first_segment_bytes_max: 2048,
     sync: true,
-    background: false,
 };
 
 /// For reading back. It does not sync, since no crash of the machine is tested.
@@ -78,7 +77,7 @@ fn opening_makes_every_segment_durable_even_if_the_last_process_did_not() {
     for index in 0..40 {
         write(&mut wal, [entry(index)]);
     }
-    let segments = list_segments(dir.path()).unwrap();
+    let segments = list_segments(&RealFiles, dir.path()).unwrap();
     assert!(segments.len() > 3);
     wal.close().unwrap();
     let files = Arc::new(FaultyFiles::default());
@@ -103,36 +102,28 @@ fn indexes(recovered: &WalContents) -> Vec<u64> {
 
 #[test]
 fn committed_records_are_there_after_a_restart() {
-    for background in [false, true] {
-        let dir = TempDir::new().unwrap();
-        let mut wal = create(
-            dir.path(),
-            WalOptions {
-                background,
-                ..SMALL
-            },
-        );
-        write(&mut wal, [vote(1), entry(0)]);
-        for index in 1..40 {
-            write(&mut wal, [entry(index)]);
-        }
-        assert!(wal.segment_count() > 3);
-        wal.close().unwrap();
-        let (wal, recovered) = reopen(dir.path(), None).unwrap();
-        assert_eq!(indexes(&recovered), (0..40).collect::<Vec<_>>());
-        assert!(
-            recovered
-                .replayed
-                .entries
-                .iter()
-                .all(|(index, bytes)| *bytes == payload(*index))
-        );
-        assert!(recovered.replayed.closed_cleanly && recovered.torn.is_none());
-        drop(wal);
-        let (_, recovered) = reopen(dir.path(), Some(38)).unwrap();
-        assert!(!recovered.replayed.closed_cleanly);
-        assert_eq!(indexes(&recovered), [39]);
+    let dir = TempDir::new().unwrap();
+    let mut wal = create(dir.path(), SMALL);
+    write(&mut wal, [vote(1), entry(0)]);
+    for index in 1..40 {
+        write(&mut wal, [entry(index)]);
     }
+    assert!(wal.segment_count() > 3);
+    wal.close().unwrap();
+    let (wal, recovered) = reopen(dir.path(), None).unwrap();
+    assert_eq!(indexes(&recovered), (0..40).collect::<Vec<_>>());
+    assert!(
+        recovered
+            .replayed
+            .entries
+            .iter()
+            .all(|(index, bytes)| *bytes == payload(*index))
+    );
+    assert!(recovered.replayed.closed_cleanly && recovered.torn.is_none());
+    drop(wal);
+    let (_, recovered) = reopen(dir.path(), Some(38)).unwrap();
+    assert!(!recovered.replayed.closed_cleanly);
+    assert_eq!(indexes(&recovered), [39]);
 }
 
 #[test]
@@ -168,9 +159,9 @@ fn the_vote_survives_the_removal_of_the_segment_it_was_written_to() {
             index: 20,
         }],
     );
-    let before = list_segments(dir.path()).unwrap();
+    let before = list_segments(&RealFiles, dir.path()).unwrap();
     wal.drop_covered(20);
-    let after = list_segments(dir.path()).unwrap();
+    let after = list_segments(&RealFiles, dir.path()).unwrap();
     assert!(after.len() < before.len() && before.ends_with(&after));
     assert_eq!(after.len(), wal.segment_count());
     drop(wal);
@@ -189,13 +180,13 @@ fn a_segment_that_could_not_be_removed_is_removed_first_the_next_time() {
     for index in 0..30 {
         write(&mut wal, [entry(index)]);
     }
-    let before = list_segments(dir.path()).unwrap();
+    let before = list_segments(&RealFiles, dir.path()).unwrap();
     files.inject(Fault::FailSyncDir);
     wal.drop_covered(10);
-    let held_up = list_segments(dir.path()).unwrap();
+    let held_up = list_segments(&RealFiles, dir.path()).unwrap();
     assert_eq!(held_up, before[1..], "the first is not durably gone");
     wal.drop_covered(20);
-    let after = list_segments(dir.path()).unwrap();
+    let after = list_segments(&RealFiles, dir.path()).unwrap();
     assert!(after.len() < held_up.len() && held_up.ends_with(&after));
     assert_eq!(after.len(), wal.segment_count());
 }
@@ -208,7 +199,10 @@ fn a_flipped_byte_before_the_last_batch_is_an_error_with_file_and_offset() {
         write(&mut wal, [entry(index)]);
     }
     drop(wal);
-    let last = *list_segments(dir.path()).unwrap().last().unwrap();
+    let last = *list_segments(&RealFiles, dir.path())
+        .unwrap()
+        .last()
+        .unwrap();
     assert!(last > 2);
     for segment in 1..last {
         let path = segment_path(dir.path(), segment);
@@ -374,7 +368,10 @@ fn two_lives(files: &Arc<FaultyFiles>, dir: &Path) -> Vec<Acknowledged> {
             wal.drop_covered(index);
         }
     }
-    assert!(list_segments(dir).unwrap()[0] > 3, "segments were removed");
+    assert!(
+        list_segments(&RealFiles, dir).unwrap()[0] > 3,
+        "segments were removed"
+    );
     history
 }
 
@@ -439,7 +436,7 @@ fn opening_makes_the_name_of_a_segment_durable_before_anything_is_written_to_it(
         })
         .expect("a segment is full at some time");
     drop(wal);
-    assert_eq!(list_segments(dir.path()).unwrap().len(), 2);
+    assert_eq!(list_segments(&RealFiles, dir.path()).unwrap().len(), 2);
 
     // The process is started again, and later the machine crashes.
     let (mut wal, recovered) =

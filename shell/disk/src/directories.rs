@@ -1,14 +1,14 @@
 //! Creates and locks directories, and makes their names durable.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-use super::files::{FILE_MODE, Files};
+use crate::files::{FILE_MODE, Files};
 
 /// Creates a directory and all missing ones above it, for this user only. An existing one stays as it is.
-pub(crate) fn make(path: &Path) -> io::Result<()> {
+pub fn make(path: &Path) -> io::Result<()> {
     DirBuilder::new()
         .recursive(true)
         .mode(DIR_MODE)
@@ -36,15 +36,15 @@ pub(crate) fn lock(file: &Path) -> io::Result<Option<File>> {
 /// Makes the name of a directory durable, and the names of all directories above it, which may have been created
 /// together. It stops at the root of the file system, and skips directories that this user may not read: nothing was
 /// created there.
-pub(crate) fn sync_names_to<F: Files>(files: &F, dir: &Path) -> io::Result<()> {
-    let device = fs::metadata(dir)?.dev();
+pub fn sync_names_to<F: Files>(files: &F, dir: &Path) -> io::Result<()> {
+    let device = files.metadata(dir)?.device;
     for above in dir.ancestors().skip(1) {
         let above = if above.as_os_str().is_empty() {
             Path::new(".")
         } else {
             above
         };
-        if fs::metadata(above)?.dev() != device {
+        if files.metadata(above)?.device != device {
             break;
         }
         match files.sync_dir(above) {
@@ -62,7 +62,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::disk::files::faulty::{Fault, FaultyFiles};
+    use crate::files::faulty::{Fault, FaultyFiles};
 
     #[test]
     fn the_names_of_all_created_directories_become_durable() {
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn a_relative_path_is_in_the_working_directory() {
         let files = FaultyFiles::default();
-        sync_names_to(&files, Path::new("src/disk")).expect("the tests run where the crate is");
+        sync_names_to(&files, Path::new("src/files")).expect("the tests run where the crate is");
         assert_eq!(files.synced_dirs(), [Path::new("src"), Path::new(".")]);
     }
 

@@ -70,11 +70,10 @@ pub enum WalError {
 
 impl WalError {
     /// For `map_err`: the operation and its path.
-    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
-        let path = path.to_owned();
+    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
         move |source| WalError::Io {
             action,
-            path,
+            path: path.to_owned(),
             source,
         }
     }

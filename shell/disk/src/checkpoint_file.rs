@@ -1,14 +1,13 @@
 //! Checkpoint files. They are written under another name, made durable, and then renamed. They are read back as a
 //! stream. The core defines their contents.
 
-use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::files::Files;
-pub use super::paced_file::Pace;
-use super::paced_file::PacedFile;
+use crate::files::Files;
+pub use crate::paced_file::Pace;
+use crate::paced_file::PacedFile;
 
 #[cfg(test)]
 mod tests;
@@ -46,7 +45,7 @@ pub struct CheckpointError {
 
 impl<F: Files> Checkpoints<F> {
     /// The directory as it is.
-    pub(crate) fn at(files: Arc<F>, dir: &Path) -> Self {
+    pub fn at(files: Arc<F>, dir: &Path) -> Self {
         Checkpoints {
             files,
             dir: dir.to_owned(),
@@ -64,8 +63,7 @@ impl<F: Files> Checkpoints<F> {
             }
         };
         let failed = error("clear");
-        for entry in fs::read_dir(dir).map_err(failed)? {
-            let path = entry.map_err(failed)?.path();
+        for path in files.list(dir).map_err(failed)? {
             if path
                 .extension()
                 .is_some_and(|extension| extension == UNFINISHED)
@@ -89,9 +87,24 @@ impl<F: Files> Checkpoints<F> {
         Ok(checkpoints)
     }
 
-    /// Writes the checkpoint that covers the log up to `index`, and returns when it is durable. It replaces one with
-    /// the same index. After an error nothing has changed.
-    pub fn write(
+    /// Writes the checkpoint that covers the log up to `index`, and returns when it is durable. Then it removes the older
+    /// ones. After an error they are all there.
+    pub fn replace(
+        &self,
+        index: u64,
+        pace: Pace,
+        chunks: impl IntoIterator<Item = Vec<u8>>,
+    ) -> Result<CheckpointFile, CheckpointError> {
+        let file = self.write(index, pace, chunks)?;
+        // The new checkpoint is valid even if the older ones stay. The next one tries again to remove them.
+        if let Err(error) = self.remove_older_than(&file) {
+            tracing::warn!(%error, "cannot remove older checkpoints; they take up space");
+        }
+        Ok(file)
+    }
+
+    /// Writes one checkpoint durably, also over one with the same index.
+    pub(crate) fn write(
         &self,
         index: u64,
         pace: Pace,
@@ -121,15 +134,10 @@ impl<F: Files> Checkpoints<F> {
             source,
         };
         let mut found = Vec::new();
-        for entry in fs::read_dir(&self.dir).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            if let Some(index) = index_of(&entry.path()) {
-                let bytes = entry.metadata().map_err(failed)?.len();
-                found.push(CheckpointFile {
-                    index,
-                    path: entry.path(),
-                    bytes,
-                });
+        for path in self.files.list(&self.dir).map_err(failed)? {
+            if let Some(index) = index_of(&path) {
+                let bytes = self.files.metadata(&path).map_err(failed)?.bytes;
+                found.push(CheckpointFile { index, path, bytes });
             }
         }
         found.sort_unstable_by_key(|file| std::cmp::Reverse(file.index));
@@ -137,7 +145,7 @@ impl<F: Files> Checkpoints<F> {
     }
 
     /// Removes all checkpoints older than this one, which is durable because `write` or `list` returned it.
-    pub fn remove_older_than(&self, kept: &CheckpointFile) -> Result<(), CheckpointError> {
+    fn remove_older_than(&self, kept: &CheckpointFile) -> Result<(), CheckpointError> {
         for old in self
             .list()?
             .into_iter()
@@ -178,7 +186,8 @@ impl<F: Files> Checkpoints<F> {
         Ok(bytes)
     }
 
-    pub(crate) fn path(&self, index: u64) -> PathBuf {
+    /// The name that the checkpoint at this index has.
+    pub fn path(&self, index: u64) -> PathBuf {
         self.dir.join(format!("{index:016x}.{EXTENSION}"))
     }
 }
@@ -186,23 +195,21 @@ impl<F: Files> Checkpoints<F> {
 /// Reads a checkpoint from its beginning in chunks of at most 1 MiB; ends after the first error.
 pub struct CheckpointReader {
     /// `None` after the end.
-    file: Option<File>,
+    file: Option<Box<dyn Read>>,
     left: u64,
 }
 
 impl CheckpointFile {
     /// Opens it for reading.
-    pub fn read(&self) -> Result<CheckpointReader, CheckpointError> {
+    pub fn read(&self, files: &impl Files) -> Result<CheckpointReader, CheckpointError> {
         let failed = |source| CheckpointError {
             action: "read",
             path: self.path.clone(),
             source,
         };
-        let file = File::open(&self.path).map_err(failed)?;
-        let left = file.metadata().map_err(failed)?.len();
         Ok(CheckpointReader {
-            file: Some(file),
-            left,
+            file: Some(files.read(&self.path).map_err(failed)?),
+            left: self.bytes,
         })
     }
 }

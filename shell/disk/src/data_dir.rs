@@ -1,16 +1,16 @@
 //! The data directory: its layout, its lock, its version, and its owner.
 
 use std::fs::{self, File};
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use metastore_core::storage::wal::LogIdentity;
 use serde::{Deserialize, Serialize};
 
-use super::directories;
-use super::files::{Files, RealFiles, write_atomically};
+use crate::directories;
+use crate::files::{Files, Lock, RealFiles, read_whole, write_atomically};
 
 #[cfg(test)]
 mod tests;
@@ -26,19 +26,20 @@ mod tests;
 ///            member/snap/   checkpoints
 /// ```
 #[derive(Debug)]
-pub struct DataDir {
+pub struct DataDir<F = RealFiles> {
+    files: Arc<F>,
     root: PathBuf,
     identity: Option<MemberIdentity>,
     /// The directory of the log, if it is a separate one.
     log: Option<LogDir>,
-    _lock: File,
+    _lock: Lock,
 }
 
 /// A separate directory for the log.
 #[derive(Debug)]
 struct LogDir {
     path: PathBuf,
-    _lock: File,
+    _lock: Lock,
 }
 
 /// The member that owns the data.
@@ -60,10 +61,7 @@ pub struct MemberIdentity {
 impl MemberIdentity {
     /// The identity of a new member, with a random log id.
     pub fn new(cluster_id: u64, member_id: u64, name: String) -> MemberIdentity {
-        // The keys of the standard library's hasher come from the random source of the system.
-        let random = RandomState::new()
-            .hash_one(std::process::id())
-            .to_le_bytes();
+        let random = RealFiles.nonce().to_le_bytes();
         MemberIdentity {
             cluster_id,
             member_id,
@@ -200,45 +198,58 @@ pub enum DataDirError {
 
 impl DataDir {
     /// Opens the directory, creates it if it is missing, and locks it.
-    pub fn open(root: &Path) -> Result<DataDir, DataDirError> {
-        check_owner(root)?;
-        make_dir(root)?;
-        let lock = lock(root)?;
+    pub fn open(root: &Path) -> Result<Self, DataDirError> {
+        Self::open_in(Arc::new(RealFiles), root)
+    }
+
+    /// The owner of a directory, and whether a process uses it. It changes nothing.
+    pub fn inspect(root: &Path) -> Result<(Option<MemberIdentity>, bool), DataDirError> {
+        check_owner(&RealFiles, root)?;
+        let lock = File::open(root.join("LOCK")).map(|it| it.try_lock_shared());
+        Ok((
+            read_identity(&RealFiles, root)?,
+            matches!(lock, Ok(Err(fs::TryLockError::WouldBlock))),
+        ))
+    }
+}
+
+impl<F: Files> DataDir<F> {
+    /// As [`DataDir::open`], in another file system.
+    pub fn open_in(shared: Arc<F>, root: &Path) -> Result<Self, DataDirError> {
+        let files = &*shared;
+        check_owner(files, root)?;
+        make_dir(files, root)?;
+        let lock = lock(files, root)?;
         // Without the lock, another process could have created it meanwhile.
-        check_owner(root)?;
+        check_owner(files, root)?;
         let version = root.join("version");
-        if !exists(&version)? {
-            write_atomically(
-                &RealFiles,
-                &version,
-                format!("{LAYOUT_VERSION}\n").as_bytes(),
-            )
-            .map_err(|error| failed("write", &version, error))?;
+        if !exists(files, &version)? {
+            write_atomically(files, &version, format!("{LAYOUT_VERSION}\n").as_bytes())
+                .map_err(|error| failed("write", &version, error))?;
         }
         let member = root.join("member");
+        if !exists(files, &member)? {
+            // An earlier process may have ended before the name of the version was durable. Without it the folder is foreign.
+            files
+                .sync_dir(root)
+                .map_err(|error| failed("fsync", root, error))?;
+        }
         for dir in [&member, &member.join("wal"), &member.join("snap")] {
-            make_dir(dir)?;
+            make_dir(files, dir)?;
         }
         for dir in [&member, root] {
-            sync_dir(dir)?;
+            files
+                .sync_dir(dir)
+                .map_err(|error| failed("fsync", dir, error))?;
         }
-        let identity = read_identity(root)?;
+        let identity = read_identity(files, root)?;
         Ok(DataDir {
+            files: shared,
             root: root.to_owned(),
             identity,
             log: None,
             _lock: lock,
         })
-    }
-
-    /// The owner of a directory, and whether a process uses it. It changes nothing.
-    pub(crate) fn inspect(root: &Path) -> Result<(Option<MemberIdentity>, bool), DataDirError> {
-        check_owner(root)?;
-        let lock = File::open(root.join("LOCK")).map(|it| it.try_lock_shared());
-        Ok((
-            read_identity(root)?,
-            matches!(lock, Ok(Err(fs::TryLockError::WouldBlock))),
-        ))
     }
 
     /// Uses a separate directory for the log. It has a lock of its own, because copies of a data directory may use the
@@ -257,10 +268,13 @@ impl DataDir {
             }
         };
         if self.identity.is_none() {
-            directories::make(path).map_err(failed("make"))?;
+            self.files.create_dir(path).map_err(failed("make"))?;
         }
         // The name differs from that of the other lock, because the directory may be the same.
-        let lock = directories::lock(&path.join("wal.lock")).map_err(failed("lock"))?;
+        let lock = self
+            .files
+            .lock(&path.join("wal.lock"))
+            .map_err(failed("lock"))?;
         let lock = lock.ok_or_else(|| DataDirError::LogLocked {
             path: path.to_owned(),
         })?;
@@ -299,15 +313,12 @@ impl DataDir {
     /// # Panics
     ///
     /// If the directory has an owner.
-    pub fn claim<F: Files>(
-        &mut self,
-        files: &F,
-        identity: MemberIdentity,
-    ) -> Result<(), DataDirError> {
+    pub fn claim(&mut self, identity: MemberIdentity) -> Result<(), DataDirError> {
         assert!(
             self.identity.is_none(),
             "a data directory never changes its owner"
         );
+        let files = &*self.files;
         let log = self.log.as_ref().map(|log| &log.path);
         for dir in [Some(&self.root), log].into_iter().flatten() {
             directories::sync_names_to(files, dir)
@@ -330,12 +341,16 @@ impl DataDir {
     pub fn snap_dir(&self) -> PathBuf {
         self.root.join(SNAP_DIR)
     }
+
+    pub(crate) fn files(&self) -> Arc<F> {
+        Arc::clone(&self.files)
+    }
 }
 
 /// Checks that this program created the directory, and changes nothing.
-fn check_owner(root: &Path) -> Result<(), DataDirError> {
-    match fs::metadata(root) {
-        Ok(found) if !found.is_dir() => {
+fn check_owner(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
+    match files.metadata(root) {
+        Ok(found) if !found.is_dir => {
             return Err(DataDirError::NotADirectory {
                 path: root.to_owned(),
             });
@@ -344,13 +359,13 @@ fn check_owner(root: &Path) -> Result<(), DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(failed("look at", root, error)),
     }
-    if exists(&root.join("member/snap/db"))? {
+    if exists(files, &root.join("member/snap/db"))? {
         return Err(DataDirError::OfEtcd {
             path: root.to_owned(),
         });
     }
     let version = root.join("version");
-    match fs::read(&version) {
+    match read_whole(files, &version) {
         Ok(text) if text == format!("{LAYOUT_VERSION}\n").as_bytes() => Ok(()),
         Ok(text) => Err(DataDirError::OtherVersion {
             path: root.to_owned(),
@@ -361,15 +376,15 @@ fn check_owner(root: &Path) -> Result<(), DataDirError> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(failed("read", &version, error))
         }
-        Err(_) if exists(&root.join("member"))? => Err(DataDirError::Foreign {
+        Err(_) if exists(files, &root.join("member"))? => Err(DataDirError::Foreign {
             path: root.to_owned(),
         }),
         Err(_) => Ok(()),
     }
 }
 
-fn make_dir(dir: &Path) -> Result<(), DataDirError> {
-    directories::make(dir).map_err(|error| match error.kind() {
+fn make_dir(files: &impl Files, dir: &Path) -> Result<(), DataDirError> {
+    files.create_dir(dir).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
             DataDirError::NotADirectory {
                 path: dir.to_owned(),
@@ -379,17 +394,19 @@ fn make_dir(dir: &Path) -> Result<(), DataDirError> {
     })
 }
 
-fn lock(root: &Path) -> Result<File, DataDirError> {
+fn lock(files: &impl Files, root: &Path) -> Result<Lock, DataDirError> {
     let path = root.join("LOCK");
-    let lock = directories::lock(&path).map_err(|error| failed("lock", &path, error))?;
+    let lock = files
+        .lock(&path)
+        .map_err(|error| failed("lock", &path, error))?;
     lock.ok_or_else(|| DataDirError::Locked {
         path: root.to_owned(),
     })
 }
 
-fn read_identity(root: &Path) -> Result<Option<MemberIdentity>, DataDirError> {
+fn read_identity(files: &impl Files, root: &Path) -> Result<Option<MemberIdentity>, DataDirError> {
     let path = root.join("identity");
-    match fs::read(&path) {
+    match read_whole(files, &path) {
         Ok(text) => {
             serde_json::from_slice(&text)
                 .map(Some)
@@ -403,15 +420,12 @@ fn read_identity(root: &Path) -> Result<Option<MemberIdentity>, DataDirError> {
     }
 }
 
-fn exists(path: &Path) -> Result<bool, DataDirError> {
-    path.try_exists()
-        .map_err(|error| failed("look at", path, error))
-}
-
-fn sync_dir(dir: &Path) -> Result<(), DataDirError> {
-    File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(|error| failed("fsync", dir, error))
+fn exists(files: &impl Files, path: &Path) -> Result<bool, DataDirError> {
+    match files.metadata(path) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(failed("look at", path, error)),
+    }
 }
 
 /// The error that tells an operator what to change, for an error of the system.
@@ -458,8 +472,10 @@ mod hex_id {
     }
 }
 
-pub(crate) const WAL_DIR: &str = "member/wal";
-pub(crate) const SNAP_DIR: &str = "member/snap";
+/// The log, from the data directory.
+pub const WAL_DIR: &str = "member/wal";
+/// The checkpoints, from the data directory.
+pub const SNAP_DIR: &str = "member/snap";
 
 /// The version of the layout. The formats of the files have their own versions.
 pub const LAYOUT_VERSION: u32 = 2;

@@ -3,7 +3,7 @@ use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
 
 use super::*;
-use crate::disk::files::faulty::FaultyFiles;
+use crate::files::faulty::FaultyFiles;
 
 fn identity(member_id: u64, name: &str) -> MemberIdentity {
     MemberIdentity {
@@ -66,7 +66,7 @@ fn a_second_opening_fails_until_the_first_is_dropped() {
 fn a_directory_of_another_member_is_an_error_with_both_names() {
     let temp = TempDir::new().unwrap();
     let mut dir = DataDir::open(temp.path()).unwrap();
-    dir.claim(&RealFiles, identity(0xa1, "alpha")).unwrap();
+    dir.claim(identity(0xa1, "alpha")).unwrap();
     drop(dir);
     let dir = DataDir::open(temp.path()).unwrap();
     assert_eq!(dir.identity(), Some(&identity(0xa1, "alpha")));
@@ -86,11 +86,12 @@ fn a_directory_of_another_member_is_an_error_with_both_names() {
 fn the_identity_becomes_durable_after_the_names_of_all_directories_above() {
     let temp = TempDir::new().unwrap();
     let (root, log) = (temp.path().join("a/m1.data"), temp.path().join("b/m1.wal"));
-    let files = FaultyFiles::default();
-    let mut dir = DataDir::open(&root).unwrap();
+    let files = Arc::new(FaultyFiles::default());
+    let mut dir = DataDir::open_in(Arc::clone(&files), &root).unwrap();
     dir.set_wal_dir(&log).unwrap();
-    dir.claim(&files, identity(0xa1, "alpha")).unwrap();
-    let synced = files.synced_dirs();
+    let before = files.synced_dirs().len();
+    dir.claim(identity(0xa1, "alpha")).unwrap();
+    let synced = &files.synced_dirs()[before..];
     let at = |path: &Path| synced.iter().position(|it| it == path);
     let identity = at(&root).expect("the identity is durable");
     for above in ["a", "b"] {

@@ -1,0 +1,119 @@
+//! Collects the writes of a member into batches, and says when one is due.
+
+use std::time::Duration;
+
+use metastore_core::storage::wal::Record;
+
+use crate::files::Files;
+use crate::wal_error::WalError;
+use crate::wal_file::Wal;
+
+/// Writes a log in batches. Times count from any fixed moment. Every error is final.
+///
+/// Its caller passes on all writes that wait, unless [`LogWriter::is_full`]. It commits when no more have come by the
+/// [`LogWriter::deadline`].
+pub struct LogWriter<F: Files> {
+    wal: Wal<F>,
+    limits: BatchLimits,
+    last_ticket: u64,
+    deadline: Option<Duration>,
+}
+
+/// The limits of a batch.
+#[derive(Debug, Clone, Copy)]
+pub struct BatchLimits {
+    /// Bytes after which no further record is added. A single record may exceed them.
+    pub bytes_max: usize,
+    /// How long records wait if nobody waits for them.
+    pub lazy_delay: Duration,
+}
+
+impl<F: Files> LogWriter<F> {
+    /// A writer with an empty batch.
+    pub fn new(wal: Wal<F>, limits: BatchLimits) -> Self {
+        Self {
+            wal,
+            limits,
+            last_ticket: 0,
+            deadline: None,
+        }
+    }
+
+    /// Adds records to the batch. `sync` says whether somebody waits until they are durable.
+    ///
+    /// # Panics
+    /// If the ticket is not higher than the last one.
+    pub fn write(
+        &mut self,
+        now: Duration,
+        ticket: u64,
+        records: Vec<Record>,
+        sync: bool,
+    ) -> Result<(), WalError> {
+        assert!(ticket > self.last_ticket, "tickets grow");
+        self.last_ticket = ticket;
+        let due = if sync {
+            now
+        } else {
+            now + self.limits.lazy_delay
+        };
+        self.deadline = Some(self.deadline.map_or(due, |it| it.min(due)));
+        for record in records {
+            // One write can have the proposals of thousands of clients, more than fit into a batch. A crash between two
+            // of its batches leaves a part of it, which is harmless, because nothing of it is acknowledged yet.
+            if self.is_full() {
+                self.wal.commit()?;
+            }
+            self.wal.push(record)?;
+        }
+        Ok(())
+    }
+
+    /// See [`Wal::drop_covered`].
+    pub fn drop_covered(&mut self, index: u64) {
+        self.wal.drop_covered(index);
+    }
+
+    /// When the batch is due; `None` if no write waits.
+    pub fn deadline(&self) -> Option<Duration> {
+        self.deadline
+    }
+
+    /// Whether the batch is due before any further write.
+    pub fn is_full(&self) -> bool {
+        self.deadline.is_some() && self.wal.pending_bytes() >= self.limits.bytes_max
+    }
+
+    /// Makes all writes durable. Returns the ticket of the last one, or `None` if none waited.
+    pub fn commit(&mut self) -> Result<Option<u64>, WalError> {
+        if self.deadline.take().is_none() {
+            return Ok(None);
+        }
+        self.wal.commit()?;
+        Ok(Some(self.last_ticket))
+    }
+
+    /// See [`Wal::close`].
+    pub fn close(self) -> Result<(), WalError> {
+        self.wal.close()
+    }
+
+    /// The ticket of the last write, durable or not.
+    pub fn last_ticket(&self) -> u64 {
+        self.last_ticket
+    }
+
+    /// The log.
+    pub fn wal(&self) -> &Wal<F> {
+        &self.wal
+    }
+}
+
+impl Default for BatchLimits {
+    fn default() -> Self {
+        Self {
+            bytes_max: 8 << 20,
+            lazy_delay: Duration::from_millis(50),
+        }
+    }
+}

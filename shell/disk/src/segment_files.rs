@@ -1,0 +1,208 @@
+//! The files of the log's segments: their names, the spare that is prepared in advance, and the removal of old ones.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::files::Files;
+use crate::paced_file::{Pace, PacedFile};
+
+/// Does a [`SegmentWorker`]'s work beside the log's, in the order in which it is requested.
+pub trait Background<F: Files>: Send {
+    /// Requests work.
+    fn send(&self, request: SegmentRequest);
+    /// The result of the last [`SegmentRequest::Prepare`], once. `None` if it is not ready, even after a wait.
+    fn take_spare(&self, waits: bool) -> Option<io::Result<Spare<F>>>;
+}
+
+/// Work on the files of a log.
+#[derive(Debug)]
+pub enum SegmentRequest {
+    /// See [`SegmentWorker::prepare`].
+    Prepare,
+    /// See [`SegmentWorker::remove`].
+    Remove(Vec<PathBuf>),
+}
+
+/// A prepared file. It is full of zeros, and has the name of the spare.
+pub struct Spare<F: Files> {
+    pub(crate) file: F::File,
+    pub(crate) bytes: u64,
+}
+
+/// Prepares spares and removes old segments.
+pub struct SegmentWorker<F: Files> {
+    files: Arc<F>,
+    dir: PathBuf,
+    segment_bytes: u64,
+    sync: bool,
+    /// Segments to remove, oldest first.
+    obsolete: VecDeque<PathBuf>,
+}
+
+impl<F: Files> SegmentWorker<F> {
+    /// Prepares a spare with pauses, since the log is in use. It gives up as soon as `is_stopping`.
+    pub fn prepare(&self, is_stopping: impl Fn() -> bool) -> io::Result<Spare<F>> {
+        self.fill(self.segment_bytes, Pace::SlicesWithPauses, is_stopping)
+    }
+
+    /// Removes segments, oldest first. Each removal is durable before the next one begins, because a log with a missing
+    /// segment in the middle is an error. So a segment that cannot be removed blocks all that follow. It is tried again
+    /// with the next segments.
+    pub fn remove(&mut self, paths: Vec<PathBuf>) {
+        self.obsolete.extend(paths);
+        while let Some(path) = self.obsolete.front() {
+            // A missing file was removed by an attempt that failed afterwards.
+            let removed = match self.files.remove(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => self.files.sync_dir(&self.dir),
+            };
+            if let Err(error) = removed {
+                tracing::warn!(path = %path.display(), %error, waiting = self.obsolete.len(),
+                    "cannot remove a log segment; it is tried again with the next");
+                return;
+            }
+            self.obsolete.pop_front();
+        }
+    }
+
+    /// The zeros are really written: in a range that is only allocated, the first fdatasync after each write would
+    /// change the metadata of the file, which costs another journal commit.
+    fn fill(&self, bytes: u64, pace: Pace, is_stopping: impl Fn() -> bool) -> io::Result<Spare<F>> {
+        let pace = if self.sync { pace } else { Pace::Unsynced };
+        let path = self.dir.join(SPARE_NAME);
+        let filled = self.files.open(&path, true).and_then(|file| {
+            let mut paced = PacedFile::new(&*self.files, file, pace);
+            let mut left = bytes;
+            while left > 0 {
+                if is_stopping() {
+                    return Err(io::ErrorKind::Interrupted.into());
+                }
+                let step = left.min(ZEROS.len() as u64);
+                paced.append(
+                    &ZEROS[..usize::try_from(step).expect("no more than the zeros there are")],
+                )?;
+                left -= step;
+            }
+            paced.finish()
+        });
+        match filled {
+            Ok((file, bytes)) => Ok(Spare { file, bytes }),
+            Err(error) => {
+                // This frees the space. The error to return is the first one.
+                let _ = self.files.remove(&path);
+                Err(error)
+            }
+        }
+    }
+}
+
+/// Gets a log its spares and removes its old segments, in the background or on demand.
+pub(crate) struct SegmentFiles<F: Files> {
+    worker: SegmentWorker<F>,
+    background: Option<Box<dyn Background<F>>>,
+}
+
+impl<F: Files> SegmentFiles<F> {
+    pub(crate) fn new(files: Arc<F>, dir: PathBuf, segment_bytes: u64, sync: bool) -> Self {
+        let worker = SegmentWorker {
+            files,
+            dir,
+            segment_bytes,
+            sync,
+            obsolete: VecDeque::new(),
+        };
+        Self {
+            worker,
+            background: None,
+        }
+    }
+
+    /// Hands the work to the background, which prepares a spare first.
+    pub(crate) fn start_background<B: Background<F> + 'static>(
+        &mut self,
+        start: impl FnOnce(SegmentWorker<F>) -> io::Result<B>,
+    ) -> io::Result<()> {
+        let worker = SegmentWorker {
+            files: Arc::clone(&self.worker.files),
+            dir: self.worker.dir.clone(),
+            obsolete: std::mem::take(&mut self.worker.obsolete),
+            ..self.worker
+        };
+        self.background = Some(Box::new(start(worker)?));
+        self.next();
+        Ok(())
+    }
+
+    /// Prepares a spare of `bytes` on this thread.
+    pub(crate) fn prepare_now(&self, bytes: u64) -> io::Result<Spare<F>> {
+        self.worker.fill(bytes, Pace::OneSync, || false)
+    }
+
+    /// Takes the spare if it is ready, or waits for it if `must` is set. Call `next` after it has its own name.
+    pub(crate) fn take(&self, must: bool) -> io::Result<Option<Spare<F>>> {
+        match self.background.as_ref().map(|it| it.take_spare(must)) {
+            Some(Some(Ok(spare))) => Ok(Some(spare)),
+            // It may have failed long ago because the disk was full, so it is tried again.
+            Some(Some(Err(_))) | None => self.prepare_now(self.worker.segment_bytes).map(Some),
+            Some(None) if !must => Ok(None),
+            Some(None) => Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "no spare segment was prepared in time",
+            )),
+        }
+    }
+
+    /// The last spare is in use, so the next one is prepared.
+    pub(crate) fn next(&self) {
+        if let Some(background) = &self.background {
+            background.send(SegmentRequest::Prepare);
+        }
+    }
+
+    /// Removes segments, oldest first.
+    pub(crate) fn remove(&mut self, paths: Vec<PathBuf>) {
+        match &self.background {
+            Some(background) => background.send(SegmentRequest::Remove(paths)),
+            None => self.worker.remove(paths),
+        }
+    }
+}
+
+/// The path of a segment. The names sort like the numbers.
+pub(crate) fn segment_path(dir: &Path, segment: u64) -> PathBuf {
+    dir.join(format!("{segment:016x}.{EXTENSION}"))
+}
+
+/// The numbers of the segments in the directory, ascending. Files with other names are ignored.
+pub(crate) fn list_segments(files: &impl Files, dir: &Path) -> io::Result<Vec<u64>> {
+    let mut segments = Vec::new();
+    for path in files.list(dir)? {
+        let Some(stem) = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .and_then(|name| name.strip_suffix(EXTENSION)?.strip_suffix('.'))
+        else {
+            continue;
+        };
+        match u64::from_str_radix(stem, 16) {
+            Ok(segment) if stem.len() == 16 => segments.push(segment),
+            _ => {}
+        }
+    }
+    segments.sort_unstable();
+    Ok(segments)
+}
+
+/// Removes a spare of an earlier process.
+pub(crate) fn remove_spare<F: Files>(files: &F, dir: &Path) -> io::Result<()> {
+    match files.remove(&dir.join(SPARE_NAME)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+const EXTENSION: &str = "wal";
+pub(crate) const SPARE_NAME: &str = "spare.tmp";
+pub(crate) static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
