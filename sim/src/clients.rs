@@ -12,6 +12,7 @@ pub(crate) mod alarms;
 pub(crate) mod auth;
 pub(crate) mod backups;
 pub(crate) mod client;
+mod disaster_recovery;
 pub(crate) mod invalid;
 pub(crate) mod keys;
 pub(crate) mod leases;

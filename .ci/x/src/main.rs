@@ -78,7 +78,7 @@ const VERBS: &[Verb] = &[
     verb("compare", "[option…]", "etcd and MetaStore side by side under the load generator, release builds", verbs::compare),
     verb("clients", "[name]", "minutes: the suites of real clients against this server, all or one", clients::clients),
     verb("sim", "[test|argument…]", "the simulator or its own tests, in its own workspace and target directory", verbs::sim),
-    verb("mutants", "[--seeds N] [name…]", "minutes: faults in a copy of the core, and which of them the simulator finds", mutants::mutants),
+    verb("mutants", "[--seeds N] [--every N] [name…]", "minutes: faults in a copy of the code, and which of them the simulator finds", mutants::mutants),
     verb("fuzz", "NAME|all [time]", "one fuzz target, or all on all processors: so many seconds, or --minutes N each", fuzz::fuzz),
     verb("fmt", "", "is everything formatted?", verbs::fmt),
     verb("lint", "", "clippy over every workspace that is there, warnings are errors", verbs::lint),

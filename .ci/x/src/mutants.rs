@@ -1,4 +1,4 @@
-//! Mutation testing of the simulator: which faults in the core does it find, after how many seeds, and by which checker?
+//! Mutation testing of the simulator: which faults in the core and the disk code does it find, when, and by which checker?
 //!
 //! The patches of `sim/mutants` go into a copy of the tree, each behind a switch, so there is one build.
 
@@ -17,13 +17,17 @@ use crate::verbs::{misuse, words};
 use patch::Patch;
 
 const TREE: &str = "target/mutants/tree";
-const BUILD: &str = "target/mutants/build";
+/// That of the simulator, so that its dependencies are built once. The program has a name of its own.
+const BUILD: &str = "target/sim";
+const PROGRAM: &str = "\n[[bin]]\nname = \"mutants\"\npath = \"src/main.rs\"\n";
 /// What the simulator is built from.
-const COPIED: [&str; 4] = ["Cargo.toml", "core", "proto", "sim"];
+const COPIED: [&str; 5] = ["Cargo.toml", "core", "proto", "shell/disk", "sim"];
 
 const SEEDS: u64 = 100;
 /// Half of the mutants must be found within fewer seeds than these.
 const MEDIAN_SEEDS: u64 = 100;
+/// Of all mutants, so many must be found.
+const FOUND_PERCENT_MIN: usize = 90;
 
 /// A mutant may loop or allocate without end. These are many times what a seed needs: seconds of a processor, and KiB.
 const LIMITS: &str = "ulimit -t 15; ulimit -v 4000000; ulimit -c 0";
@@ -36,18 +40,15 @@ enum Verdict {
     Missed(usize),
 }
 
-/// `[--seeds N] [name…]`. Fails if a mutant is missed and its patch does not say why.
+/// `[--seeds N] [--every N] [name…]` or `--build`. Fails if a mutant is missed and its patch does not say why.
 pub(crate) fn mutants(arguments: &[String]) -> Outcome {
-    let (seeds, names) = match arguments {
-        [flag, seeds, names @ ..] if flag == "--seeds" => (
-            seeds
-                .parse()
-                .map_err(|_| misuse("--seeds takes a number"))?,
-            names,
-        ),
-        names => (SEEDS, names),
-    };
+    let mut names = arguments;
+    let seeds = take_number(&mut names, "--seeds")?.unwrap_or(SEEDS);
+    let every = take_number(&mut names, "--every")?.unwrap_or(1);
     let patches = patch::read_all().map_err(Failure::new)?;
+    if names == ["--build"] {
+        return build(&patches);
+    }
     if let Some(name) = names
         .iter()
         .find(|name| patches.iter().all(|it| it.name != **name))
@@ -60,6 +61,7 @@ pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     let chosen = patches
         .iter()
         .enumerate()
+        .step_by(usize::try_from(every).unwrap_or(usize::MAX))
         .filter(|(_, it)| names.is_empty() || names.contains(&it.name));
     let verdicts = in_parallel(chosen.collect(), |(number, patch)| {
         let verdict = search(number, &reached)?;
@@ -69,13 +71,31 @@ pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     sum_up(
         &verdicts.into_iter().collect::<Result<Vec<_>, Failure>>()?,
         seeds,
+        every == 1 && names.is_empty(),
     )
+}
+
+/// Takes a flag with its number, if the arguments begin with it.
+fn take_number(arguments: &mut &[String], flag: &str) -> Result<Option<u64>, Failure> {
+    if arguments.first().is_none_or(|it| it != flag) {
+        return Ok(None);
+    }
+    let number = arguments
+        .get(1)
+        .and_then(|it| it.parse().ok())
+        .filter(|it| *it > 0);
+    let number = number.ok_or_else(|| misuse(format!("{flag} takes a positive number")))?;
+    *arguments = &arguments[2..];
+    Ok(Some(number))
 }
 
 fn build(patches: &[Patch]) -> Outcome {
     let patched = patch::apply_all(patches).map_err(Failure::new)?;
     let contents = |path: &str| match patched.get(path) {
         Some(text) => Ok(text.clone().into_bytes()),
+        None if path == "sim/Cargo.toml" => {
+            Ok([&fs::read(at_root(path))?, PROGRAM.as_bytes()].concat())
+        }
         None => fs::read(at_root(path)),
     };
     for path in COPIED {
@@ -136,7 +156,7 @@ fn search(number: usize, reached: &[BTreeSet<usize>]) -> Result<Verdict, Failure
 fn run(seed: u64, mutant: Option<usize>) -> Result<(String, Option<String>), Failure> {
     let output = Command::new("sh")
         .args(["-c", &format!("{LIMITS}; exec \"$0\" {seed} --brief")])
-        .arg(at_root(BUILD).join("debug/metastore-sim"))
+        .arg(at_root(BUILD).join("debug/mutants"))
         .env("MUTANT", mutant.map_or(String::new(), |it| it.to_string()))
         .output()
         .map_err(|error| Failure::new(format!("cannot run a seed: {error}")))?;
@@ -161,7 +181,7 @@ fn line(patch: &Patch, verdict: &Verdict) -> String {
     }
 }
 
-fn sum_up(verdicts: &[(&Patch, Verdict)], seeds: u64) -> Outcome {
+fn sum_up(verdicts: &[(&Patch, Verdict)], seeds: u64, is_all: bool) -> Outcome {
     let needed = |(_, verdict): &(&Patch, Verdict)| match verdict {
         Verdict::Found(seed, _) => Some(*seed),
         Verdict::Missed(_) => None,
@@ -175,11 +195,12 @@ fn sum_up(verdicts: &[(&Patch, Verdict)], seeds: u64) -> Outcome {
         found.len(),
         100 * found.len() / all.max(1)
     );
+    let is_enough = 100 * found.len() >= FOUND_PERCENT_MIN * all;
     let unexplained = verdicts
         .iter()
         .filter(|it| needed(it).is_none() && it.0.missed.is_none());
     match unexplained.count() {
-        0 if median.is_some_and(|seeds| *seeds < MEDIAN_SEEDS) => Ok(()),
+        0 if (is_enough || !is_all) && median.is_some_and(|seeds| *seeds < MEDIAN_SEEDS) => Ok(()),
         0 => Err(Failure::new("too few mutants are found in time")),
         count => Err(Failure::new(format!(
             "{count} mutants are missed without a reason"

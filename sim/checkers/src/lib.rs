@@ -14,6 +14,7 @@ pub mod auth;
 pub mod backups;
 pub mod bank;
 pub mod bounds;
+pub mod connections;
 pub mod deadlines;
 pub mod fairness;
 pub mod history;

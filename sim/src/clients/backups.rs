@@ -1,5 +1,5 @@
 //! A client that backs up any member in etcd's format, as a snapshot or as the changes since its last backup, and restores
-//! each backup at once.
+//! each backup at once. Sometimes it rehearses the loss of the cluster.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor};
@@ -14,6 +14,7 @@ use metastore_core::state::StateView;
 use metastore_core::storage::snapshot;
 
 use crate::clients::client::Client;
+use crate::clients::disaster_recovery;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
 use crate::faults::injected::InjectedFault;
@@ -59,7 +60,16 @@ pub(crate) async fn run(mut client: Client) {
         let history = &cluster.checkers.borrow().revision_history;
         let checked = restore(&files)
             .map_err(|error| Failure::new("backups", format!("a restore fails: {error}")))
-            .and_then(|restored| backups::check(&restored, &state, history));
+            .and_then(|(restored, checkpoint)| {
+                backups::check(&restored, &state, history)?;
+                let rng = &mut client.rng;
+                let rehearsed = match rng.index(6) {
+                    0 => disaster_recovery::start_restored(cluster, checkpoint, restored.kv, rng),
+                    1 | 2 => disaster_recovery::force(cluster, process.id, rng),
+                    _ => Ok(()),
+                };
+                rehearsed.map_err(|details| Failure::new("disaster-recovery", details))
+            });
         if let Err(mut failure) = checked {
             failure.details = format!(
                 "{} files, the last of m{}: {}",
@@ -78,8 +88,8 @@ fn bytes_of(export: Export<'_>) -> Vec<u8> {
     bytes
 }
 
-/// The state that a member starts with after a restore of these files.
-fn restore(files: &[Vec<u8>]) -> io::Result<StateView> {
+/// The state that a member starts with after a restore of these files, and its checkpoint.
+fn restore(files: &[Vec<u8>]) -> io::Result<(StateView, Vec<u8>)> {
     let (mut records, mut newest, mut reached) = (Vec::new(), None, None);
     for file in files {
         let contents = reached.map_or(Contents::Snapshot, |_| Contents::Changes);
@@ -102,5 +112,5 @@ fn restore(files: &[Vec<u8>]) -> io::Result<StateView> {
     let decoded = snapshot::decode(checkpoint.get_ref()).map_err(io::Error::other)?;
     let state = raft::replay(Some(decoded), RecoveredLog::default()).map_err(io::Error::other)?;
     state.validate();
-    Ok(state.view())
+    Ok((state.view(), checkpoint.into_inner()))
 }

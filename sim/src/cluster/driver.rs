@@ -156,7 +156,7 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
                     .trace
                     .detail(format_args!("m{} to m{to}: {message:?}", process.id));
                 coverage::sends(cluster, (process.id, to), &message);
-                cluster.send(process.id, to, message);
+                cluster.send(process, to, message);
             }
             Output::Publish(published) => publish(cluster, process, member, published),
             Output::Response { token, result } => respond(cluster, process, token, result),

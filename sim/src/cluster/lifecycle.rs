@@ -7,7 +7,7 @@ use madsim::task::spawn_local;
 use madsim::time::sleep;
 use metastore_core::member::Recovered;
 
-use super::disk::{Damage, HALF_TRUNCATED};
+use super::disk::{Damage, DamageKind};
 use super::driver::Call;
 use super::nodes::NodeState;
 use super::{Cluster, Process, bump, storage};
@@ -113,7 +113,7 @@ impl Cluster {
             Ok(how) => {
                 bump(&self.counts.crashes);
                 self.coverage.crashed_during_start.borrow_mut().insert(id);
-                let halfway = how == HALF_TRUNCATED && self.disk(id).borrow().found().torn_tail;
+                let halfway = self.disk(id).borrow().found().torn_tail;
                 self.sometimes
                     .saw_if(halfway, Situation::TornTailHalfTruncated);
                 let down = Duration::from_millis(
@@ -145,21 +145,21 @@ impl Cluster {
     /// A member refuses to start from its disk. That is correct only if the disk is damaged, and the error has to say
     /// where. Then the node is of no more use.
     fn start_refused(self: &Rc<Self>, id: u64, fault: &str) {
-        let remaining_damage = self.disk(id).borrow().remaining_damage();
-        if let Some(rot) = remaining_damage {
+        let damage = self.disk(id).borrow().readable_damage();
+        if let Some(Damage { kind, named }) = damage {
             self.trace.tell(
                 id,
                 Kind::Storage,
                 format_args!("m{id} refuses its disk: {fault}"),
             );
-            if !fault.contains(&rot.to_string()) {
-                let details = format!("m{id} has damage in {rot}, and the error is: {fault}");
+            if !fault.contains(&named) {
+                let details = format!("m{id} has damage in {named}, and the error is: {fault}");
                 self.fail(Failure::new("disk-damage", details));
             }
-            self.sometimes.saw(match rot {
-                Damage::Segment(_) => Situation::DamagedLogRefused,
-                Damage::Checkpoint(_) => Situation::DamagedCheckpointRefused,
-                Damage::Files(_) => Situation::LostFilesRefused,
+            self.sometimes.saw(match kind {
+                DamageKind::Segment(_) => Situation::DamagedLogRefused,
+                DamageKind::Checkpoint(_) => Situation::DamagedCheckpointRefused,
+                DamageKind::Files => Situation::LostFilesRefused,
             });
             return self.destroy(id);
         }
@@ -200,7 +200,10 @@ impl Cluster {
         let id = process.id;
         let kept = {
             let disk = self.disk(id);
-            disk.borrow_mut().close();
+            match self.world.injected_fault {
+                Some(InjectedFault::StopsWithoutFlush) => drop(disk.borrow_mut().crash()),
+                _ => disk.borrow_mut().close(),
+            }
             disk.borrow().last_index()
         };
         if kept < process.last_log_index.get() {
@@ -280,6 +283,7 @@ impl Cluster {
         let process = self.processes.borrow_mut().remove(&id);
         let process = process.expect("only a running process ends");
         process.alive.set(false);
+        process.connections.close();
         for (_, pending) in std::mem::take(&mut *process.pending.borrow_mut()) {
             pending.answer.push(Ending::Lost);
         }

@@ -9,13 +9,17 @@ use metastore_core::raft::PeerMessage;
 
 use super::driver::Call;
 use super::network::{Arrival, Route};
-use super::{Cluster, bump};
+use super::{Cluster, Process, bump};
 use crate::runner::coverage;
 
 impl Cluster {
     /// Sends a message.
-    pub(crate) fn send(self: &Rc<Self>, from: u64, to: u64, message: PeerMessage) {
+    pub(crate) fn send(self: &Rc<Self>, sender: &Rc<Process>, to: u64, message: PeerMessage) {
         bump(&self.counts.messages);
+        if self.world.connections > 0 {
+            return self.send_on_connection(sender, to, message);
+        }
+        let from = sender.id;
         let message = match self.world.encodes_messages() {
             true => encode_and_decode(&message),
             false => message,

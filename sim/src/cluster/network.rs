@@ -85,6 +85,24 @@ impl Network {
         copies
     }
 
+    /// How long the next bytes of a stream take.
+    pub(crate) fn latency(&mut self, route: Route) -> Duration {
+        let most = self.link(route).way_ms_max;
+        Duration::from_millis(self.rng.between(1, most))
+    }
+
+    /// Whether a stream is lost at its next frame, and whether its sender replaces it although it works.
+    pub(crate) fn draw_stream_faults(&mut self) -> (bool, bool) {
+        // Each takes all frames with it that are on their way.
+        let mut draw = |permille: u64| self.rng.permille(permille.div_ceil(4));
+        (draw(self.loss_permille), draw(self.duplicate_permille))
+    }
+
+    /// Whether a fault holds back the messages of this link.
+    pub(crate) fn is_held(&self, route: Route) -> bool {
+        self.links.get(&route).is_some_and(|link| link.holds > 0)
+    }
+
     /// What happens to a message when it arrives.
     pub(crate) fn arrive(
         &mut self,

@@ -18,6 +18,7 @@ use metastore_core::state::checkpoint::Checkpoint;
 
 use super::channel::Channel;
 use super::clock::Clock;
+use super::connections::Connections;
 use super::driver::{self, Call};
 use super::recording::Recording;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
@@ -44,6 +45,7 @@ pub(crate) struct Process {
     pub(crate) clock: Clock,
     pub(crate) inbox: Channel<Call>,
     pub(crate) alive: Cell<bool>,
+    pub(super) connections: Connections,
     pub(crate) published: PublishedViews,
     pub(crate) last_published: RefCell<LastPublished>,
     pub(crate) seen_membership: Cell<SeenMembership>,
@@ -140,6 +142,7 @@ impl Cluster {
             clock,
             inbox: Channel::new(),
             alive: Cell::new(true),
+            connections: Connections::default(),
             watch_streams: WatchStreams::new(published.clone(), &self.world),
             published,
             last_published: RefCell::default(),
@@ -201,7 +204,13 @@ impl Cluster {
         recording
     }
 
-    fn settings(&self, id: u64, incarnation: u32, seed: u64, bootstraps: bool) -> MemberConfig {
+    pub(super) fn settings(
+        &self,
+        id: u64,
+        incarnation: u32,
+        seed: u64,
+        bootstraps: bool,
+    ) -> MemberConfig {
         let initial_members = (1..=self.world.members).filter(|_| bootstraps);
         MemberConfig {
             id,

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::time::sleep;
+use metastore_checkers::Failure;
 use metastore_core::raft::types::Vote;
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::codec;
@@ -44,137 +45,127 @@ enum CrashPoint {
     After,
 }
 
-/// The records of one batch.
-#[derive(Default)]
-struct Batch {
-    records: Vec<Record>,
-    last_ticket: Option<u64>,
-    urgent: bool,
-}
-
-/// Writes the log of one process. It writes everything that waits as one batch, and confirms it once.
-pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) {
-    let mut batch = Batch::default();
-    let mut lazy_until = None;
-    loop {
-        let deadline = if batch.urgent {
-            Some(now())
-        } else {
-            lazy_until
+/// Writes the log of one process, as the server's thread does.
+pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) -> Option<()> {
+    let disk = cluster.disk(process.id);
+    // Those in the batch.
+    let mut votes = Vec::new();
+    while process.alive.get() {
+        let (deadline, is_full) = {
+            let disk = disk.borrow();
+            (disk.writer().deadline(), disk.writer().is_full())
         };
-        let op = process.log.recv_until(deadline).await;
-        if !process.alive.get() {
-            return;
-        }
-        match op {
+        let op = match is_full {
+            true => None,
+            false => process.log.recv_until(deadline).await,
+        };
+        match op.filter(|_| process.alive.get()) {
             Some(LogOp::Write {
                 ticket,
                 records,
                 sync,
             }) => {
-                batch.records.extend(records_to_write(&cluster, records));
-                batch.last_ticket = Some(ticket);
-                batch.urgent |= sync;
-                lazy_until.get_or_insert_with(|| now() + LAZY_DELAY);
+                let records = records_to_write(&cluster, records);
+                votes.extend(records.iter().filter_map(vote));
+                disk.borrow_mut().write(now(), ticket, records, sync);
+                let is_due = disk.borrow().writer().deadline() <= Some(now());
+                assert!(
+                    is_due || !sync,
+                    "a write that somebody waits for is held back"
+                );
             }
-            Some(LogOp::DropCovered { index }) => {
-                if crash_at(
-                    &cluster,
-                    &process,
-                    CrashPoint::Before,
-                    "before it drops segments",
-                ) {
-                    return;
-                }
-                let dropped = cluster.disk(process.id).borrow_mut().drop_covered(index);
-                let some = &cluster.sometimes;
-                some.saw_if(dropped > 0, Situation::SegmentsDropped);
-                let id = process.id;
-                cluster
-                    .trace
-                    .detail(format_args!("m{id} drops {dropped} segments up to {index}"));
-            }
+            Some(LogOp::DropCovered { index }) => drop_covered(&cluster, &process, index),
             Some(LogOp::Stop { down }) => {
                 let hasty = cluster.world.injected_fault == Some(InjectedFault::StopsWithoutFlush);
-                let waits = batch.last_ticket.is_some() && !hasty;
-                let taken = std::mem::take(&mut batch);
-                if waits && commit(&cluster, &process, taken).await.is_none() {
-                    return;
+                if deadline.is_some() && !hasty {
+                    commit(&cluster, &process, &mut votes).await?;
+                    cluster.sometimes.saw(Situation::DrainedAtStop);
                 }
-                cluster.sometimes.saw_if(waits, Situation::DrainedAtStop);
-                return cluster.stopped(&process, down);
+                cluster.stopped(&process, down);
             }
             Some(LogOp::Nothing) => {}
-            None => {
-                lazy_until = None;
-                let taken = std::mem::take(&mut batch);
-                if commit(&cluster, &process, taken).await.is_none() {
-                    return;
-                }
-            }
+            None => commit(&cluster, &process, &mut votes).await?,
         }
     }
+    None
 }
 
-/// Writes one batch. Returns nothing if the process ended meanwhile.
-async fn commit(cluster: &Rc<Cluster>, process: &Rc<Process>, batch: Batch) -> Option<()> {
-    let disk = cluster.disk(process.id);
-    let Some(up_to) = batch.last_ticket else {
-        return Some(());
-    };
-    if disk.borrow().is_full(&batch.records) {
-        disk.borrow_mut().begin_segment();
-        sync(cluster, process, "a new segment").await?;
-    }
-    if crash_at(cluster, process, CrashPoint::Before, "before a log write") {
-        return None;
-    }
-    let fault = process.log_fault.take();
-    if let Some((error, over)) =
-        fault.filter(|(_, over)| now() < *over && cluster.faults_enabled.get())
-    {
-        let down = over - now();
-        disk.borrow_mut().fail_write(&batch.records, error);
-        cluster.sometimes.saw(Situation::DiskRefused);
-        cluster.crash(
-            process.id,
-            &format!("because a log write failed ({error:?})"),
-            down,
-        );
-        return None;
-    }
-    disk.borrow_mut().begin_write(&batch.records);
-    // That votes are not durable is a fault of its own.
-    let early = cluster.world.injected_fault == Some(InjectedFault::AckBeforeSync)
-        && batch.records.iter().all(|record| vote(record).is_none());
-    if early {
-        process.inbox.push(Call::Written { up_to });
-    }
-    sync(cluster, process, "a log write").await?;
-    report_votes(cluster, process.id, &batch.records);
-    cluster.trace.detail(format_args!(
-        "m{} synced {} records up to ticket {up_to}",
-        process.id,
-        batch.records.len()
-    ));
+fn drop_covered(cluster: &Rc<Cluster>, process: &Process, index: u64) {
     if crash_at(
         cluster,
         process,
-        CrashPoint::After,
-        "after a log write, before it is confirmed",
+        CrashPoint::Before,
+        "before it drops segments",
     ) {
+        return;
+    }
+    let (id, disk) = (process.id, cluster.disk(process.id));
+    let dropped = disk.borrow_mut().drop_covered(index);
+    cluster
+        .sometimes
+        .saw_if(dropped > 0, Situation::SegmentsDropped);
+    cluster
+        .trace
+        .detail(format_args!("m{id} drops {dropped} segments up to {index}"));
+    // The check does the removal at once. Mostly it has to wait, so that a crash can interrupt it.
+    if cluster.fault_rng.borrow_mut().permille(200) {
+        let checked = disk.borrow_mut().check_dropped(index, dropped > 0);
+        report_space(cluster, id, checked);
+    }
+}
+
+fn report_space(cluster: &Cluster, id: u64, checked: Result<(), String>) {
+    if let Err(waste) = checked {
+        cluster.fail(Failure::new("disk-space", format!("m{id} {waste}")));
+    }
+}
+
+/// Writes one batch, which has these votes. Returns nothing if the process has ended.
+async fn commit(cluster: &Rc<Cluster>, process: &Rc<Process>, votes: &mut Vec<Vote>) -> Option<()> {
+    let (id, disk) = (process.id, cluster.disk(process.id));
+    if !process.alive.get() || crash_at(cluster, process, CrashPoint::Before, "before a log write")
+    {
+        return None;
+    }
+    disk.borrow_mut().begin_commit();
+    let up_to = disk.borrow().writer().last_ticket();
+    // That votes are not durable is a fault of its own.
+    let early =
+        cluster.world.injected_fault == Some(InjectedFault::AckBeforeSync) && votes.is_empty();
+    if early {
+        process.inbox.push(Call::Written { up_to });
+    }
+    wait_for_sync(cluster, process).await?;
+    let fault = process.log_fault.get();
+    let fault = fault.filter(|(_, over)| now() < *over && cluster.faults_enabled.get());
+    let committed = disk.borrow_mut().commit(fault.map(|it| it.0));
+    let up_to = match committed {
+        Ok(ticket) => ticket.expect("a write waited"),
+        Err(error) => {
+            let (_, over) = fault.unwrap_or_else(|| panic!("no operation has failed: {error}"));
+            cluster.sometimes.saw(Situation::DiskRefused);
+            cluster.crash(
+                id,
+                &format!("because its log failed ({error})"),
+                over - now(),
+            );
+            return None;
+        }
+    };
+    votes
+        .drain(..)
+        .for_each(|vote| cluster.vote_synced(id, &vote));
+    cluster
+        .trace
+        .detail(format_args!("m{id} synced up to ticket {up_to}"));
+    let after = "after a log write, before it is confirmed";
+    if crash_at(cluster, process, CrashPoint::After, after) {
         return None;
     }
     if !early {
         process.inbox.push(Call::Written { up_to });
     }
     Some(())
-}
-
-/// Tells the membership checker whose votes have become durable.
-fn report_votes(cluster: &Cluster, id: u64, records: &[Record]) {
-    let votes = records.iter().filter_map(vote);
-    votes.for_each(|vote| cluster.vote_synced(id, &vote));
 }
 
 /// The vote in a record.
@@ -185,8 +176,8 @@ pub(crate) fn vote(record: &Record) -> Option<Vote> {
     }
 }
 
-/// Waits until the pending write is synced, unless the power fails meanwhile.
-async fn sync(cluster: &Rc<Cluster>, process: &Rc<Process>, what: &str) -> Option<()> {
+/// Waits as long as a sync takes. Returns nothing if the process ends meanwhile.
+async fn wait_for_sync(cluster: &Rc<Cluster>, process: &Rc<Process>) -> Option<()> {
     let (takes, crash_after) = {
         let mut faults = cluster.fault_rng.borrow_mut();
         let takes = faults.between(1, cluster.world.sync_ms_max) * slowness(cluster, process.id);
@@ -197,20 +188,11 @@ async fn sync(cluster: &Rc<Cluster>, process: &Rc<Process>, what: &str) -> Optio
     if !process.alive.get() {
         return None;
     }
-    if crash_at(
-        cluster,
-        process,
-        CrashPoint::During,
-        &format!("during {what}"),
-    ) {
+    if crash_at(cluster, process, CrashPoint::During, "during a log write") {
         return None;
     }
     sleep(Duration::from_millis(takes - crash_after)).await;
-    if !process.alive.get() {
-        return None;
-    }
-    cluster.disk(process.id).borrow_mut().complete_write();
-    Some(())
+    process.alive.get().then_some(())
 }
 
 /// Writes the checkpoints of one process, one after the other.
@@ -249,7 +231,7 @@ async fn write_checkpoint(
     let disk = cluster.disk(process.id);
     disk.borrow_mut().begin_checkpoint(index, bytes);
     if cluster.world.injected_fault == Some(InjectedFault::DropsLogEarly) {
-        disk.borrow_mut().drop_covered(index);
+        disk.borrow_mut().drop_at_once(index);
     }
     let takes = cluster
         .fault_rng
@@ -268,21 +250,22 @@ async fn write_checkpoint(
         .get(&id)
         .is_some_and(|node| node.checkpoints_fail > 0);
     drop(active_faults);
-    if fails {
-        disk.borrow_mut().forget_checkpoint();
+    let result = disk.borrow_mut().write_checkpoint(fails);
+    if let Err(error) = &result {
+        assert!(fails, "no operation has failed: {error}");
         cluster.sometimes.saw(Situation::CheckpointFailed);
         // A checkpoint of the member's own state is never ahead of what it has applied.
         let installs = index > process.published.borrow().applied;
         cluster.sometimes.saw_if(installs, Situation::InstallFailed);
         let words = format_args!("m{id} cannot write its checkpoint at {index}");
         cluster.trace.tell(id, Kind::Storage, words);
-        process.inbox.push(Call::Checkpointed {
-            index,
-            result: Err("no space left on device".into()),
-        });
+        process.inbox.push(Call::Checkpointed { index, result });
         return Some(());
     }
-    disk.borrow_mut().complete_checkpoint();
+    if !fails {
+        let checked = disk.borrow().check_only_checkpoint(index);
+        report_space(cluster, id, checked);
+    }
     bump(&cluster.counts.checkpoints);
     let words = format_args!("m{id} wrote a checkpoint at {index}, {length} bytes");
     cluster.trace.tell(id, Kind::Checkpoint, words);
@@ -290,10 +273,7 @@ async fn write_checkpoint(
         cluster.sometimes.saw(Situation::CheckpointUnconfirmed);
         return None;
     }
-    process.inbox.push(Call::Checkpointed {
-        index,
-        result: Ok(length),
-    });
+    process.inbox.push(Call::Checkpointed { index, result });
     Some(())
 }
 
@@ -349,6 +329,3 @@ fn crash_at(cluster: &Rc<Cluster>, process: &Process, point: CrashPoint, at: &st
     }
     crashes
 }
-
-/// How long records wait that do not need a sync.
-const LAZY_DELAY: Duration = Duration::from_millis(50);

@@ -78,7 +78,7 @@ pub(crate) async fn lose_files(cluster: Rc<Cluster>, number: u64, id: u64, durat
     damage_disk(cluster, number, id, duration, |cluster, rng| {
         let at = "before it loses files of its log";
         cluster.crash(id, at, cluster.down_time());
-        let lost = cluster.disk(id).borrow_mut().lose_files(rng);
+        let lost = cluster.disk(id).borrow_mut().lose_files(rng)?;
         Some(format!("m{id} loses files of its log: {lost}"))
     })
     .await;
@@ -136,7 +136,7 @@ async fn is_found(cluster: &Rc<Cluster>, id: u64, duration: Duration) -> bool {
         if cluster.nodes.borrow().state(id) == Some(NodeState::Destroyed) {
             return true;
         }
-        if !cluster.disk(id).borrow().is_damaged() {
+        if !cluster.disk(id).borrow_mut().is_damaged() {
             return false;
         }
         let enough = now() > over || !cluster.faults_enabled.get();

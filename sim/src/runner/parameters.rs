@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 44] = [
+pub(crate) const ALL: [Parameter; 46] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -57,6 +57,8 @@ pub(crate) const ALL: [Parameter; 44] = [
         source: |value| (value > 0).to_string(),
     },
     number!(duplicate_permille, Some(0)),
+    number!(connections, Some(0)),
+    number!(disk_restarts, Some(0)),
     number!(stall_permille, Some(0)),
     number!(mixed_txn_permille, Some(0)),
     number!(read_txn_permille, Some(0)),

@@ -16,9 +16,11 @@ use metastore_core::state::cluster::VERSION;
 use super::{constants, hung_disk, majority, overload, rounds};
 use crate::clients::client::Client;
 use crate::cluster::channel::Channel;
+use crate::cluster::disk::restarts;
 use crate::cluster::driver::{Call, StateSummary};
 use crate::cluster::{Cluster, PendingRequest};
 use crate::runner::recovery::{check_removed_are_told, repair_membership};
+use crate::runner::rng::Rng;
 use crate::runner::sometimes::{self, COVERED, Situation};
 use crate::runner::trace::{Telling, follow_clock, now};
 use crate::runner::world::World;
@@ -164,6 +166,11 @@ async fn begin(cluster: Rc<Cluster>) -> Verdict {
 }
 
 async fn run_rounds(cluster: Rc<Cluster>) -> Verdict {
+    let mut rng = Rng::new(cluster.world.seed, "restarts of a disk");
+    if let Err(details) = restarts::run(cluster.world.disk_restarts, &mut rng) {
+        let details = format!("on a disk without a cluster: {details}");
+        return (now(), Err(Failure::new("recovery", details)));
+    }
     loop {
         let verdict = round(&cluster).await;
         if verdict.is_err() || now() >= cluster.world.duration {

@@ -27,7 +27,7 @@ macro_rules! situations {
 situations! {
     // Disks.
     TornTailTruncated = "a torn tail was truncated",
-    TornTailHalfTruncated = "a start crashed while it truncated a torn tail",
+    TornTailHalfTruncated = "a start crashed that had a torn tail to truncate",
     StartCrashed = "a start crashed and the next one went on",
     CheckpointAhead = "a start found its checkpoint ahead of its log",
     ReplayedBehindCheckpoint = "a start replayed a log behind a checkpoint",
@@ -44,6 +44,14 @@ situations! {
     LogStalled = "a write of the log waited for half an election timeout",
     HandedOverStalled = "a leader handed over while its log was stalled",
     RefusedWhileStalled = "a member with a stalled log refused a request",
+    ForcedNewCluster = "a new cluster was forced on a copy of a disk",
+    ForcedUncommitted = "a forced cluster took over entries that were not known to be committed",
+    StartedFromRestore = "a cluster was started from a restore",
+    // Connections.
+    FrameShared = "several messages shared a frame",
+    SentAgain = "a message arrived again on the next stream",
+    SendQueueFull = "a message was returned because too many waited",
+    SilentStreamReplaced = "a silent stream was given up",
     // Leaders.
     DeposedWithWrites = "a leader was deposed with writes in flight",
     CrashedWithWrites = "a leader crashed with writes in flight",

@@ -84,6 +84,10 @@ pub(crate) struct World {
     pub(crate) duplicate_permille: u64,
     /// Whether messages are lost silently. Otherwise a loss breaks the connection, as a transport would.
     pub(crate) silent_loss: bool,
+    /// If not 0, messages take the server's queues and frames, over streams that keep their order.
+    pub(crate) connections: u64,
+    /// Restarts on a disk beside the cluster, see `cluster/disk/restarts.rs`.
+    pub(crate) disk_restarts: u64,
     /// Size of a log segment.
     pub(crate) segment_bytes: usize,
     /// Bytes of log after which a checkpoint is written.
@@ -251,6 +255,8 @@ impl World {
             checkpoint_log_bytes: [4096, 16_384, 131_072][rng.index(3)],
             snapshot_entries: [20, 100, 1000][rng.index(3)],
             catch_up_entries: [5, 50][rng.index(2)],
+            connections: 0,
+            disk_restarts: 0,
             size_seed: 0,
             constants_seed: 0,
             election_ms: ELECTION_MS,
@@ -313,6 +319,8 @@ impl World {
         self.targeted_fault_permille = [0, 0, 100, 400][rare.index(4)];
         self.coincidence_permille = [0, 0, 100, 700][rare.index(4)];
         self.omitted = OmittedFeatures::draw(self.seed);
+        self.connections = Rng::new(self.seed, "connections").permille(250).into();
+        self.disk_restarts = 500 * u64::from(Rng::new(self.seed, "restarts").permille(200));
         let mut small = Rng::new(self.seed, "smallness");
         self.size_seed = small.between(1, 1_000_000) * u64::from(small.permille(500));
         let mut constants = Rng::new(self.seed, "constants");
@@ -510,7 +518,7 @@ mod tests {
             members key_clients transfer_clients lease_clients membership_clients lock_clients watch_resume_clients sticky_read_clients auth_clients watch_clients quota_bytes
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
-            loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries
+            loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_log_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );

@@ -91,7 +91,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
         bug: "The leader waited a minute for the response to the last chunk of a snapshot. If the chunk or its response \
               was lost silently, the member lagged for that long.",
         etcd_issues: &[],
-        seeds: 1..=8,
+        seeds: 1..=20,
         options: || Options {
             silent_loss: true,
             members: Some(3),

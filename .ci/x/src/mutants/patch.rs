@@ -7,7 +7,7 @@
 //! +()
 //! ```
 //!
-//! It replaces one expression, which is in that function once. `()` leaves out a statement. There are no line numbers and no
+//! It replaces one expression of one or more lines, which is in that function once. `()` leaves out a statement. There are no line numbers and no
 //! context, so a patch outlives changes around it. A last line `missed: …` says why the simulator does not find it.
 
 use std::collections::BTreeMap;
@@ -56,7 +56,8 @@ pub(super) fn apply_all(patches: &[Patch]) -> Result<BTreeMap<String, String>, S
         if !files.contains_key(&patch.file) {
             files.insert(
                 patch.file.clone(),
-                apply(patches, &patch.file, read(&patch.file)?)?,
+                "#![allow(warnings)] ".to_owned()
+                    + &apply(patches, &patch.file, read(&patch.file)?)?,
             );
         }
     }
@@ -80,8 +81,8 @@ fn apply(patches: &[Patch], file: &str, mut source: String) -> Result<String, St
         }
         next = place.start;
         let both = match new.as_str() {
-            "()" => format!("if !crate::mutant::is({number}) {{ {old}; }}"),
-            _ => format!("(if crate::mutant::is({number}) {{ {new} }} else {{ {old} }})"),
+            "()" => format!("if !metastore_core::mutant::is({number}) {{ {old}; }}"),
+            _ => format!("(if metastore_core::mutant::is({number}) {{ {new} }} else {{ {old} }})"),
         };
         source.replace_range(place, &both);
     }
@@ -90,8 +91,12 @@ fn apply(patches: &[Patch], file: &str, mut source: String) -> Result<String, St
 
 impl Patch {
     fn parse(name: &str, text: &str) -> Option<Self> {
-        let mut lines = text.lines();
-        let mut next = |prefix: &str| lines.next()?.strip_prefix(prefix).map(str::to_owned);
+        let mut lines = text.lines().peekable();
+        let mut next = |prefix: &str| {
+            let found = std::iter::from_fn(|| lines.next_if(|line| line.starts_with(prefix)));
+            let found: Vec<&str> = found.map(|line| &line[prefix.len()..]).collect();
+            Some(found.join("\n")).filter(|it| !it.is_empty())
+        };
         Some(Self {
             name: name.into(),
             file: next("--- ")?,
@@ -124,14 +129,17 @@ impl Patch {
 
 /// Added to the copy of the core. `MUTANT` has the number of the active one. Without it, a run says which it reaches.
 const SWITCH: &str = r#"
-mod mutant {
+extern crate self as metastore_core;
+
+#[allow(missing_docs)]
+pub mod mutant {
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     static ACTIVE: LazyLock<Option<usize>> = LazyLock::new(|| std::env::var("MUTANT").ok()?.parse().ok());
     static REACHED: [AtomicBool; COUNT] = [const { AtomicBool::new(false) }; COUNT];
 
-    pub(crate) fn is(number: usize) -> bool {
+    pub fn is(number: usize) -> bool {
         if ACTIVE.is_none() && !REACHED[number].load(Relaxed) {
             REACHED[number].store(true, Relaxed);
             println!("reached {number}");
@@ -159,8 +167,8 @@ mod tests {
 
     #[test]
     fn patches_go_into_their_function_behind_the_switch() {
-        let both = "fn one() { a < b; } fn two() { if !crate::mutant::is(1) { x(); }; \
-                    (if crate::mutant::is(0) { a > b } else { a < b }) }";
+        let both = "fn one() { a < b; } fn two() { if !metastore_core::mutant::is(1) { x(); }; \
+                    (if metastore_core::mutant::is(0) { a > b } else { a < b }) }";
         assert_eq!(
             applied(&["two\n-a < b\n+a > b", "two\n-x()\n+()"]),
             Ok(both.into())

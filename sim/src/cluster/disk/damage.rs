@@ -1,153 +1,213 @@
-//! Damage to synced data: flipped bits, and log files that are truncated, lost or swapped.
+//! Damage to synced data: flipped bits, and files that are truncated, lost or swapped.
 
-use std::fmt;
+use std::path::{Path, PathBuf};
 
-use metastore_core::storage::wal::decode_segment;
+use metastore_core::storage::wal::{Expected, SegmentContents, SegmentHeader, decode_segment};
+use metastore_disk::files::Files;
 
-use super::Disk;
+use super::page_cache::PageCache;
+use super::space::last_entry;
+use super::{DATA_DIR, Disk, number_of};
 use crate::runner::rng::Rng;
 
 /// The damage that was done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Damage {
-    /// A bit has flipped in the log segment of this number.
-    Segment(u64),
-    /// A bit has flipped in the checkpoint at this index.
-    Checkpoint(u64),
-    /// A log file was truncated, lost or swapped with another. The error has to name this segment.
-    Files(u64),
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Damage {
+    pub(crate) kind: DamageKind,
+    /// What the error has to name.
+    pub(crate) named: String,
 }
 
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Damage::Segment(number) | Damage::Files(number) => write!(f, "segment {number}:"),
-            Damage::Checkpoint(_) => f.write_str("checkpoint:"),
-        }
-    }
+/// What was damaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DamageKind {
+    /// A bit has flipped in the segment with this inode.
+    Segment(u64),
+    /// A bit has flipped in the checkpoint with this inode.
+    Checkpoint(u64),
+    /// A file was truncated, lost or swapped with another.
+    Files,
 }
 
 impl Disk {
     /// Flips a bit in old data: in the checkpoint, or in the log before its last batch. A damaged last batch could not
     /// be told from one that was never synced. Returns where, or nothing if there is no old data.
     pub(crate) fn flip_bit(&mut self, rng: &mut Rng) -> Option<String> {
-        let checkpoint = self.checkpoints.iter_mut().next_back();
-        if let Some((index, bytes)) = checkpoint
-            && rng.permille(400)
-        {
-            let (byte, bit) = flip(rng, bytes);
-            self.damage = Some(Damage::Checkpoint(*index));
-            return Some(format!(
-                "bit {bit} of byte {byte} of the checkpoint at {index}"
-            ));
-        }
-        let place = rng.index(self.segments.len());
-        let last = place + 1 == self.segments.len();
-        let expected = self.expected(place);
-        let cold = {
-            let segment = &self.segments[place];
-            let contents = decode_segment(&segment.bytes, expected).ok()?;
-            let newest = contents.batches.last()?.offset;
-            // The end marker of a segment is old once the next segment is in use.
-            let next = self.segments.get(place + 1);
-            let settled = next.is_some_and(|next| next.end > next.body);
-            if last || !settled {
-                newest
-            } else {
-                segment.end
+        let segments = self.settled_segments()?;
+        let (path, inode, old_bytes, kind) = match self.checkpoints().pop() {
+            Some((path, inode)) if rng.permille(400) => (
+                path,
+                inode,
+                self.contents(inode).len(),
+                DamageKind::Checkpoint(inode),
+            ),
+            _ => {
+                let place = rng.index(segments.len());
+                let (path, inode) = segments[place].clone();
+                // The end marker of a segment is old once the next segment is in use.
+                let is_in_use = |next| self.inspect(next, |it| it.batches.len() > 1);
+                let is_settled = segments.get(place + 1).and_then(is_in_use) == Some(true);
+                let old_bytes = self.inspect(&segments[place], |it| match is_settled {
+                    true => it.end,
+                    false => newest_batch(it),
+                })?;
+                (path, inode, old_bytes, DamageKind::Segment(inode))
             }
         };
-        let segment = &mut self.segments[place];
-        let number = segment.header.segment;
-        let (byte, bit) = flip(rng, &mut segment.bytes[..cold]);
-        self.damage = Some(Damage::Segment(number));
-        Some(format!("bit {bit} of byte {byte} of segment {number}"))
+        let (byte, bit) = (rng.index(old_bytes), rng.index(8));
+        self.change(inode, |bytes| bytes[byte] ^= 1 << bit);
+        let named = path.display().to_string();
+        let place = format!("bit {bit} of byte {byte} of {named}");
+        self.damage = Some(Damage { kind, named });
+        Some(place)
     }
 
-    /// The damage, if it is still there.
-    pub(crate) fn remaining_damage(&self) -> Option<Damage> {
-        self.damage.filter(|damage| match damage {
-            Damage::Segment(number) => {
-                let mut segments = self.segments.iter();
-                segments.any(|segment| segment.header.segment == *number)
+    /// The damage, if a start would read it now.
+    pub(crate) fn readable_damage(&self) -> Option<Damage> {
+        self.damage.clone().filter(|damage| match damage.kind {
+            DamageKind::Segment(inode) => self.segments().iter().any(|it| it.1 == inode),
+            DamageKind::Checkpoint(inode) => {
+                self.checkpoints().last().is_some_and(|it| it.1 == inode)
             }
-            Damage::Files(_) => true,
-            Damage::Checkpoint(index) => self.checkpoints.contains_key(index),
+            DamageKind::Files => true,
         })
     }
 
-    /// Whether the damage is still there.
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.remaining_damage().is_some()
+    /// Whether a start may still read the damage. If its file was removed or replaced, that becomes durable.
+    pub(crate) fn is_damaged(&mut self) -> bool {
+        let is_damaged = self.readable_damage().is_some();
+        if !is_damaged && self.damage.take().is_some() {
+            self.files.with_cache(PageCache::write_back);
+        }
+        is_damaged
     }
 
-    /// Truncates, removes or swaps files of the log while the member is down. Returns what it did. A file that a
-    /// checkpoint covers may be missing, and so may a segment that is not proved to have been in use. Those are
-    /// truncated instead.
-    pub(crate) fn lose_files(&mut self, rng: &mut Rng) -> String {
-        let (count, place) = (self.segments.len(), rng.index(self.segments.len()));
-        let (named, what) = match rng.index(3) {
-            0 if count > 1 && self.is_loss_detectable(place) => {
-                let gone = self.segments.remove(place).header.segment;
-                // Only the next segment can prove that the oldest is missing.
-                (
-                    gone + u64::from(place == 0),
-                    format!("segment {gone} is lost"),
-                )
+    /// Truncates, removes or swaps files while the member is down. Returns what it did. A file that a checkpoint covers
+    /// may be missing, and so may a segment that is not proved to have been in use. Those are truncated instead.
+    pub(crate) fn lose_files(&mut self, rng: &mut Rng) -> Option<String> {
+        let segments = self.settled_segments()?;
+        let (count, place) = (segments.len(), rng.index(segments.len()));
+        let name = |place: usize| segments[place].0.display().to_string();
+        let (named, what) = match rng.index(8) {
+            0 if self.last_index > 0 => {
+                self.lose(&Path::new(DATA_DIR).join("identity"));
+                ("`identity`".to_owned(), "the identity is lost".to_owned())
             }
-            1 if count > 1 => {
+            1 => {
+                segments.iter().for_each(|it| self.lose(&it.0));
+                let named = format!("{}: the log is missing", self.wal_dir().display());
+                (named, "all segments are lost".to_owned())
+            }
+            2 | 3 if count > 1 && self.is_loss_detectable(&segments, place) => {
+                self.lose(&segments[place].0);
+                // Only the next segment can prove that the oldest is missing.
+                (name(place.max(1)), format!("{} is lost", name(place)))
+            }
+            4 | 5 if count > 1 => {
                 let other = (place + 1 + rng.index(count - 1)) % count;
-                let (one, other) = (place.min(other), place.max(other));
-                let (front, back) = self.segments.split_at_mut(other);
-                std::mem::swap(&mut front[one].bytes, &mut back[0].bytes);
-                let numbers = [one, other].map(|place| self.segments[place].header.segment);
-                let what = format!("segments {} and {} are swapped", numbers[0], numbers[1]);
-                (numbers[0], what)
+                let (one, two) = (segments[place].1, segments[other].1);
+                for (inode, swapped) in [(one, self.contents(two)), (two, self.contents(one))] {
+                    self.change(inode, |bytes| bytes.clone_from(&swapped));
+                }
+                (
+                    name(place.min(other)),
+                    format!("{} and {} are swapped", name(place), name(other)),
+                )
             }
             _ => {
                 // Space that was preallocated for a write that never came is no loss.
-                let bytes = self.recorded_length(place);
-                let segment = &mut self.segments[place];
-                let (number, left) = (segment.header.segment, rng.index(bytes));
-                segment.bytes.truncate(left);
-                let what = format!("segment {number} is truncated from {bytes} bytes to {left}");
-                (number, what)
+                let bytes = self.inspect(&segments[place], |it| it.file_bytes)?;
+                let left = usize::try_from(rng.between(0, bytes - 1)).ok()?;
+                self.change(segments[place].1, |bytes| bytes.truncate(left));
+                (
+                    name(place),
+                    format!("{} is truncated from {bytes} bytes to {left}", name(place)),
+                )
             }
         };
-        self.damage = Some(Damage::Files(named));
-        what
-    }
-
-    /// The length of a file according to its last batch.
-    fn recorded_length(&self, place: usize) -> usize {
-        let bytes = &self.segments[place].bytes;
-        let contents = decode_segment(bytes, self.expected(place));
-        let named = contents.map(|it| usize::try_from(it.file_bytes).unwrap_or(usize::MAX));
-        named.unwrap_or(bytes.len()).min(bytes.len())
-    }
-
-    fn is_loss_detectable(&self, place: usize) -> bool {
-        if place == 0 {
-            let covered = self.checkpoints.last_key_value().map(|(index, _)| *index);
-            return self.segments[0].last_index > covered;
-        }
-        // A crash can leave a segment that is not in use, and nothing proves that it existed.
-        let before = decode_segment(&self.segments[place - 1].bytes, self.expected(place - 1));
-        before.is_ok_and(|before| before.next_nonce.is_some())
+        let kind = DamageKind::Files;
+        self.damage = Some(Damage { kind, named });
+        Some(what)
     }
 
     /// Extends truncated files to their full length, with zeros.
     pub(crate) fn pad_files(&mut self) {
-        for segment in &mut self.segments {
-            let whole = segment.bytes.len().max(self.segment_bytes);
-            segment.bytes.resize(whole, 0);
+        let whole = usize::try_from(self.settings.wal.segment_bytes).expect("segments are small");
+        for (_, inode) in self.segments() {
+            self.change(inode, |bytes| bytes.resize(bytes.len().max(whole), 0));
         }
+    }
+
+    /// Loses the last synced batch, which no correct disk does.
+    pub(crate) fn forget_last_batch(&mut self) {
+        self.purged = (None, None);
+        let last = self.settled_segments().and_then(|mut it| it.pop());
+        let after_head =
+            |it: &SegmentContents<'_>| (it.batches.len() > 1).then(|| newest_batch(it));
+        if let Some(last) = last
+            && let Some(offset) = self.inspect(&last, after_head).flatten()
+        {
+            self.change(last.1, |bytes| bytes[offset..].fill(0));
+        }
+    }
+
+    /// Removes segments, whether a checkpoint covers them or not.
+    pub(crate) fn drop_at_once(&mut self, index: u64) {
+        self.drop_covered(index);
+        self.open_files().segments.work();
+    }
+
+    /// Makes everything durable. Returns the segments, unless the first start is incomplete.
+    fn settled_segments(&self) -> Option<Vec<(PathBuf, u64)>> {
+        self.files.with_cache(PageCache::write_back);
+        self.files
+            .metadata(&Path::new(DATA_DIR).join("identity"))
+            .ok()?;
+        Some(self.segments()).filter(|it| !it.is_empty())
+    }
+
+    fn is_loss_detectable(&self, segments: &[(PathBuf, u64)], place: usize) -> bool {
+        if place == 0 {
+            let covered = self.checkpoints().last().map(|it| number_of(&it.0));
+            return self.inspect(&segments[0], last_entry).flatten() > covered;
+        }
+        // A crash can leave a segment that is not in use, and nothing proves that it existed.
+        self.inspect(&segments[place - 1], |it| it.next_nonce.is_some()) == Some(true)
+    }
+
+    /// Looks into a segment, unless it is damaged.
+    fn inspect<T>(
+        &self,
+        (path, inode): &(PathBuf, u64),
+        look: impl FnOnce(&SegmentContents<'_>) -> T,
+    ) -> Option<T> {
+        decode(path, &self.contents(*inode)).map(|it| look(&it))
+    }
+
+    fn change(&self, inode: u64, change: impl Fn(&mut Vec<u8>)) {
+        self.files.with_cache(|it| it.damage(inode, change));
+    }
+
+    fn lose(&self, path: &Path) {
+        self.files.remove(path).expect("it is there");
+        self.files.with_cache(PageCache::write_back);
     }
 }
 
-fn flip(rng: &mut Rng, bytes: &mut [u8]) -> (usize, u32) {
-    let byte = rng.index(bytes.len());
-    let bit = u32::try_from(rng.index(8)).unwrap_or(0);
-    bytes[byte] ^= 1 << bit;
-    (byte, bit)
+/// The contents of a segment, unless it is damaged.
+pub(super) fn decode<'a>(path: &Path, bytes: &'a [u8]) -> Option<SegmentContents<'a>> {
+    let expected = Expected {
+        identity: SegmentHeader::decode(bytes).ok()?.identity,
+        segment: number_of(path),
+        first_batch: None,
+    };
+    decode_segment(bytes, expected).ok()
+}
+
+fn newest_batch(segment: &SegmentContents<'_>) -> usize {
+    segment
+        .batches
+        .last()
+        .expect("a segment has a first batch")
+        .offset
 }

@@ -1,138 +1,139 @@
-//! What the simulated disk keeps, and what it may lose.
+//! What the simulated disk keeps and may lose, and what the server's code makes of it without a cluster around it.
 
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metastore_core::raft::types::Vote;
+use metastore_core::storage::codec;
 use metastore_core::storage::wal::Record;
+use metastore_disk::data_dir::DataDir;
+use metastore_disk::files::{Files, write_atomically};
 
-use super::{Damage, Disk};
+use super::page_cache::PageCache;
+use super::restarts::{self, begin_batch};
+use super::{DATA_DIR, Damage, DamageKind, Disk};
 use crate::faults::schedule::DiskError;
 use crate::runner::rng::Rng;
 
-fn vote(number: u8) -> Vec<Record> {
-    // An encoded vote is opaque to the log. These tests call `read_log` directly.
-    vec![Record::Vote(vec![number; 700])]
-}
-
 fn disk(seed: u64) -> Disk {
-    Disk::new(1, 4096, Rng::new(seed, "disk"))
+    Disk::new(1, 1024, Rng::new(seed, "disk"))
 }
 
-fn last_vote(disk: &mut Disk) -> Option<u8> {
-    let replayed = disk.read_log().expect("what a crash leaves is readable");
-    disk.zero_torn_tails(|_| true);
-    disk.write_end();
-    replayed.vote.map(|vote| vote[0])
+/// Starts a process. Returns the term of the last vote.
+fn start(disk: &mut Disk) -> u64 {
+    let recovered = disk.open().expect("what a crash leaves is readable");
+    recovered.log.vote.map_or(0, |vote| vote.leader_id.term)
+}
+
+fn commit(disk: &mut Disk, term: u64) {
+    begin_batch(disk, term);
+    assert_eq!(disk.commit(None).expect("nothing fails"), Some(term));
+}
+
+/// A stopped disk with several segments.
+fn long_written(seed: u64) -> Disk {
+    let mut disk = disk(seed);
+    start(&mut disk);
+    (1..60).for_each(|term| commit(&mut disk, term));
+    begin_batch(&mut disk, 60);
+    disk.crash();
+    assert!(disk.segments().len() > 1);
+    disk
+}
+
+/// The contents of `/file` that power losses leave after this work.
+fn outcomes(work: impl Fn(&Disk, &Path)) -> BTreeSet<Option<Vec<u8>>> {
+    let path = Path::new("/file");
+    let outcome = |seed| {
+        let mut disk = disk(seed);
+        work(&disk, path);
+        disk.lose_power();
+        let inode = disk.files.open(path, false).ok();
+        inode.map(|it| disk.contents(it))
+    };
+    (0..200).map(outcome).collect()
 }
 
 #[test]
-fn a_synced_write_survives_every_crash() {
-    for seed in 0..200 {
-        let mut disk = disk(seed);
-        disk.begin_write(&vote(1));
-        disk.complete_write();
-        disk.begin_write(&vote(2));
-        disk.crash();
-        assert!(last_vote(&mut disk) >= Some(1), "seed {seed}");
-    }
+fn a_file_is_durable_only_after_syncs_of_itself_and_its_directory() {
+    let written = |syncs_file: bool, syncs_dir: bool| {
+        outcomes(|Disk { files, .. }, path| {
+            let file = files.open(path, true).expect("a file");
+            files.write_at(&file, &[7; 1000], 0).expect("written");
+            syncs_file.then(|| files.sync(&file).expect("synced"));
+            syncs_dir.then(|| files.sync_dir(Path::new("/")).expect("synced"));
+        })
+    };
+    let whole = Some(vec![7; 1000]);
+    assert_eq!(written(true, true), [whole.clone()].into());
+    assert_eq!(written(true, false), [None, whole.clone()].into());
+    let torn = written(false, true);
+    assert!(torn.len() > 10 && torn.contains(&whole) && !torn.contains(&None));
 }
 
 #[test]
-fn an_unsynced_write_is_kept_or_lost_as_a_whole() {
-    let mut kept = 0;
-    for seed in 0..200 {
-        let mut disk = disk(seed);
-        disk.begin_write(&vote(1));
-        disk.complete_write();
-        disk.begin_write(&vote(2));
-        disk.crash();
-        kept += u64::from(last_vote(&mut disk) == Some(2));
-    }
-    assert!((20..180).contains(&kept), "{kept} of 200");
+fn a_sync_after_a_failed_one_proves_nothing() {
+    let left = outcomes(|disk, path| {
+        let files = &disk.files;
+        write_atomically(&**files, path, b"old").expect("written");
+        let file = files.open(path, false).expect("a file");
+        files.write_at(&file, b"new", 0).expect("written");
+        assert!(
+            files
+                .fail(DiskError::Sync, 1000, || files.sync(&file))
+                .0
+                .is_err()
+        );
+        files.sync(&file).expect("synced");
+        assert_eq!(disk.contents(file), b"new");
+    });
+    assert!(left.contains(&Some(b"old".to_vec())) && left.contains(&Some(b"new".to_vec())));
 }
 
 #[test]
-fn a_log_over_many_segments_is_read_back_after_each_crash() {
-    for seed in 0..50 {
-        let mut disk = disk(seed);
-        for number in 1..30 {
-            if disk.is_full(&vote(number)) {
-                disk.begin_segment();
-                disk.complete_write();
-            }
-            disk.begin_write(&vote(number));
-            disk.complete_write();
-            if number % 7 == 0 {
-                disk.begin_segment();
-                disk.crash();
-                assert_eq!(last_vote(&mut disk), Some(number), "seed {seed}");
-            }
-        }
-        assert!(disk.segments.len() > 3);
-    }
+fn an_interrupted_replacement_leaves_the_old_or_the_new_file() {
+    let left = outcomes(|Disk { files, .. }, path| {
+        write_atomically(&**files, path, b"old").expect("written");
+        files.interrupt(|| write_atomically(&**files, path, b"new").is_ok());
+    });
+    assert_eq!(left, [Some(b"old".to_vec()), Some(b"new".to_vec())].into());
 }
 
 #[test]
-fn crashes_during_several_starts_lose_no_synced_data() {
-    let mut how = std::collections::BTreeSet::new();
-    let mut kept = std::collections::BTreeSet::new();
-    for seed in 0..200 {
-        let mut disk = disk(seed);
-        disk.begin_write(&vote(1));
-        disk.complete_write();
-        disk.begin_write(&vote(2));
-        disk.crash();
-        let mut min = 1;
-        for _ in 0..4 {
-            // The votes of this test cannot be decoded, so starts never complete here.
-            how.extend(disk.crash_during_start().ok());
-            let left = last_vote(&mut disk).unwrap_or(0);
-            assert!(left >= min, "seed {seed}");
-            min = left;
-            kept.insert(left);
-        }
-    }
-    assert!(how.len() > 4 && kept.len() == 2, "{how:?} {kept:?}");
+fn no_sequence_of_crashes_and_errors_loses_what_was_acknowledged_or_read() {
+    let kept = restarts::run(20_000, &mut Rng::new(1, "test")).expect("all is there");
+    assert!(
+        (2_000..18_000).contains(&kept),
+        "{kept} last writes were kept"
+    );
+}
+
+#[test]
+fn a_gracefully_closed_log_is_recognized() {
+    let mut disk = disk(1);
+    start(&mut disk);
+    begin_batch(&mut disk, 1);
+    disk.close();
+    assert_eq!(start(&mut disk), 1);
+    assert!(disk.found().closed && !disk.found().torn_tail);
 }
 
 #[test]
 fn a_forgotten_batch_is_gone() {
     let mut disk = disk(1);
-    for number in [1, 2] {
-        disk.begin_write(&vote(number));
-        disk.complete_write();
-    }
+    start(&mut disk);
+    [3, 6].into_iter().for_each(|term| commit(&mut disk, term));
+    disk.crash();
     disk.forget_last_batch();
-    assert_eq!(last_vote(&mut disk), Some(1));
+    assert_eq!(start(&mut disk), 3);
 }
 
-#[test]
-fn a_failed_write_leaves_synced_data() {
-    for error in [DiskError::Io, DiskError::Full, DiskError::Sync] {
-        let mut left = std::collections::BTreeSet::new();
-        for seed in 0..60 {
-            let mut disk = disk(seed);
-            disk.begin_write(&vote(1));
-            disk.complete_write();
-            disk.fail_write(&vote(2), error);
-            disk.crash();
-            left.insert(last_vote(&mut disk));
-        }
-        assert!(left.contains(&Some(1)) && !left.contains(&None), "{left:?}");
-        // Only a write whose sync failed may be there as a whole.
-        assert_eq!(left.contains(&Some(2)), error == DiskError::Sync);
-    }
-}
-
-/// A disk with several log segments and many votes.
-fn long_written(seed: u64) -> Disk {
-    let mut disk = disk(seed);
-    for number in 1..20 {
-        if disk.is_full(&vote(number)) {
-            disk.begin_segment();
-            disk.complete_write();
-        }
-        disk.begin_write(&vote(number));
-        disk.complete_write();
-    }
-    disk
+fn assert_refused_by_name(disk: &mut Disk, what: &str) {
+    let damage = disk.readable_damage().expect("it is still there");
+    let refused = disk.open().err().expect(what);
+    assert!(refused.contains(&damage.named), "{what}: {refused}");
 }
 
 #[test]
@@ -140,83 +141,97 @@ fn a_flipped_bit_in_old_data_is_refused_by_name() {
     for seed in 0..300 {
         let mut disk = long_written(seed);
         let what = disk.flip_bit(&mut Rng::new(seed, "rot")).expect("old data");
-        let damage = disk.remaining_damage().expect("it is still there");
-        let refused = disk.read_log().expect_err(&what);
-        assert!(
-            refused.starts_with(&damage.to_string()),
-            "{what}: {refused}"
-        );
-        assert!(!disk.found().missed_damage, "{what}");
+        assert_refused_by_name(&mut disk, &what);
     }
 }
 
 #[test]
-fn unnoticed_damage_is_reported() {
-    let mut disk = long_written(1);
-    disk.damage = Some(Damage::Segment(2));
-    disk.read_log().expect("no bit has flipped");
-    assert!(disk.found().missed_damage);
-    disk.damage = Some(Damage::Segment(200));
-    disk.read_log().expect("no bit has flipped");
-    assert!(!disk.found().missed_damage && !disk.is_damaged());
-}
-
-#[test]
-fn a_new_checkpoint_replaces_a_damaged_one() {
-    let mut disk = disk(1);
-    disk.begin_checkpoint(7, vec![0; 100]);
-    disk.complete_checkpoint();
-    disk.damage = Some(Damage::Checkpoint(7));
-    assert!(disk.is_damaged());
-    disk.begin_checkpoint(7, vec![0; 100]);
-    disk.complete_checkpoint();
-    assert!(!disk.is_damaged());
-}
-
-#[test]
-fn a_gracefully_closed_log_is_recognized() {
-    let mut disk = disk(1);
-    disk.begin_write(&vote(1));
-    disk.close();
-    assert_eq!(last_vote(&mut disk), Some(1));
-    assert!(disk.found().closed && !disk.found().torn_tail);
-}
-
-#[test]
 fn truncated_lost_and_swapped_files_are_refused_by_name() {
-    let mut how = std::collections::BTreeSet::new();
+    let mut how = BTreeSet::new();
     for seed in 0..300 {
         let mut disk = long_written(seed);
-        if seed % 3 == 0 {
-            disk.begin_segment();
-            disk.crash();
-        }
-        let what = disk.lose_files(&mut Rng::new(seed, "files"));
-        how.extend(
-            ["is lost", "are swapped", "is truncated"].map(|it| what.contains(it).then_some(it)),
-        );
-        let damage = disk.remaining_damage().expect("it stays");
-        let refused = disk.read_log().expect_err(&what);
-        assert!(
-            refused.starts_with(&damage.to_string()),
-            "{what}: {refused}"
-        );
-        assert!(!disk.found().missed_damage, "{what}");
+        let what = disk
+            .lose_files(&mut Rng::new(seed, "files"))
+            .expect("files");
+        let kinds = ["is lost", "are lost", "are swapped", "is truncated"];
+        how.extend(kinds.into_iter().filter(|it| what.contains(it)));
+        assert_refused_by_name(&mut disk, &what);
     }
     assert_eq!(how.len(), 4, "each happened: {how:?}");
 }
 
 #[test]
-fn a_truncated_file_with_padding_is_read_without_an_error() {
-    let mut disk = disk(1);
-    for number in [1, 2] {
-        disk.begin_write(&vote(number));
-        disk.complete_write();
+fn unnoticed_damage_is_reported() {
+    for (inode, is_read) in [(long_written(1).segments()[0].1, true), (0, false)] {
+        let mut disk = long_written(1);
+        disk.damage = Some(Damage {
+            kind: DamageKind::Segment(inode),
+            named: String::new(),
+        });
+        start(&mut disk);
+        assert_eq!(disk.found().missed_damage, is_read);
     }
-    let newest = disk.segments[0].end - 400;
-    disk.segments[0].bytes.truncate(newest);
-    disk.damage = Some(Damage::Files(1));
-    disk.pad_files();
-    assert_eq!(last_vote(&mut disk), Some(1));
-    assert!(disk.found().missed_damage);
+}
+
+#[test]
+fn a_new_checkpoint_replaces_a_damaged_one() {
+    let mut disk = disk(1);
+    start(&mut disk);
+    let write_checkpoint = |disk: &mut Disk| {
+        disk.begin_checkpoint(7, vec![0; 100]);
+        assert_eq!(disk.write_checkpoint(false), Ok(100));
+    };
+    write_checkpoint(&mut disk);
+    disk.damage = Some(Damage {
+        kind: DamageKind::Checkpoint(disk.checkpoints()[0].1),
+        named: String::new(),
+    });
+    assert!(disk.is_damaged());
+    write_checkpoint(&mut disk);
+    assert!(!disk.is_damaged());
+}
+
+/// After a failed sync the next start read zeros from the page cache, where the disk still had a torn tail. Once the
+/// segment had an end and the power failed, the log was refused.
+#[test]
+fn a_torn_tail_whose_removal_was_not_synced_does_not_come_back() {
+    let votes = |count| vec![Record::Vote(codec::encode(&Vote::new(1, 1))); count];
+    for seed in 0..1000 {
+        let mut disk = Disk::new(1, 4096, Rng::new(seed, "disk"));
+        disk.settings.wal.first_segment_bytes_max = 4096;
+        start(&mut disk);
+        disk.write(Duration::ZERO, 1, votes(200), true);
+        disk.begin_commit();
+        disk.crash();
+        let files = Arc::clone(&disk.files);
+        files.fail(DiskError::Sync, 200, || disk.recover().is_ok());
+        start(&mut disk);
+        disk.open_files().segments.work();
+        disk.write(Duration::ZERO, 1, votes(1000), true);
+        disk.commit(None).expect("nothing fails");
+        disk.crash();
+        assert_eq!(start(&mut disk), 1, "seed {seed}");
+    }
+}
+
+/// The name of the file `version` was lost and the folder `member` was not, so the directory looked like another program's.
+#[test]
+fn no_crashes_during_the_first_start_leave_a_directory_that_is_refused() {
+    for seed in 0..20_000 {
+        let mut disk = disk(seed);
+        disk.files
+            .create_dir(Path::new(DATA_DIR))
+            .expect("a folder");
+        disk.files.with_cache(PageCache::write_back);
+        let open = |files: &Arc<_>| DataDir::open_in(Arc::clone(files), Path::new(DATA_DIR));
+        for _ in 0..2 {
+            disk.files.interrupt(|| open(&disk.files).is_ok());
+        }
+        disk.lose_power();
+        assert_eq!(
+            open(&disk.files).err().map(|it| it.to_string()),
+            None,
+            "seed {seed}"
+        );
+    }
 }

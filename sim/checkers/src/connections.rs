@@ -1,0 +1,109 @@
+//! A connection between members delivers its messages in order and without gaps, or returns them to their sender.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::Failure;
+
+/// Messages are remembered for so many later ones, since they may arrive twice.
+const ENDED_MAX: usize = 1 << 14;
+
+/// The messages of one queue, over all its connections. Each is known by a hash of its bytes.
+#[derive(Default)]
+pub struct MessageOrder {
+    /// Neither received nor returned, with the time when they were queued.
+    open: VecDeque<(u64, Duration)>,
+    ended: VecDeque<u64>,
+}
+
+impl MessageOrder {
+    /// The queue has accepted a message.
+    pub fn queued(&mut self, message: u64, now: Duration) {
+        self.open.push_back((message, now));
+    }
+
+    /// A message has arrived. Returns whether it had before, or was returned.
+    ///
+    /// # Errors
+    /// If it was never sent, or an earlier one is missing.
+    pub fn received(&mut self, message: u64) -> Result<bool, Failure> {
+        if self.open.pop_front_if(|it| it.0 == message).is_some() {
+            self.end(message);
+            return Ok(false);
+        }
+        match self.ended.iter().rev().any(|it| *it == message) {
+            true => Ok(true),
+            false => wrong("a message arrives before an earlier one, or was never sent"),
+        }
+    }
+
+    /// These messages were returned, since they were queued `before` a time.
+    ///
+    /// # Errors
+    /// If they are not exactly the open messages of that age, and some that have arrived.
+    pub fn returned(&mut self, messages: &[u64], before: Duration) -> Result<(), Failure> {
+        while let Some((message, _)) = self.open.pop_front_if(|it| it.1 < before) {
+            if !messages.contains(&message) {
+                return wrong("a message without a connection is not returned in time");
+            }
+            self.end(message);
+        }
+        match messages.iter().all(|it| self.ended.contains(it)) {
+            true => Ok(()),
+            false => wrong("a message is returned too early"),
+        }
+    }
+
+    /// The connection stands, and nothing is on its way.
+    ///
+    /// # Errors
+    /// If a message has not arrived.
+    pub fn check_idle(&self) -> Result<(), Failure> {
+        match self.open.front() {
+            Some((_, since)) => wrong(&format!(
+                "the message that was queued at {since:?} is never sent"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn end(&mut self, message: u64) {
+        if self.ended.len() == ENDED_MAX {
+            self.ended.pop_front();
+        }
+        self.ended.push_back(message);
+    }
+}
+
+fn wrong<T>(details: &str) -> Result<T, Failure> {
+    Err(Failure::new("connections", details.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Messages 1 to 3, each queued in the second of its number.
+    fn three() -> MessageOrder {
+        let mut order = MessageOrder::default();
+        (1..=3).for_each(|it| order.queued(it, Duration::from_secs(it)));
+        order
+    }
+
+    #[test]
+    fn messages_may_repeat_but_not_overtake() {
+        let mut order = three();
+        let repeated = [1, 2, 1, 2].map(|it| order.received(it).ok());
+        assert_eq!(repeated, [false, false, true, true].map(Some));
+        assert!(order.check_idle().is_err());
+        assert!(order.received(3).is_ok() && order.check_idle().is_ok());
+        assert!(order.received(4).is_err() && three().received(2).is_err());
+    }
+
+    #[test]
+    fn exactly_the_old_messages_are_returned() {
+        let returned =
+            |messages: &[u64]| three().returned(messages, Duration::from_secs(3)).is_ok();
+        assert!(returned(&[1, 2]) && !returned(&[1]) && !returned(&[1, 2, 3]));
+    }
+}

@@ -1,0 +1,126 @@
+//! An operator rehearses the loss of the cluster: `--force-new-cluster` on a copy of a disk, and a start from a restore.
+//! The new cluster must have all that its disk has, take a write, and keep both through a power loss.
+
+use metastore_core::api::command::Request;
+use metastore_core::member::Recovered;
+use metastore_core::mvcc::View;
+use metastore_core::raft::{self, RESTORED_INDEX};
+use metastore_proto::etcdserverpb::PutRequest;
+
+use crate::cluster::Cluster;
+use crate::cluster::disk::Disk;
+use crate::cluster::lone_member::LoneMember;
+use crate::runner::rng::Rng;
+use crate::runner::sometimes::Situation;
+
+/// Forces a new cluster on what a power loss would leave of a member's disk now.
+///
+/// # Errors
+/// What is wrong with it.
+pub(crate) fn force(cluster: &Cluster, id: u64, rng: &mut Rng) -> Result<(), String> {
+    if cluster.disk(id).borrow_mut().is_damaged() {
+        return Ok(());
+    }
+    let mut disk = cluster
+        .disk(id)
+        .borrow()
+        .copy(Rng::new(rng.next_u64(), "copy"));
+    let Recovered { checkpoint, log } = disk.open()?;
+    let has_uncommitted = log.entries.last().map(|it| it.log_id) > log.committed;
+    let expected = raft::replay(checkpoint, log).map_err(|it| it.to_string())?;
+    disk.crash();
+    let mut recovered = disk.open_forced()?;
+    if rng.permille(500) {
+        // The flag is needed only once, also if the member did not get to run.
+        disk.crash();
+        let end = |it: &Recovered| (it.log.committed, it.log.entries.last().map(|it| it.log_id));
+        let (forced, again) = (end(&recovered), disk.open()?);
+        if end(&again) != forced {
+            return Err(format!(
+                "the forced log ends at {forced:?}, and after a crash at {:?}",
+                end(&again)
+            ));
+        }
+        recovered = again;
+    }
+    cluster.sometimes.saw(Situation::ForcedNewCluster);
+    cluster
+        .sometimes
+        .saw_if(has_uncommitted, Situation::ForcedUncommitted);
+    serve(cluster, id, rng, &mut disk, recovered, expected.view().kv)
+}
+
+/// Starts member 1 from the checkpoint of a restore, which has these keys.
+///
+/// # Errors
+/// What is wrong with it.
+pub(crate) fn start_restored(
+    cluster: &Cluster,
+    checkpoint: Vec<u8>,
+    keys: View,
+    rng: &mut Rng,
+) -> Result<(), String> {
+    let mut disk = Disk::new(
+        1,
+        cluster.world.segment_bytes,
+        Rng::new(rng.next_u64(), "restore"),
+    );
+    disk.open()?;
+    disk.begin_checkpoint(RESTORED_INDEX, checkpoint);
+    disk.write_checkpoint(false)?;
+    disk.crash();
+    // A server compares these members with those that it reaches, but only at its first start.
+    let before = disk.restored_members()?;
+    let recovered = disk.open()?;
+    serve(cluster, 1, rng, &mut disk, recovered, keys)?;
+    cluster.sometimes.saw(Situation::StartedFromRestore);
+    match (before, disk.restored_members()?) {
+        (Some(members), None) if members.keys().eq(&[1]) => Ok(()),
+        members => Err(format!(
+            "the restored members before and after its run are {members:?}"
+        )),
+    }
+}
+
+/// Runs the member twice, with a write and a crash each time.
+fn serve(
+    cluster: &Cluster,
+    id: u64,
+    rng: &mut Rng,
+    disk: &mut Disk,
+    recovered: Recovered,
+    mut expected: View,
+) -> Result<(), String> {
+    let mut first = Some(recovered);
+    for _ in 0..2 {
+        let recovered = first.take().map_or_else(|| disk.open(), Ok)?;
+        let mut lone = LoneMember::start(cluster, id, rng.next_u64(), disk, recovered)?;
+        let published = lone.member.published().clone();
+        let members: Vec<u64> = published.committed_members.iter().map(|it| it.id).collect();
+        if members != [id] {
+            return Err(format!("its members are {members:?}"));
+        }
+        // Leases may have expired since.
+        let hash = |it: &View| it.hash_kv(expected.revision()).ok().map(|it| it.hash);
+        if published.view.revision() < expected.revision()
+            || hash(&published.view) != hash(&expected)
+        {
+            return Err(format!(
+                "its keys at revision {} differ",
+                expected.revision()
+            ));
+        }
+        let put = PutRequest {
+            key: b"alone".to_vec(),
+            ..PutRequest::default()
+        };
+        let response = lone.propose(Request::Put(put))?;
+        if let (Err(error), None) = (response, published.alarms().next()) {
+            return Err(format!("it rejects a write: {error:?}"));
+        }
+        lone.member.validate();
+        expected = lone.member.published().view.clone();
+        disk.crash();
+    }
+    Ok(())
+}

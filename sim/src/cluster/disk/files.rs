@@ -1,0 +1,221 @@
+//! The simulated file system as the server's code sees it, with errors and with an end between any two operations.
+
+use std::io::{self, Cursor, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard};
+
+use metastore_disk::files::{Files, Lock, Metadata};
+
+use super::page_cache::{NameChange, Node, Operation, PageCache};
+use crate::faults::schedule::DiskError;
+use crate::runner::rng::Rng;
+
+/// The files of one node. The lock is there only because the server shares its files between threads.
+pub(crate) struct SimulatedFiles(Mutex<State>);
+
+struct State {
+    cache: PageCache,
+    rng: Rng,
+    /// The operations of work that is to be interrupted.
+    journal: Option<Vec<Operation>>,
+    /// The error that is to come, and the chance of each operation to have it, in permille.
+    error: Option<(DiskError, u64)>,
+}
+
+impl SimulatedFiles {
+    pub(super) fn new(cache: PageCache, rng: Rng) -> Self {
+        Self(Mutex::new(State {
+            cache,
+            rng,
+            journal: None,
+            error: None,
+        }))
+    }
+
+    pub(super) fn with_cache<T>(&self, work: impl FnOnce(&mut PageCache) -> T) -> T {
+        work(&mut self.state().cache)
+    }
+
+    /// Does the work, and takes back its operations from a random one on. Half of the time that is a sync, since syncs
+    /// take longest. Returns the result of the whole work, the operations that stay, and all operations.
+    pub(super) fn interrupt<T>(&self, work: impl FnOnce() -> T) -> (T, usize, usize) {
+        let before = self.state().cache.clone();
+        self.state().journal = Some(Vec::new());
+        let result = work();
+        let state = &mut *self.state();
+        let journal = state.journal.take().expect("it was begun");
+        let is_sync =
+            |at: &usize| matches!(journal[*at], Operation::Sync(_) | Operation::SyncDir(_));
+        let syncs: Vec<usize> = (0..journal.len()).filter(is_sync).collect();
+        let done = match !syncs.is_empty() && state.rng.permille(500) {
+            true => syncs[state.rng.index(syncs.len())],
+            false => state.rng.index(journal.len() + 1),
+        };
+        state.cache = before;
+        journal[..done].iter().for_each(|it| state.cache.apply(it));
+        (result, done, journal.len())
+    }
+
+    /// Does the work. One of its operations may fail, each with this chance. Returns whether one did, too.
+    pub(super) fn fail<T>(
+        &self,
+        error: DiskError,
+        permille: u64,
+        work: impl FnOnce() -> T,
+    ) -> (T, bool) {
+        self.state().error = Some((error, permille));
+        let result = work();
+        (result, self.state().error.take().is_none())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("a panic ends the run")
+    }
+}
+
+impl State {
+    fn perform(&mut self, operation: Operation) {
+        self.cache.apply(&operation);
+        if let Some(journal) = &mut self.journal {
+            journal.push(operation);
+        }
+    }
+
+    fn name(&mut self, node: Node, from: Option<&Path>, to: Option<&Path>) -> io::Result<()> {
+        if let Some(dir) = to.and_then(Path::parent) {
+            self.node(dir)?;
+        }
+        let (from, to) = (from.map(Path::to_owned), to.map(Path::to_owned));
+        self.perform(Operation::Name(NameChange { node, from, to }));
+        Ok(())
+    }
+
+    fn node(&self, path: &Path) -> io::Result<Node> {
+        self.cache.node(path).ok_or(ErrorKind::NotFound.into())
+    }
+
+    fn inode(&self, path: &Path) -> io::Result<u64> {
+        self.node(path)?
+            .inode()
+            .ok_or(ErrorKind::IsADirectory.into())
+    }
+
+    /// Fails if one of these errors is to come now.
+    fn draw_error(&mut self, possible: &[DiskError]) -> io::Result<()> {
+        let rng = &mut self.rng;
+        let comes = |it: &mut (DiskError, u64)| possible.contains(&it.0) && rng.permille(it.1);
+        match self.error.take_if(comes) {
+            None => Ok(()),
+            Some((DiskError::Full, _)) => Err(ErrorKind::StorageFull.into()),
+            Some(_) => Err(io::Error::other("input/output error")),
+        }
+    }
+}
+
+impl Files for SimulatedFiles {
+    type File = u64;
+
+    fn open(&self, path: &Path, create: bool) -> io::Result<u64> {
+        let mut state = self.state();
+        match state.inode(path) {
+            Ok(inode) if create => state.perform(Operation::Truncate(inode)),
+            Err(_) if create => {
+                let inode = state.rng.next_u64();
+                state.name(Node::File(inode), None, Some(path))?;
+            }
+            _ => {}
+        }
+        state.inode(path)
+    }
+
+    fn write_at(&self, file: &u64, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut state = self.state();
+        let offset = usize::try_from(offset).expect("files are small");
+        let result = state.draw_error(&[DiskError::Io, DiskError::Full]);
+        let bytes = match result {
+            Ok(()) => bytes,
+            Err(_) => &bytes[..state.rng.index(bytes.len().max(1))],
+        };
+        match state.journal {
+            Some(_) => state.perform(Operation::Write(*file, offset, bytes.to_vec())),
+            None => state.cache.write(*file, offset, bytes),
+        }
+        result
+    }
+
+    fn sync(&self, file: &u64) -> io::Result<()> {
+        let state = &mut *self.state();
+        let result = state.draw_error(&[DiskError::Sync]);
+        match result {
+            Ok(()) => state.perform(Operation::Sync(*file)),
+            Err(_) => state.cache.fail_sync(*file, &mut state.rng),
+        }
+        result
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        assert_eq!(from.parent(), to.parent(), "a file stays in its directory");
+        let mut state = self.state();
+        state.draw_error(&[DiskError::Io])?;
+        let node = state.node(from)?;
+        state.name(node, Some(from), Some(to))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        let inode = state.inode(path)?;
+        state.draw_error(&[DiskError::Io])?;
+        state.name(Node::File(inode), Some(path), None)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        let mut state = self.state();
+        state.node(dir)?;
+        state.draw_error(&[DiskError::Sync])?;
+        state.perform(Operation::SyncDir(dir.to_owned()));
+        Ok(())
+    }
+
+    fn create_dir(&self, dir: &Path) -> io::Result<()> {
+        if self.state().node(dir).is_ok() {
+            return Ok(());
+        }
+        self.create_dir(dir.parent().expect("the root exists"))?;
+        self.state().name(Node::Dir, None, Some(dir))
+    }
+
+    /// A node has one process at a time.
+    fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
+        self.state().node(path.parent().unwrap_or(path))?;
+        Ok(Some(Box::new(())))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let state = self.state();
+        state.node(dir)?;
+        let mut children = state.cache.children(dir);
+        // Inodes are random, so nothing can rely on this order.
+        children.sort_by_key(|(_, node)| node.inode());
+        Ok(children.into_iter().map(|(path, _)| path).collect())
+    }
+
+    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
+        let state = self.state();
+        let inode = state.node(path)?.inode();
+        Ok(Metadata {
+            is_dir: inode.is_none(),
+            bytes: inode.map_or(0, |it| state.cache.contents(it).len() as u64),
+            device: 1,
+        })
+    }
+
+    fn read(&self, path: &Path) -> io::Result<Box<dyn Read>> {
+        let state = self.state();
+        let bytes = state.cache.contents(state.inode(path)?).to_vec();
+        Ok(Box::new(Cursor::new(bytes)))
+    }
+
+    fn nonce(&self) -> u64 {
+        self.state().rng.next_u64()
+    }
+}

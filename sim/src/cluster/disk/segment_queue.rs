@@ -1,0 +1,68 @@
+//! The work of the server's thread `wal-segments`. Here it is done when the simulator says so.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use metastore_disk::segment_files::{Background, SegmentRequest, SegmentWorker, Spare};
+
+use super::files::SimulatedFiles;
+
+/// The log has one clone, and its disk another.
+#[derive(Clone)]
+pub(super) struct SegmentQueue(Arc<Mutex<State>>);
+
+struct State {
+    worker: SegmentWorker<SimulatedFiles>,
+    requests: VecDeque<SegmentRequest>,
+    spare: Option<io::Result<Spare<SimulatedFiles>>>,
+}
+
+impl SegmentQueue {
+    pub(super) fn new(worker: SegmentWorker<SimulatedFiles>) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            worker,
+            requests: VecDeque::new(),
+            spare: None,
+        })))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.state().requests.is_empty()
+    }
+
+    /// Executes all requests.
+    pub(super) fn work(&self) {
+        let state = &mut *self.state();
+        for request in state.requests.drain(..) {
+            match request {
+                SegmentRequest::Prepare => state.spare = Some(state.worker.prepare(|| false)),
+                SegmentRequest::Remove(paths) => state.worker.remove(paths),
+            }
+        }
+    }
+
+    /// Executes a part of the requests, and drops the others. The log gets no spare from them.
+    pub(super) fn interrupt(&self, files: &SimulatedFiles) {
+        let ready = self.state().spare.take();
+        files.interrupt(|| self.work());
+        self.state().spare = ready;
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("a panic ends the run")
+    }
+}
+
+impl Background<SimulatedFiles> for SegmentQueue {
+    fn send(&self, request: SegmentRequest) {
+        self.state().requests.push_back(request);
+    }
+
+    fn take_spare(&self, waits: bool) -> Option<io::Result<Spare<SimulatedFiles>>> {
+        if waits {
+            self.work();
+        }
+        self.state().spare.take()
+    }
+}

@@ -1,0 +1,73 @@
+//! Checks that a member gives back the space that it no longer needs.
+
+use std::path::Path;
+
+use metastore_core::storage::wal::{RecordRef, SegmentContents};
+use metastore_disk::data_dir::SNAP_DIR;
+
+use super::damage::decode;
+use super::{DATA_DIR, Disk, number_of};
+
+impl Disk {
+    /// Call it after a checkpoint was written without any error.
+    ///
+    /// # Errors
+    /// The files that are left beside it.
+    pub(crate) fn check_only_checkpoint(&self, index: u64) -> Result<(), String> {
+        let dir = Path::new(DATA_DIR).join(SNAP_DIR);
+        let (files, checkpoints) = (
+            self.files.with_cache(|it| it.children(&dir)),
+            self.checkpoints(),
+        );
+        // A checkpoint that was reported as failed may have its name, and be newer.
+        let newest = checkpoints.iter().filter(|it| number_of(&it.0) >= index);
+        match files.len() == newest.count() {
+            true => Ok(()),
+            false => Err(format!("keeps files beside its new checkpoint: {files:?}")),
+        }
+    }
+
+    /// A segment grows while the next one is prepared, but only to four times its size and one batch. Call it if no
+    /// batch is larger than two segments.
+    pub(super) fn check_segment_length(&self) -> Result<(), String> {
+        let (path, inode) = self.segments().pop().expect("a log has a segment");
+        let bytes = self.files.with_cache(|it| it.contents(inode).len()) as u64;
+        match bytes <= 7 * self.settings.wal.segment_bytes {
+            true => Ok(()),
+            false => Err(format!("{} has grown to {bytes} bytes", path.display())),
+        }
+    }
+
+    /// Does the waiting work on segments. Call it after [`Disk::drop_covered`]. Only if that has `requested` a removal,
+    /// those that failed earlier are tried again.
+    ///
+    /// # Errors
+    /// The oldest segment, if it is not needed.
+    pub(crate) fn check_dropped(&mut self, index: u64, requested: bool) -> Result<(), String> {
+        self.open_files().segments.work();
+        let segments = self.segments();
+        let known = self.writer().wal().segment_count();
+        let failed = if requested { 0 } else { segments.len() - known };
+        let [(oldest, inode), _, ..] = &segments[failed..] else {
+            return Ok(());
+        };
+        let bytes = self.contents(*inode);
+        match decode(oldest, &bytes).is_some_and(|it| last_entry(&it) <= Some(index)) {
+            true => Err(format!(
+                "keeps {}, which has no entry after {index}",
+                oldest.display()
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+/// The highest index in a segment.
+pub(super) fn last_entry(segment: &SegmentContents<'_>) -> Option<u64> {
+    let records = segment.batches.iter().flat_map(|batch| batch.records());
+    let indexes = records.filter_map(|record| match record {
+        RecordRef::Entry { index, .. } => Some(index),
+        _ => None,
+    });
+    indexes.max()
+}

@@ -1,0 +1,123 @@
+//! A cluster of one member beside the simulated one, with a time of its own. Its disk takes no time and never fails.
+
+use std::time::Duration;
+
+use metastore_core::api::auth::Caller;
+use metastore_core::api::command::{Command, Request};
+use metastore_core::api::error::RequestError;
+use metastore_core::api::request::ClientRequest;
+use metastore_core::api::response::ClientResponse;
+use metastore_core::config::MemberConfig;
+use metastore_core::member::{Input, Member, Output, Recovered};
+use metastore_core::raft::disk_op::DiskOp;
+use metastore_core::storage::snapshot::Encoder;
+
+use super::Cluster;
+use super::disk::Disk;
+
+/// It has to lead, and to answer, within this time.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The member, while it runs.
+pub(crate) struct LoneMember<'a> {
+    pub(crate) member: Member,
+    disk: &'a mut Disk,
+    now: Duration,
+    response: Option<Result<ClientResponse, RequestError>>,
+}
+
+impl<'a> LoneMember<'a> {
+    /// Starts the member on its open disk, and returns when it leads.
+    pub(crate) fn start(
+        cluster: &Cluster,
+        id: u64,
+        seed: u64,
+        disk: &'a mut Disk,
+        recovered: Recovered,
+    ) -> Result<Self, String> {
+        let settings = MemberConfig {
+            known_members: Default::default(),
+            ..cluster.settings(id, 1, seed, false)
+        };
+        let member = Member::new(settings, recovered, Duration::ZERO);
+        let mut lone = Self {
+            member: member.map_err(|it| it.to_string())?,
+            disk,
+            now: Duration::ZERO,
+            response: None,
+        };
+        lone.run_until("it does not lead alone", |it| {
+            it.member.published().reads_need_no_quorum
+        })?;
+        Ok(lone)
+    }
+
+    /// Proposes a command, and returns its response.
+    pub(crate) fn propose(
+        &mut self,
+        request: Request,
+    ) -> Result<Result<ClientResponse, RequestError>, String> {
+        let command = ClientRequest::Propose(Command::new(request, Caller::Server));
+        self.member
+            .handle(self.now, Input::Requests(vec![(1, command)]));
+        self.run_until("a write gets no response", |it| it.response.is_some())?;
+        Ok(self.response.take().expect("it has come"))
+    }
+
+    fn run_until(
+        &mut self,
+        otherwise: &str,
+        is_done: impl Fn(&Self) -> bool,
+    ) -> Result<(), String> {
+        let (deadline, mut inputs) = (self.now + TIMEOUT, Vec::new());
+        loop {
+            while let Some(output) = self.member.poll_output() {
+                inputs.extend(self.perform(output)?);
+            }
+            if !inputs.is_empty() {
+                self.member.handle(self.now, inputs.remove(0));
+            } else if is_done(self) {
+                return Ok(());
+            } else {
+                let next = self.member.poll_timeout().filter(|at| *at < deadline);
+                self.now = self.now.max(next.ok_or(otherwise)?);
+                self.member.handle(self.now, Input::Tick);
+            }
+        }
+    }
+
+    /// Returns the input that follows from an output.
+    fn perform(&mut self, output: Output) -> Result<Option<Input>, String> {
+        match output {
+            Output::Disk(DiskOp::Write {
+                ticket,
+                records,
+                sync,
+            }) => {
+                self.disk.write(self.now, ticket, records, sync);
+                let result = self
+                    .disk
+                    .commit(None)
+                    .map(drop)
+                    .map_err(|it| it.to_string());
+                return Ok(Some(Input::Written {
+                    up_to: ticket,
+                    result,
+                }));
+            }
+            Output::Disk(DiskOp::Checkpoint(checkpoint)) => {
+                let index = checkpoint.index;
+                let frames = Encoder::new(checkpoint.view, &checkpoint.description.encode());
+                self.disk
+                    .begin_checkpoint(index, frames.collect::<Vec<_>>().concat());
+                let result = self.disk.write_checkpoint(false);
+                return Ok(Some(Input::Checkpointed { index, result }));
+            }
+            Output::Disk(DiskOp::DropCovered { index }) => _ = self.disk.drop_covered(index),
+            Output::Response { result, .. } => self.response = Some(result),
+            Output::Removed => return Err("it takes itself for removed".into()),
+            _ => {}
+        }
+        Ok(None)
+    }
+}
