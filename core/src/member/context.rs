@@ -135,12 +135,25 @@ impl Context {
         }
     }
 
-    /// Forgets the request numbers of removed members. `leader` is the one that raft knows.
+    /// Forgets the request numbers of removed members, and of those whose addition was truncated. `leader` is the one that raft knows.
     pub(super) fn forget_removed_senders(&mut self, leader: Option<u64>) {
-        if !self.config.failpoints().is(Failpoint::KeepsRemovedSenders) {
-            let state_machine = self.state_machine.borrow();
+        if self.config.failpoints().is(Failpoint::KeepsRemovedSenders) {
+            return;
+        }
+        let (state_machine, published) = (self.state_machine.borrow(), &self.published);
+        self.request_numbers
+            .forget(state_machine.state.removed(), leader);
+        let applied = state_machine.last_applied;
+        if applied.is_some_and(|id| id.committed_leader_id().term == published.term) {
+            let members = || {
+                published
+                    .members
+                    .iter()
+                    .chain(&*published.committed_members)
+            };
+            let is_listed = |id| Some(id) == leader || members().any(|it| it.id == id);
             self.request_numbers
-                .forget(state_machine.state.removed(), leader);
+                .forget_unlisted(published.term, is_listed);
         }
     }
 

@@ -12,6 +12,8 @@ pub(super) struct RequestNumbers {
     received: BTreeMap<u64, Vec<(u64, Received)>>,
     /// The number of removed members and the leader when senders were last forgotten.
     forgotten_at: (usize, Option<u64>),
+    /// The last term in which unlisted senders were forgotten.
+    unlisted_forgotten_in: u64,
 }
 
 /// The numbers received from one incarnation. All up to the floor count as received.
@@ -34,6 +36,7 @@ impl RequestNumbers {
             next: first_request_id(incarnation) + 1,
             received: BTreeMap::new(),
             forgotten_at: (0, None),
+            unlisted_forgotten_in: 0,
         }
     }
 
@@ -74,6 +77,16 @@ impl RequestNumbers {
         }
     }
 
+    /// Forgets senders whose addition was truncated, once in a term. No removal ever names them.
+    ///
+    /// An entry of this term must be applied. Until then a later leader may bring back the addition, with the proposals
+    /// behind it.
+    pub(super) fn forget_unlisted(&mut self, term: u64, is_listed: impl Fn(u64) -> bool) {
+        if std::mem::replace(&mut self.unlisted_forgotten_in, term) != term {
+            self.received.retain(|id, _| is_listed(*id));
+        }
+    }
+
     /// The members whose numbers are remembered.
     pub(super) fn senders(&self) -> impl Iterator<Item = u64> {
         self.received.keys().copied()
@@ -107,5 +120,16 @@ mod tests {
         assert!(!numbers.receive(2, 7));
         numbers.forget(&removed, None);
         assert!(numbers.senders().eq([3]));
+    }
+
+    #[test]
+    fn a_sender_whose_addition_was_truncated_is_forgotten_in_the_next_term() {
+        let mut numbers = RequestNumbers::new(0);
+        numbers.forget_unlisted(5, |_| true);
+        assert!((1..=2).all(|from| numbers.receive(from, 7)));
+        numbers.forget_unlisted(5, |id| id == 1);
+        assert!(!numbers.receive(2, 7));
+        numbers.forget_unlisted(6, |id| id == 1);
+        assert!(numbers.senders().eq([1]));
     }
 }
