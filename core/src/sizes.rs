@@ -41,13 +41,13 @@ impl Size {
     /// Whether an amount is at least this size, whose constant is `usual`.
     #[inline(always)]
     pub(crate) fn is_reached(self, amount: usize, usual: usize) -> bool {
-        self.counted(amount >= self.or(usual))
+        self.counted(amount >= self.measured(amount, usual))
     }
 
     /// Whether an amount is more than this size, whose constant is `usual`.
     #[inline(always)]
     pub(crate) fn is_exceeded(self, amount: usize, usual: usize) -> bool {
-        self.counted(amount > self.or(usual))
+        self.counted(amount > self.measured(amount, usual))
     }
 }
 
@@ -56,6 +56,12 @@ impl Size {
     /// The constant.
     #[inline(always)]
     pub(crate) const fn or(self, usual: usize) -> usize {
+        usual
+    }
+
+    /// The constant.
+    #[inline(always)]
+    const fn measured(self, _: usize, usual: usize) -> usize {
         usual
     }
 
@@ -78,6 +84,20 @@ impl Size {
         REACHED.with(|all| all[self as usize].get())
     }
 
+    /// The most by which an amount was above this size on this thread.
+    pub fn largest_excess(self) -> usize {
+        EXCESS.with(|all| all[self as usize].get())
+    }
+
+    /// As [`Size::or`]. Notes by how much an amount is above it.
+    fn measured(self, amount: usize, usual: usize) -> usize {
+        let size = self.or(usual);
+        if amount > size {
+            EXCESS.with(|all| all[self as usize].update(|most| most.max(amount - size)));
+        }
+        size
+    }
+
     /// The lowered size, or else the constant.
     pub(crate) fn or(self, usual: usize) -> usize {
         LOWERED.with(|all| all[self as usize].get()).min(usual)
@@ -95,6 +115,7 @@ impl Size {
 #[cfg(feature = "failpoints")]
 thread_local! {
     static LOWERED: [Cell<usize>; SIZES] = const { [const { Cell::new(usize::MAX) }; SIZES] };
+    static EXCESS: [Cell<usize>; SIZES] = const { [const { Cell::new(0) }; SIZES] };
     static REACHED: [Cell<u64>; SIZES] = const { [const { Cell::new(0) }; SIZES] };
 }
 
