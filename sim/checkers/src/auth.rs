@@ -15,6 +15,15 @@ pub struct Revocation {
     pub revision: i64,
 }
 
+impl Revocation {
+    /// For a right that holds all the time.
+    pub const NEVER: Self = Self {
+        begun: Duration::MAX,
+        ended: Duration::MAX,
+        revision: i64::MAX,
+    };
+}
+
 /// A request that needs the right and began after its grant, or an event of such a watcher.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt {

@@ -7,6 +7,54 @@ use super::Failure;
 use super::revision_history::RevisionHistory;
 use crate::model::{OPEN, RangeResult};
 
+/// The result of a restore.
+pub struct Restored {
+    /// What a member starts with.
+    pub state: StateView,
+    /// What the id of the new cluster is made of.
+    pub fingerprint: String,
+    /// The number of leases that only keys named, as the operator is told.
+    pub missing_leases: usize,
+}
+
+/// Two restores have the same fingerprint exactly if they have the same state. Otherwise members with different data
+/// would form one cluster, or members with the same data would not.
+///
+/// # Errors
+/// If that is not so.
+pub fn check_fingerprints(one: &Restored, other: &Restored) -> Result<(), Failure> {
+    let [ours, theirs] = [&one.state, &other.state].map(|it| {
+        let revisions = (it.kv.revision(), it.kv.compact_revision());
+        (revisions, it.kv.state_hash(), leases(it), rights(it))
+    });
+    if (ours == theirs) == (one.fingerprint == other.fingerprint) {
+        return Ok(());
+    }
+    let details = format!(
+        "{ours:?} has the fingerprint {}, and {theirs:?} has {}",
+        one.fingerprint, other.fingerprint
+    );
+    Err(Failure::new("backups", details))
+}
+
+/// A restore of a backup without its leases creates those that have keys, and says how many.
+///
+/// # Errors
+/// If it has others, or another number.
+pub fn check_missing_leases(restored: &Restored, taken: &StateView) -> Result<(), Failure> {
+    let with_keys = taken.leases.iter().filter(|(_, it)| !it.keys.is_empty());
+    let expected: Vec<i64> = with_keys.map(|(id, _)| id).collect();
+    let found: Vec<i64> = restored.state.leases.iter().map(|(id, _)| id).collect();
+    if found == expected && restored.missing_leases == expected.len() {
+        return Ok(());
+    }
+    let details = format!(
+        "keys name the leases {expected:?}, and a restore creates {found:?} and reports {}",
+        restored.missing_leases
+    );
+    Err(Failure::new("backups", details))
+}
+
 /// Compares a restored state with the state of the member, and its keys at each revision with the revision history.
 ///
 /// # Errors
@@ -108,6 +156,30 @@ mod tests {
             state.apply(index, &request).expect("a valid request");
         }
         state.view()
+    }
+
+    fn restored(value: &str, fingerprint: &str, missing_leases: usize) -> Restored {
+        Restored {
+            state: state_after(&[Op::put(b"k".to_vec(), value.into())]),
+            fingerprint: fingerprint.into(),
+            missing_leases,
+        }
+    }
+
+    #[test]
+    fn fingerprints_are_equal_exactly_if_the_states_are() {
+        let passes = |value, fingerprint| {
+            check_fingerprints(&restored("a", "1", 0), &restored(value, fingerprint, 0)).is_ok()
+        };
+        assert!(passes("a", "1") && passes("b", "2"));
+        assert!(!passes("a", "2") && !passes("b", "1"));
+    }
+
+    #[test]
+    fn a_wrong_number_of_missing_leases_is_noticed() {
+        let taken = restored("a", "", 0).state;
+        assert!(check_missing_leases(&restored("a", "", 0), &taken).is_ok());
+        assert!(check_missing_leases(&restored("a", "", 1), &taken).is_err());
     }
 
     #[test]

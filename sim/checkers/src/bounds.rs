@@ -81,6 +81,20 @@ pub fn check_stream_buffer(bytes: usize, kept: usize) -> Result<(), Failure> {
     }
 }
 
+/// A collection with a limit holds at most one element more, which it drops at once.
+///
+/// # Errors
+/// If it was further above its limit.
+pub fn check_collection(name: &str, excess: usize) -> Result<(), Failure> {
+    match excess > 1 {
+        true => {
+            let details = format!("a member had {excess} elements more than the limit {name}");
+            Err(Failure::new("bounds", details))
+        }
+        false => Ok(()),
+    }
+}
+
 /// Far more than a member needs. During a compaction it is woken two thousand times a second.
 const WAKEUPS_MAX: u64 = 10_000;
 const PURGE_ENTRIES: u64 = 256;
@@ -113,6 +127,12 @@ mod tests {
         let verdict = |bytes| check_stream_buffer(bytes, 8192).map_err(|it| it.checker);
         assert_eq!(verdict(10_000), Ok(()));
         assert_eq!(verdict(1 << 20), Err("bounds"));
+    }
+
+    #[test]
+    fn a_collection_that_outgrows_its_limit_is_noticed() {
+        assert!(check_collection("Digests", 1).is_ok());
+        assert!(check_collection("Digests", 2).is_err());
     }
 
     #[test]

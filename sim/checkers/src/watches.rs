@@ -63,6 +63,8 @@ pub struct Notes {
     pub compact_revisions: Vec<i64>,
     /// The time of each response.
     pub times: Vec<Duration>,
+    /// When each watcher was requested.
+    pub creation_times: Vec<Duration>,
     /// When the stream was silent, in order.
     pub silences: Vec<Silence>,
     /// The number of watchers that had been requested when the last silence began.

@@ -1,0 +1,166 @@
+//! Quotas of prefixes, as `docs/quotas.md` has them: they count on all members and outlast restarts, and a write is
+//! rejected exactly if it does not fit into one of them.
+
+use std::collections::BTreeMap;
+
+use metastore_core::api::key::KeyRange;
+use metastore_core::mvcc::{Record, View};
+use metastore_core::state::prefix_quota::PrefixFull;
+use metastore_proto::etcdserverpb::request_op::Request as Op;
+use metastore_proto::etcdserverpb::{RequestOp, TxnRequest};
+use metastore_proto::metastorepb::{PrefixQuota, Quotas};
+
+use crate::Failure;
+
+/// What one operator has set, one change after the other. A quota of 0 bytes is none.
+#[derive(Debug, Default)]
+pub struct Settings(BTreeMap<Vec<u8>, Setting>);
+
+#[derive(Debug, Default)]
+struct Setting {
+    /// The last acknowledged quota, and an index at or after its entry.
+    acknowledged: Option<(u64, u64)>,
+    /// Quotas of changes with an unknown outcome. They may take effect at any time.
+    unknown: Vec<u64>,
+}
+
+impl Settings {
+    /// A change has ended. If it was acknowledged, `applied` is an index at or after its entry.
+    pub fn changed(&mut self, quota: &PrefixQuota, applied: Option<u64>) {
+        let setting = self.0.entry(quota.prefix.clone()).or_default();
+        match applied {
+            Some(applied) => setting.acknowledged = Some((quota.bytes, applied)),
+            None => setting.unknown.push(quota.bytes),
+        }
+    }
+
+    /// Checks the quotas of a member that has applied this index.
+    ///
+    /// # Errors
+    /// If it lacks an acknowledged change.
+    pub fn check(&self, quotas: &Quotas, applied: u64) -> Result<(), Failure> {
+        for (prefix, setting) in &self.0 {
+            let Some((bytes, _)) = setting.acknowledged.filter(|(_, at)| *at <= applied) else {
+                continue;
+            };
+            let found = quotas.prefixes.iter().find(|it| it.prefix == *prefix);
+            let found = found.map_or(0, |it| it.bytes);
+            if found != bytes && !setting.unknown.contains(&found) {
+                let prefix = prefix.escape_ascii();
+                return wrong(format!(
+                    "at entry {applied} the quota of {prefix} is {found}, and was set to {bytes}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks the verdict on a transaction. Writes in progress may add `pending_bytes` under each prefix.
+///
+/// # Errors
+/// If it is admitted and does not fit, or if the rejection does not name a full prefix with its true numbers.
+pub fn check_admission(
+    (view, quotas): (&View, &Quotas),
+    txn: &TxnRequest,
+    pending_bytes: u64,
+    rejection: Option<&PrefixFull>,
+) -> Result<(), Failure> {
+    let exceeded = |quota: &PrefixQuota| {
+        let charge = Some(charge(txn, &quota.prefix)).filter(|it| *it > 0)?;
+        let used_bytes = stored(view, &quota.prefix) + pending_bytes;
+        (used_bytes + charge > quota.bytes).then(|| PrefixFull {
+            prefix: quota.prefix.as_slice().into(),
+            used_bytes,
+            allowed_bytes: quota.bytes,
+            charge,
+        })
+    };
+    let full: Vec<PrefixFull> = quotas.prefixes.iter().filter_map(exceeded).collect();
+    match rejection.map_or(full.is_empty(), |it| full.contains(it)) {
+        true => Ok(()),
+        false => wrong(format!(
+            "a write gets {rejection:?}, and the prefixes without room are {full:?}"
+        )),
+    }
+}
+
+/// The bytes under a prefix, history included.
+pub fn stored(view: &View, prefix: &[u8]) -> u64 {
+    let histories = view.histories(KeyRange::From(prefix));
+    let histories = histories.take_while(|it| it.key().starts_with(prefix));
+    histories.flat_map(|it| it.iter()).map(Record::size).sum()
+}
+
+/// A transaction is charged its dearer branch.
+fn charge(txn: &TxnRequest, prefix: &[u8]) -> u64 {
+    let of_operation = |operation: &RequestOp| match &operation.request {
+        Some(Op::RequestPut(put)) if put.key.starts_with(prefix) => {
+            PUT_BYTES + (put.key.len() + put.value.len()) as u64
+        }
+        Some(Op::RequestTxn(nested)) => charge(nested, prefix),
+        _ => 0,
+    };
+    let of_branch = |branch: &[RequestOp]| branch.iter().map(of_operation).sum::<u64>();
+    of_branch(&txn.success).max(of_branch(&txn.failure))
+}
+
+fn wrong(details: String) -> Result<(), Failure> {
+    Err(Failure::new("prefix-quota", details))
+}
+
+/// What a put is charged beside its key and value.
+const PUT_BYTES: u64 = 256;
+
+#[cfg(test)]
+mod tests {
+    use metastore_proto::etcdserverpb::PutRequest;
+
+    use super::*;
+    use crate::revision_history::tests::store_with;
+
+    fn quotas(bytes: u64) -> Quotas {
+        let prefix = b"k".to_vec();
+        Quotas {
+            prefixes: vec![PrefixQuota { prefix, bytes }],
+            ..Quotas::default()
+        }
+    }
+
+    #[test]
+    fn a_lost_quota_is_noticed_once_its_entry_is_applied() {
+        let mut settings = Settings::default();
+        settings.changed(&quotas(700).prefixes[0], None);
+        settings.changed(&quotas(500).prefixes[0], Some(9));
+        assert!(settings.check(&Quotas::default(), 8).is_ok());
+        assert!(settings.check(&Quotas::default(), 9).is_err());
+        assert!(settings.check(&quotas(500), 9).is_ok());
+        assert!(settings.check(&quotas(700), 9).is_ok());
+    }
+
+    #[test]
+    fn a_write_is_rejected_exactly_if_it_does_not_fit() {
+        let view = store_with("a").view();
+        let request = Some(Op::RequestPut(PutRequest {
+            key: b"k1".to_vec(),
+            ..PutRequest::default()
+        }));
+        let txn = TxnRequest {
+            failure: vec![RequestOp { request }],
+            ..TxnRequest::default()
+        };
+        let used_bytes = stored(&view, b"k");
+        let passes = |spare: u64, is_rejected: bool| {
+            let full = PrefixFull {
+                prefix: b"k".as_slice().into(),
+                used_bytes,
+                allowed_bytes: used_bytes + spare,
+                charge: 258,
+            };
+            let (quotas, rejection) = (quotas(full.allowed_bytes), is_rejected.then_some(&full));
+            check_admission((&view, &quotas), &txn, 0, rejection).is_ok()
+        };
+        assert!(passes(258, false) && passes(257, true));
+        assert!(!passes(258, true) && !passes(257, false));
+    }
+}
