@@ -18,6 +18,7 @@ pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod membership;
 pub(crate) mod sticky_reads;
+pub(crate) mod tenants;
 pub(crate) mod transfers;
 pub(crate) mod watch_client;
 pub(crate) mod watch_resume;
@@ -85,6 +86,9 @@ fn begin_operators(cluster: &Rc<Cluster>, spawn: impl Fn(BoxFuture)) {
     // Alarms of two operators could not be told apart.
     if world.alarm_clients > 0 {
         spawn(Box::pin(alarms::run(client(901))));
+    }
+    if world.tenant_clients > 0 {
+        spawn(Box::pin(tenants::run(client(910))));
     }
     for number in 1..=world.backup_clients {
         spawn(Box::pin(backups::run(client(950 + number))));

@@ -10,6 +10,7 @@ use madsim::time::sleep;
 use crate::clients::leases;
 use crate::faults::ActiveFaults;
 use crate::faults::coincidences::Coincidences;
+use crate::faults::divergence::Divergence;
 use crate::faults::lost_answer;
 use crate::faults::schedule::Fault;
 use crate::faults::targeted::TargetedFaults;
@@ -46,7 +47,7 @@ mod requests;
 pub(crate) mod storage;
 pub(crate) mod watch_streams;
 
-pub(crate) use process::{PendingRequest, Process};
+pub(crate) use process::{COMPARISON_INTERVAL, LEASE_RECORD_INTERVAL, PendingRequest, Process};
 
 /// All state of one run. All its tasks are on one thread.
 pub(crate) struct Cluster {
@@ -80,6 +81,7 @@ pub(crate) struct Cluster {
     pub(crate) coverage: Coverage,
     pub(crate) targeted_faults: TargetedFaults,
     pub(crate) coincidences: Coincidences,
+    pub(crate) divergence: Divergence,
     /// Failed checks. The first one ends the run.
     pub(crate) failures: Channel<Failure>,
     /// The scheduled faults of a later round. Those of the first round are in the world.
@@ -140,6 +142,7 @@ impl Cluster {
             + world.sticky_read_clients
             + overload::clients(&world)
             + world.alarm_clients
+            + world.tenant_clients
             + 2 * world.auth_clients
             + leases::lease_query_clients(&world)
             + lost_answer::CLIENTS * u64::from(world.coincidence_permille > 0)
@@ -171,6 +174,7 @@ impl Cluster {
             coverage: Coverage::default(),
             targeted_faults: TargetedFaults::new(seed),
             coincidences: Coincidences::new(seed),
+            divergence: Divergence::default(),
             failures: Channel::new(),
             scheduled: RefCell::default(),
             acknowledged: Cell::new(1),

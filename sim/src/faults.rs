@@ -21,6 +21,7 @@ use crate::runner::trace::now;
 use crate::story::event::Kind;
 
 pub(crate) mod coincidences;
+pub(crate) mod divergence;
 pub(crate) mod effects;
 pub(crate) mod injected;
 pub(crate) mod lost_answer;

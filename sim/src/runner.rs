@@ -2,8 +2,11 @@
 
 pub(crate) mod child;
 pub(crate) mod constants;
+mod corruption;
+mod costs;
 pub(crate) mod coverage;
 pub(crate) mod features;
+mod final_phase;
 pub(crate) mod hung_disk;
 pub(crate) mod majority;
 pub(crate) mod overload;

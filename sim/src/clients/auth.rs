@@ -1,5 +1,5 @@
 //! An administrator who gives a new user the right to one key, and takes it away while the user writes, reads and
-//! watches. All other clients act as the server itself, so auth does not concern them.
+//! watches. Some users are named by a certificate, the others by a token. All other clients act as the server itself, so auth does not concern them.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -27,10 +27,14 @@ use crate::clients::client::Client;
 use crate::cluster::Process;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
+use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use crate::story::event::Kind;
 
 const KEY: &[u8] = b"user";
+/// The last digits of the names of users with a certificate, and of those among them who have no password.
+const WITH_CERTIFICATE: [char; 4] = ['0', '1', '2', '3'];
+const WITHOUT_PASSWORD: [char; 1] = ['0'];
 
 /// Runs until the fault phase ends.
 pub(crate) async fn run(mut admin: Client, mut user: Client) {
@@ -41,7 +45,7 @@ pub(crate) async fn run(mut admin: Client, mut user: Client) {
         // A change with an unknown result may be applied at any time, so no name is used twice.
         let name = String::from_utf8_lossy(&admin.unique_word()).into_owned();
         if let Some(auth_revision) = grant(&mut admin, &name).await {
-            user.caller = Caller::User(name.as_str().into(), Credential::Login(auth_revision));
+            user.caller = Caller::User(name.as_str().into(), credential(&name, auth_revision));
             user = revoke_while_used(&mut admin, user, &name).await;
         }
         change(&mut admin, AuthChange::UserDelete(name.clone())).await;
@@ -71,7 +75,9 @@ async fn enable(admin: &mut Client) -> Result<(), Failure> {
 
 /// Returns the auth revision at which the user has the right.
 async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
-    change(admin, AuthChange::UserAdd(password(name))).await?;
+    let mut user = password(name);
+    user.hash.take_if(|_| name.ends_with(WITHOUT_PASSWORD));
+    change(admin, AuthChange::UserAdd(user)).await?;
     change(admin, AuthChange::RoleAdd(name.into())).await?;
     change(admin, grant_role(name)).await?;
     let mut auth_revision = None;
@@ -92,6 +98,13 @@ async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
         );
     }
     auth_revision
+}
+
+fn credential(name: &str, auth_revision: u64) -> Credential {
+    match name.ends_with(WITH_CERTIFICATE) {
+        true => Credential::Certificate,
+        false => Credential::Login(auth_revision),
+    }
 }
 
 /// The ranges that a user may use. Only the last one has the key. For half of the users it overlaps another.
@@ -126,6 +139,9 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
             range_end: range_end.to_vec(),
         }),
     };
+    // A certificate does not depend on the password.
+    let keeps_right =
+        name.ends_with(WITH_CERTIFICATE) && matches!(revoke, AuthChange::UserChangePassword(_));
     let (begun, revoked, ended) = (now(), change(admin, revoke).await, now());
     if admin.is_active() {
         let secret = Op::put(KEY.into(), admin.unique_word());
@@ -135,16 +151,18 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
     is_over.set(true);
     let (user, mut attempts) = using.await.expect("no panic");
     attempts.extend(watching.await.expect("no panic"));
-    if let Some((_, revision)) = revoked
-        && let Err(failure) = auth::check(
-            Revocation {
-                begun,
-                ended,
-                revision,
-            },
-            &attempts,
-        )
-    {
+    let revocation = revoked.map(|(_, revision)| match keeps_right {
+        true => Revocation::NEVER,
+        false => Revocation {
+            begun,
+            ended,
+            revision,
+        },
+    });
+    let is_kept = keeps_right && revoked.is_some();
+    let some = &admin.cluster.sometimes;
+    some.saw_if(is_kept, Situation::CertificateOutlivedPassword);
+    if let Some(Err(failure)) = revocation.map(|it| auth::check(it, &attempts)) {
         admin.cluster.fail(failure);
     }
     user

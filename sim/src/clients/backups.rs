@@ -6,8 +6,12 @@ use std::io::{self, Cursor};
 use std::time::Duration;
 
 use madsim::time::sleep;
-use metastore_checkers::{Failure, backups};
-use metastore_core::backend::{Contents, Database, Export, Import, LeaseTime, RevisionCheck};
+use metastore_checkers::Failure;
+use metastore_checkers::backups::{self, Restored};
+use metastore_checkers::revision_history::RevisionHistory;
+use metastore_core::backend::{
+    Contents, Database, Export, Import, LeaseTime, Metadata, RevisionCheck,
+};
 use metastore_core::mvcc::Record;
 use metastore_core::raft::{self, RecoveredLog};
 use metastore_core::state::StateView;
@@ -24,6 +28,7 @@ use crate::runner::trace::now;
 pub(crate) async fn run(mut client: Client) {
     // A snapshot, the files with the changes after it, and the revision that they reach.
     let (mut files, mut reached) = (Vec::new(), 0);
+    let mut turn = 0;
     while client.is_active() {
         sleep(Duration::from_millis(client.rng.between(100, 4000))).await;
         client.pick_member();
@@ -57,10 +62,8 @@ pub(crate) async fn run(mut client: Client) {
         some.saw_if(compacted > 0, Situation::RestoredCompacted);
         some.saw_if(files.len() > 1, Situation::RestoredChanges);
         let history = &cluster.checkers.borrow().revision_history;
-        let checked = restore(&files)
-            .map_err(|error| Failure::new("backups", format!("a restore fails: {error}")))
-            .and_then(|restored| backups::check(&restored, &state, history));
-        if let Err(mut failure) = checked {
+        turn += 1;
+        if let Err(mut failure) = check(&files, &state, history, turn) {
             failure.details = format!(
                 "{} files, the last of m{}: {}",
                 files.len(),
@@ -78,8 +81,36 @@ fn bytes_of(export: Export<'_>) -> Vec<u8> {
     bytes
 }
 
-/// The state that a member starts with after a restore of these files.
-fn restore(files: &[Vec<u8>]) -> io::Result<StateView> {
+/// Restores the files and compares the result with the state. Then does one of three more restores, in turn: of a
+/// snapshot of the same state, with another compact revision, and without the leases, as a snapshot of etcd may be.
+fn check(
+    files: &[Vec<u8>],
+    state: &StateView,
+    history: &RevisionHistory,
+    turn: u64,
+) -> Result<(), Failure> {
+    let failed = |error| Failure::new("backups", format!("a restore fails: {error}"));
+    let restored = restore(files, |_| ()).map_err(failed)?;
+    backups::check(&restored.state, state, history)?;
+    let other = match turn % 3 {
+        0 => {
+            let snapshot = bytes_of(Export::snapshot(state, LeaseTime::Remaining));
+            restore(&[snapshot], |_| ())
+        }
+        1 => restore(files, |it| {
+            it.compact_revision = (it.compact_revision.max(0) + 1).min(state.kv.revision());
+        }),
+        _ => restore(files, |it| it.leases.clear()),
+    };
+    let other = other.map_err(failed)?;
+    if turn % 3 == 2 {
+        backups::check_missing_leases(&other, state)?;
+    }
+    backups::check_fingerprints(&restored, &other)
+}
+
+/// What a member starts with after a restore of these files, whose newest metadata are changed first.
+fn restore(files: &[Vec<u8>], change: impl FnOnce(&mut Metadata)) -> io::Result<Restored> {
     let (mut records, mut newest, mut reached) = (Vec::new(), None, None);
     for file in files {
         let contents = reached.map_or(Contents::Snapshot, |_| Contents::Changes);
@@ -94,13 +125,20 @@ fn restore(files: &[Vec<u8>]) -> io::Result<StateView> {
     }
     records.sort_by(|one, other| one.key().cmp(other.key()));
     let mut checkpoint = Cursor::new(Vec::new());
-    let mut import = Import::new(&mut checkpoint, newest.expect("there is a snapshot"), 1)?;
+    let mut metadata = newest.expect("there is a snapshot");
+    change(&mut metadata);
+    let mut import = Import::new(&mut checkpoint, metadata, 1)?;
     records
         .into_iter()
         .try_for_each(|record| import.push(record))?;
-    import.finish(&BTreeMap::from([(1, Vec::new())]))?;
+    let fingerprint = import.fingerprint()?;
+    let imported = import.finish(&BTreeMap::from([(1, Vec::new())]))?;
     let decoded = snapshot::decode(checkpoint.get_ref()).map_err(io::Error::other)?;
     let state = raft::replay(Some(decoded), RecoveredLog::default()).map_err(io::Error::other)?;
     state.validate();
-    Ok(state.view())
+    Ok(Restored {
+        state: state.view(),
+        fingerprint,
+        missing_leases: imported.missing_leases,
+    })
 }

@@ -102,6 +102,7 @@ impl WatchClient {
         self.process.watch_streams.create(at, self.stream, create);
         sentences::watches(&self.cluster.trace, (self.client, self.process.id), create);
         self.requested += 1;
+        self.notes.creation_times.push(now());
         if create.progress_notify {
             // The next progress may be due earlier now.
             self.process.views.push(());

@@ -11,10 +11,13 @@ use metastore_core::state::published::Published;
 use crate::cluster::{Cluster, Process};
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
+use crate::story::event::Kind;
 use metastore_checkers::Failure;
+use metastore_checkers::corruption::Report;
 use metastore_checkers::deadlines::{self, Unanswered};
 use metastore_checkers::leftovers;
 use metastore_checkers::model::Op;
+use metastore_checkers::waste;
 
 impl Cluster {
     /// A vote is durable on a member's disk. A committed vote names the leader, not the candidate that the member voted
@@ -53,6 +56,9 @@ impl Cluster {
             self.newest_term_shown.set(published.term);
             self.terms.borrow_mut().push(now());
         }
+        if self.divergence.affects(process.id) {
+            return;
+        }
         let observed = self.checkers.borrow_mut().observe(
             process.id,
             &mut process.last_published.borrow_mut(),
@@ -84,6 +90,9 @@ impl Cluster {
 
     /// Compares the full state of a member with that of the others.
     pub(crate) fn check_state_hash(&self, process: &Process, member: &Member) {
+        if self.divergence.affects(process.id) {
+            return;
+        }
         let mut last_checked = process.last_checked.get();
         let applied = member.published().applied;
         let states = &mut self.checkers.borrow_mut().states;
@@ -94,6 +103,9 @@ impl Cluster {
 
     /// Records the full state of a member when its process ends.
     pub(crate) fn record_final_state_hash(&self, process: &Process, member: &Member) {
+        if self.divergence.affects(process.id) {
+            return;
+        }
         let (applied, hash) = (member.published().applied, member.state_hash());
         let checked = self
             .checkers
@@ -103,9 +115,50 @@ impl Cluster {
         self.fail_if(process, checked);
     }
 
+    /// A member says that its background compaction is done up to this revision.
+    pub(crate) fn check_compacted(&self, process: &Process, member: &Member, revision: i64) {
+        let checked = waste::check_compacted(&member.state_view().kv, revision);
+        self.fail_if(process, checked);
+    }
+
+    /// A member says that its state differs from that of a majority, or else of its leader.
+    pub(crate) fn declared_corrupt(&self, process: &Process, by_majority: bool) {
+        let member = process.id;
+        let words = format_args!("m{member} declares itself corrupt");
+        self.trace.tell(member, Kind::Storage, words);
+        let report = Report {
+            member,
+            leader: process.published.borrow().leader,
+            by_majority,
+            at: now(),
+        };
+        let checked = self.divergence.reports.borrow_mut().add(report);
+        self.fail_if_known(checked);
+    }
+
+    /// A member that had given way to its leader serves again.
+    pub(crate) fn declared_sound(&self, process: &Process) {
+        let member = process.id;
+        let words = format_args!("m{member} has the state of a majority, and serves again");
+        self.trace.tell(member, Kind::Storage, words);
+        let checked = self.divergence.reports.borrow_mut().clear(member);
+        self.fail_if_known(checked);
+    }
+
+    fn fail_if_known(&self, checked: Result<(), Failure>) {
+        if let Some(failure) = checked.err().filter(|_| !self.divergence.is_unknown()) {
+            self.fail(failure);
+        }
+    }
+
     /// Replays what a process has recorded, when it ends.
     pub(crate) fn check_recording(&self, process: &Process, member: &Member) {
-        match process.recording.borrow().check(member) {
+        let recording = process.recording.borrow();
+        match recording.check_panic(process.id) {
+            Ok(is_replayed) => self.sometimes.saw_if(is_replayed, Situation::PanicReplayed),
+            Err(failure) => self.fail(failure),
+        }
+        match recording.check(member) {
             Ok(segments) => self
                 .sometimes
                 .saw_if(segments > 1, Situation::ReplayedFromLaterBase),

@@ -160,7 +160,8 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             }
             Output::Publish(published) => publish(cluster, process, member, published),
             Output::Response { token, result } => respond(cluster, process, token, result),
-            Output::Compacted { .. } | Output::Login { .. } => {}
+            Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
+            Output::Login { .. } => {}
             Output::Removed => removed = true,
             Output::Diverged { leader, index } => {
                 let id = process.id;
@@ -168,10 +169,8 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
                     format!("m{id} applied entry {index}, which its leader m{leader} lacks");
                 cluster.fail(Failure::new("one-history", details));
             }
-            Output::Corrupt { index, .. } => {
-                panic!("m{} has another state at {index}", process.id)
-            }
-            Output::CorruptionCleared => unreachable!("no member was corrupt"),
+            Output::Corrupt { by_majority, .. } => cluster.declared_corrupt(process, by_majority),
+            Output::CorruptionCleared => cluster.declared_sound(process),
         }
     }
     process

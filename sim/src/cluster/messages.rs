@@ -16,6 +16,7 @@ impl Cluster {
     /// Sends a message.
     pub(crate) fn send(self: &Rc<Self>, from: u64, to: u64, message: PeerMessage) {
         bump(&self.counts.messages);
+        let message = self.divergence.alter((from, to), message);
         let message = match self.world.encodes_messages() {
             true => encode_and_decode(&message),
             false => message,

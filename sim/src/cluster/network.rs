@@ -28,6 +28,8 @@ pub(crate) struct Network {
 #[derive(Default)]
 struct Link {
     way_ms_max: u64,
+    /// The messages so far.
+    sent: u64,
     /// Faults that cut it. It is open if there is none.
     cuts: u64,
     /// Faults that hold back its messages.
@@ -71,6 +73,7 @@ impl Network {
     pub(crate) fn send(&mut self, route: Route, message: &PeerMessage) -> Vec<(Duration, bool)> {
         let (lost, twice) = (self.loss_permille, self.duplicate_permille);
         let link = self.link(route);
+        link.sent += 1;
         link.recent.push_back((now(), message.clone()));
         let old = now().saturating_sub(CALL_TIME_MAX);
         while link.recent.front().is_some_and(|(sent, _)| *sent < old) {
@@ -83,6 +86,11 @@ impl Network {
             copies.push((takes(&mut self.rng) * 3, false));
         }
         copies
+    }
+
+    /// The number of messages that a link has accepted.
+    pub(crate) fn sent(&self, route: Route) -> u64 {
+        self.links.get(&route).map_or(0, |link| link.sent)
     }
 
     /// What happens to a message when it arrives.

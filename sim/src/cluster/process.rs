@@ -36,6 +36,11 @@ use metastore_checkers::model::Op;
 use metastore_checkers::monotonic::LastPublished;
 use metastore_checkers::state_hashes::LastChecked;
 
+/// The time between two corruption checks.
+pub(crate) const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
+/// Short, so that leases of seconds are recorded, too.
+pub(crate) const LEASE_RECORD_INTERVAL: Duration = Duration::from_secs(3);
+
 /// One process of a member, from its start to its crash or stop.
 pub(crate) struct Process {
     pub(crate) id: u64,
@@ -209,7 +214,7 @@ impl Cluster {
                 .map(|id| (id, vec![format!("http://m{id}")]))
                 .collect(),
             known_members: recovery::members_listed(self),
-            heartbeat: Duration::from_millis(self.world.election_ms / 10),
+            heartbeat: self.world.heartbeat(),
             election_timeout: Duration::from_millis(self.world.election_ms),
             pre_vote: true,
             request_timeout: Duration::from_secs(3),
@@ -220,10 +225,9 @@ impl Cluster {
             auto_compaction: AutoCompaction::Off,
             learners_max: 1,
             strict_reconfiguration: true,
-            comparison_interval: Some(Duration::from_secs(5)),
+            comparison_interval: Some(COMPARISON_INTERVAL),
             limits: self.world.limits(),
-            // Short, so that leases of seconds are recorded, too.
-            lease_record_interval: Some(Duration::from_secs(3)),
+            lease_record_interval: Some(LEASE_RECORD_INTERVAL),
             seed,
             // Random, as on a server, which does not count its starts.
             incarnation: u32::try_from(Rng::new(seed, "incarnation").between(0, u32::MAX.into()))

@@ -80,6 +80,83 @@ impl Recording {
         }
         Ok(count)
     }
+
+    /// Replays the last segment as if the process had panicked in its last step that applied entries. Returns whether
+    /// there is such a step.
+    ///
+    /// # Errors
+    /// If the replay does not reach the state that the member had after that step.
+    pub(crate) fn check_panic(&self, id: u64) -> Result<bool, Failure> {
+        let why = match self.segments.last().map_or(Ok(None), replay_panic) {
+            Ok(None) => return Ok(false),
+            Ok(Some((found, recorded))) if found == Some(recorded) => return Ok(true),
+            Ok(Some((found, recorded))) => {
+                format!("index and digest are {found:?}, and were {recorded:?}")
+            }
+            Err(error) => error.to_string(),
+        };
+        let details = format!("m{id} is replayed up to a panic: {why}");
+        Err(Failure::new("recording", details))
+    }
+}
+
+impl Segment {
+    fn load(&self, replay: &mut Replay) -> Result<(), RecordingError> {
+        let mut decoder = BaseDecoder::default();
+        self.base.iter().try_for_each(|frame| decoder.push(frame))?;
+        replay.load(decoder.finish()?)
+    }
+
+    fn events(&self) -> impl Iterator<Item = Result<Event, RecordingError>> {
+        let mut events = self.events.as_slice();
+        std::iter::from_fn(move || {
+            let length = usize::try_from(frame_len(*events.first_chunk()?)).unwrap_or(usize::MAX);
+            let frame = events.split_off(..length);
+            Some(Event::decode(frame.expect("memory holds whole frames")))
+        })
+    }
+}
+
+/// The index of an entry, and the digest of the state after it.
+type Position = (u64, u32);
+
+/// Returns the position that the replay reaches, and the one that the member had.
+fn replay_panic(segment: &Segment) -> Result<Option<(Option<Position>, Position)>, RecordingError> {
+    let events = segment.events().collect::<Result<Vec<_>, _>>()?;
+    let Some((place, status)) = last_applying_step(&events) else {
+        return Ok(None);
+    };
+    let mut replay = Replay::to_index(status.applied);
+    segment.load(&mut replay)?;
+    let panic = Event::Panic(String::new());
+    for event in events.into_iter().take(place).chain([panic]) {
+        replay.step(event, drop)?;
+    }
+    let digest = replay.state_view().map(|it| it.digest.value());
+    let recorded = (status.applied.unwrap_or(0), status.digest);
+    Ok(Some((replay.applied().zip(digest), recorded)))
+}
+
+/// The status after that step, and its place. Steps that receive entries are left out: a replay has to guess whether the
+/// member has accepted those.
+fn last_applying_step(events: &[Event]) -> Option<(usize, Status)> {
+    let (mut found, mut before, mut has_entries) = (None, None::<Status>, false);
+    for (place, event) in events.iter().enumerate() {
+        match event {
+            Event::Input(_, input) => {
+                has_entries = matches!(input, Input::Peer { message, .. } if message.is_bulk());
+            }
+            Event::Status(status) => {
+                let applies =
+                    |it: Status| it.applied < status.applied && it.installed == status.installed;
+                if before.replace(*status).is_some_and(applies) && !has_entries {
+                    found = Some((place, *status));
+                }
+            }
+            _ => {}
+        }
+    }
+    found
 }
 
 /// Returns the last applied index.
@@ -87,20 +164,10 @@ fn replay(segments: &[Segment]) -> Result<Option<u64>, RecordingError> {
     let mut replay = Replay::to_index(None);
     for segment in segments {
         if replay.needs_base() {
-            let mut decoder = BaseDecoder::default();
-            segment
-                .base
-                .iter()
-                .try_for_each(|frame| decoder.push(frame))?;
-            replay.load(decoder.finish()?)?;
+            segment.load(&mut replay)?;
         }
-        let mut events = segment.events.as_slice();
-        while let Some(head) = events.first_chunk() {
-            let length = usize::try_from(frame_len(*head)).unwrap_or(usize::MAX);
-            let frame = events
-                .split_off(..length)
-                .expect("memory holds whole frames");
-            replay.step(Event::decode(frame)?, drop)?;
+        for event in segment.events() {
+            replay.step(event?, drop)?;
         }
     }
     Ok(replay.applied())

@@ -1,11 +1,13 @@
 //! Turns what reached a member into its inputs. Each kind of request takes the same way as on a server.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::api::error::{KvError, RequestError};
 use metastore_core::api::request::ClientRequest;
+use metastore_core::api::response::ClientResponse;
 use metastore_core::api::validate::TxnLimits;
 use metastore_core::member::admission::{
     self, Admission, AdmissionError, AdmissionLimits, Operation,
@@ -17,6 +19,7 @@ use metastore_core::state::quota::QuotaError;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
 
+use super::channel::Channel;
 use super::driver::{Call, StateSummary};
 use super::{Cluster, PendingRequest, Process, bump};
 use crate::faults::effects::evaluate_guards_early;
@@ -26,6 +29,23 @@ use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
+
+impl Cluster {
+    /// Sends a command that passes no admission and is not in the client history. None without a response.
+    pub(crate) async fn command(
+        &self,
+        id: u64,
+        request: Request,
+    ) -> Option<Result<ClientResponse, RequestError>> {
+        let answer = Channel::new();
+        let call = Call::Command(request, answer.clone());
+        self.process(id)?.inbox.push(call);
+        answer.recv_until(Some(now() + COMMAND_TIMEOUT)).await
+    }
+}
+
+/// Longer than the request timeout of a member.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The inputs of one step, in the order that the server uses. Without any input a timeout has fired.
 pub(super) fn inputs(

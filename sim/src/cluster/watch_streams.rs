@@ -187,6 +187,9 @@ fn settings(world: &World) -> HubConfig {
 /// The buffer of one stream.
 const STREAM_BYTES_MAX: usize = 8192;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// The same on a clock that is fast by a tenth.
+pub(crate) const PROGRESS_MIN: Duration =
+    Duration::from_millis(PROGRESS_INTERVAL.as_millis() as u64 * 10 / 11);
 /// The longest delay until [`run`] passes on a view.
 const DELAY_MS_MAX: u64 = 50;
 /// The same with the time that tasks and timers take.

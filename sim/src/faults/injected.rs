@@ -61,6 +61,8 @@ pub(crate) enum InjectedFault {
     IgnoresAlarms,
     /// A backup of changes lacks its last record.
     BackupLosesRecord,
+    /// Writes in progress do not count against the quota of a prefix.
+    IgnoresPendingWrites,
 }
 
 /// An injected fault, and who must find it.
@@ -480,6 +482,12 @@ impl InjectedFault {
             "backup-loses-record",
             100,
             &["backups"],
+        ),
+        Mutant::new(
+            InjectedFault::IgnoresPendingWrites,
+            "ignores-pending-writes",
+            100,
+            &["prefix-quota"],
         ),
     ];
 

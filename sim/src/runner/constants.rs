@@ -1,5 +1,6 @@
 //! The constants of the core that a world lowers, so that its few keys and entries fill leaves, chunks and batches.
 
+use metastore_checkers::{Failure, bounds};
 use metastore_core::sizes::{SIZES, Size};
 
 use crate::runner::rng::Rng;
@@ -20,6 +21,17 @@ const ALL: [(Size, [usize; 3], Situation); SIZES] = [
     (Size::RangesBeforeCompaction, [0, 1, 2], Situation::TxnWaitedForCompaction),
     (Size::RequestNumbers, [1, 4, 16], Situation::RequestNumberDropped),
     (Size::LedTerms, [1, 2, 3], Situation::LedTermDropped),
+];
+
+/// The sizes that limit a collection. The others say when a piece of work ends.
+const COLLECTIONS: [Size; 7] = [
+    Size::LeafKeys,
+    Size::ChunkRecords,
+    Size::BlockRevisions,
+    Size::PendingAppends,
+    Size::Digests,
+    Size::RequestNumbers,
+    Size::LedTerms,
 ];
 
 /// Lowers the sizes of a world, before its cluster exists.
@@ -45,6 +57,12 @@ pub(crate) fn count(sometimes: &Sometimes) {
     for (size, _, situation) in ALL {
         sometimes.saw_times(situation, size.times_reached());
     }
+}
+
+/// Checks that no collection has outgrown its limit so far.
+pub(crate) fn check_collections() -> Result<(), Failure> {
+    let check = |size: &Size| bounds::check_collection(&format!("{size:?}"), size.largest_excess());
+    COLLECTIONS.iter().try_for_each(check)
 }
 
 #[cfg(test)]

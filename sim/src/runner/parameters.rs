@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 44] = [
+pub(crate) const ALL: [Parameter; 47] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -67,6 +67,9 @@ pub(crate) const ALL: [Parameter; 44] = [
     number!(backup_clients, Some(0)),
     number!(flight_recorder, Some(0)),
     number!(invalid_clients, Some(0)),
+    number!(tenant_clients, Some(0)),
+    number!(measures_costs, Some(0)),
+    number!(corrupt_members, Some(0)),
     number!(clock_rate_ppm_max, Some(0)),
     Parameter {
         name: "quota_bytes",

@@ -13,10 +13,11 @@ use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
 use metastore_core::state::cluster::VERSION;
 
-use super::{constants, hung_disk, majority, overload, rounds};
+use super::{constants, final_phase, hung_disk, majority, overload, rounds};
 use crate::clients::client::Client;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::{Call, StateSummary};
+use crate::cluster::watch_streams::PROGRESS_MIN;
 use crate::cluster::{Cluster, PendingRequest};
 use crate::runner::recovery::{check_removed_are_told, repair_membership};
 use crate::runner::sometimes::{self, COVERED, Situation};
@@ -30,7 +31,7 @@ use metastore_checkers::linearizability::check_history;
 use metastore_checkers::model::Op;
 use metastore_checkers::{
     Failure, alarms, fairness, leases, locks, membership_changes, quota, registers, stream_order,
-    watches,
+    waste, watches,
 };
 
 /// Runs a world. Prints it first and the result last. Returns whether all checks passed. `replay` are the arguments
@@ -166,7 +167,11 @@ async fn begin(cluster: Rc<Cluster>) -> Verdict {
 async fn run_rounds(cluster: Rc<Cluster>) -> Verdict {
     loop {
         let verdict = round(&cluster).await;
-        if verdict.is_err() || now() >= cluster.world.duration {
+        if verdict.is_err() {
+            return (now(), verdict);
+        }
+        if now() >= cluster.world.duration {
+            let verdict = final_phase::run(&cluster).await;
             return (now(), verdict);
         }
         if let Err(failure) = rounds::wait_for_clients(&cluster).await {
@@ -276,6 +281,7 @@ fn check_watches(cluster: &Cluster) -> Result<(), Failure> {
         .iter()
         .map(|it| ((it.client, it.member), &it.responses, &it.notes));
     for (ends, responses, notes) in single.chain(shared) {
+        waste::check_progress(ends, responses, notes, history, PROGRESS_MIN)?;
         let ordered = stream_order::check(ends, responses, notes, history)?;
         cluster
             .sometimes
@@ -479,7 +485,7 @@ async fn no_leases_listed(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 }
 
 /// Waits until all members have the same state and the same leader.
-async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Failure> {
+pub(super) async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Failure> {
     let mut seen = Vec::new();
     for _ in 0..AGREEMENT_TRIES {
         seen.clear();
@@ -530,7 +536,7 @@ fn first_failure_or(cluster: &Cluster, failure: Failure) -> Failure {
 }
 
 /// The members of the newest membership.
-fn members(cluster: &Cluster) -> Vec<u64> {
+pub(super) fn members(cluster: &Cluster) -> Vec<u64> {
     let checkers = cluster.checkers.borrow();
     let newest = checkers.memberships.newest();
     newest.map_or(Vec::new(), |now| now.members.keys().copied().collect())

@@ -113,6 +113,15 @@ situations! {
     RestoredCompacted = "a backup of a compacted store was restored",
     RestoredChanges = "a snapshot and later changes were restored",
     ReplayedFromLaterBase = "a recording was replayed from its start and from a later base",
+    PanicReplayed = "a replay applied the entries of a step that had panicked",
+    PrefixFull = "a write did not fit into the quota of a prefix",
+    CertificateOutlivedPassword = "the password of a user with a certificate was changed",
+    // The final phase.
+    CostsMeasured = "the costs of a cluster were measured under one leader",
+    LeaseRequestWithoutQuorum = "a lease request was sent to a leader without a quorum",
+    GaveWayToLeader = "a follower with another state than its leader gave way",
+    CorruptLeaderFound = "a majority told its leader that it is corrupt",
+    CorruptMemberReplaced = "a corrupt member was replaced",
     // Coincidences.
     ThreeFaults = "faults of three kinds began within an election timeout",
     ThreeAfterElection = "three faults followed an election",
@@ -153,6 +162,7 @@ situations! {
     ForwardedTwice = "a second copy of forwarded proposals reached a later incarnation",
     CompactionReplayed = "a start replayed a compaction from its log",
     ResumedWithin = "a watcher resumed within a transaction",
+    SnapshotOfCorruptMember = "a corrupt member sent or received a snapshot, which left no verdict",
     ProgressWhileBehind = "progress was requested while a watcher of the stream lagged",
 }
 

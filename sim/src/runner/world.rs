@@ -116,6 +116,12 @@ pub(crate) struct World {
     pub(crate) flight_recorder: u64,
     /// Clients whose requests are mostly wrong.
     pub(crate) invalid_clients: u64,
+    /// Tenants whose prefixes have quotas. More than one count as one.
+    pub(crate) tenant_clients: u64,
+    /// If not 0, the final phase bounds what the cluster spends. Only in worlds whose links are fast.
+    pub(crate) measures_costs: u64,
+    /// Members that get another state in the final phase. More than one count as one.
+    pub(crate) corrupt_members: u64,
     /// The features that this seed omits.
     pub(crate) omitted: OmittedFeatures,
     /// The least duration of the run, in as many rounds as that takes. Zero for one round.
@@ -204,15 +210,13 @@ impl World {
     /// The world of this seed. Parts with random streams of their own leave the rest of it as it is.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
         let mut rng = Rng::new(seed, "world");
-        let drawn = first_members(seed, [1, 3, 3, 5][rng.index(4)], options.plain);
-        let members = options.members.unwrap_or(drawn);
+        let members = first_members(seed, [1, 3, 3, 5][rng.index(4)], options);
         let fault_phase = Duration::from_secs(rng.between(15, 40));
         let membership_clients = membership_clients(seed, options.fixed);
         let (start_crash_permille, stall_permille) = start_crashes_and_stalls(seed);
         let seats = seats(members, membership_clients);
-        let mut schedule = schedule::draw(seed, seats, fault_phase, [0, 3, 8, 16][rng.index(4)]);
-        schedule.retain(|fault| !options.without.contains(&fault.number));
-        let world = Self {
+        let schedule = schedule::draw(seed, seats, fault_phase, [0, 3, 8, 16][rng.index(4)]);
+        Self {
             seed,
             injected_fault: options.injected_fault,
             members,
@@ -264,16 +268,21 @@ impl World {
             backup_clients: 0,
             flight_recorder: 0,
             invalid_clients: 0,
+            tenant_clients: 0,
+            measures_costs: 0,
+            corrupt_members: 0,
             omitted: OmittedFeatures::default(),
             duration: Duration::from_secs(3600 * options.hours.unwrap_or(0)),
             without: options.without.clone(),
             fixed: options.fixed,
-        };
-        world.completed(seats, options)
+        }
+        .completed(seats, options)
     }
 
     /// With the rarer clients and faults, and with what the command line sets.
     fn completed(mut self, seats: u64, options: &Options) -> Self {
+        self.schedule
+            .retain(|fault| !options.without.contains(&fault.number));
         if !options.plain {
             self.draw_more_clients();
             self.draw_more_faults(seats, options);
@@ -298,6 +307,7 @@ impl World {
         self.backup_clients = operators.permille(300).into();
         self.flight_recorder = operators.permille(100).into();
         self.invalid_clients = operators.permille(200).into();
+        self.tenant_clients = Rng::new(self.seed, "tenants").permille(150).into();
         self.mixed_txn_permille = 30;
         self.read_txn_permille = 40;
     }
@@ -327,6 +337,9 @@ impl World {
         let is_fast = self.message_ms_max == 1 && self.election_ms == ELECTION_MS;
         let mut hung = Rng::new(self.seed, "a hung disk");
         self.hung_disk_ms = [2500, 5000][hung.index(2)] * u64::from(is_fast);
+        let mut last = Rng::new(self.seed, "final phase");
+        self.corrupt_members = last.permille(300).into();
+        self.measures_costs = (last.permille(700) && self.message_ms_max == 1).into();
         let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
         let scheduled = scheduled.max(SCHEDULED_MAX);
         let more = schedule::draw_more(self.seed, seats, self.fault_phase, scheduled);
@@ -380,6 +393,11 @@ impl World {
         }
     }
 
+    /// The time between two heartbeats.
+    pub(crate) fn heartbeat(&self) -> Duration {
+        Duration::from_millis(self.election_ms / 10)
+    }
+
     /// Whether messages are encoded and decoded, as between servers. This takes time, so few worlds do it.
     pub(crate) fn encodes_messages(&self) -> bool {
         self.size_seed > 0 && self.size_seed.is_multiple_of(7)
@@ -421,12 +439,13 @@ fn membership_clients(seed: u64, fixed: bool) -> u64 {
 }
 
 /// Most worlds start with one, three or five voters, the others with any other number.
-fn first_members(seed: u64, drawn: u64, plain: bool) -> u64 {
+fn first_members(seed: u64, drawn: u64, options: &Options) -> u64 {
     let mut rng = Rng::new(seed, "members");
-    match rng.permille(250) && !plain {
+    let drawn = match rng.permille(250) && !options.plain {
         true => [2, 4, 6, 7][rng.index(4)],
         false => drawn,
-    }
+    };
+    options.members.unwrap_or(drawn)
 }
 
 /// The default election timeout of a server.
@@ -440,7 +459,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} invalid-clients={} omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} invalid-clients={} tenant-clients={} measures-costs={} corrupt-members={} omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -482,6 +501,9 @@ impl fmt::Display for World {
             self.backup_clients,
             self.flight_recorder,
             self.invalid_clients,
+            self.tenant_clients,
+            self.measures_costs,
+            self.corrupt_members,
             self.omitted,
         )?;
         self.schedule
@@ -511,7 +533,8 @@ mod tests {
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss segment_bytes checkpoint_log_bytes snapshot_entries
-            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients;
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients
+            tenant_clients measures_costs corrupt_members;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

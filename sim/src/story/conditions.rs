@@ -18,6 +18,7 @@ pub(super) fn of(world: &World) -> Vec<String> {
     lines.extend(world.quota_bytes.map(|it| format!("a quota of {it} bytes")));
     lines.extend((world.size_seed > 0).then(|| "small limits".to_owned()));
     lines.extend((world.constants_seed > 0).then(|| "lowered constants".to_owned()));
+    lines.extend((world.corrupt_members > 0).then(|| "a corrupt member".to_owned()));
     // The schedule names members by their positions. The timeline has these faults with the members that they hit.
     let scheduled = world.schedule.len() as u64;
     lines.extend((scheduled > 0).then(|| counted(scheduled, "scheduled fault")));
@@ -41,7 +42,7 @@ pub(super) fn left_out(world: &World, drawn: &World) -> Vec<String> {
     words
 }
 
-fn clients(world: &World) -> [(u64, &'static str); 9] {
+fn clients(world: &World) -> [(u64, &'static str); 10] {
     [
         (world.key_clients, "key"),
         (world.transfer_clients, "transfer"),
@@ -52,6 +53,7 @@ fn clients(world: &World) -> [(u64, &'static str); 9] {
         (world.watch_resume_clients, "watch-resume"),
         (world.sticky_read_clients, "sticky-read"),
         (world.auth_clients, "auth"),
+        (world.tenant_clients, "tenant"),
     ]
 }
 

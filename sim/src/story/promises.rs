@@ -16,6 +16,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("bounds", "A member needs bounded memory, and rests when there is nothing to do."),
     ("changes", "A membership change that is acknowledged has happened, and a member list is true."),
     ("compaction", "Revisions below a compaction are gone, and all others can be read."),
+    ("corruption", "A member whose state differs finds that out and refuses clients. The others go on, and it can be replaced."),
     ("deadline", "A running member answers every request in time, if only with an error."),
     ("disk-damage", "A member never starts from damaged data. It says where the damage is."),
     ("durable", "An acknowledged write is never lost."),
@@ -35,6 +36,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("monotonic-reads", "What a client reads from a running member never goes back."),
     ("once", "A write is applied at most once, and a rejected one never."),
     ("one-history", "A revision means the same changes on every member, for ever."),
+    ("prefix-quota", "The quota of a prefix counts on all members, and rejects exactly the writes that do not fit."),
     ("quorum", "An entry is applied only when it is on the disks of a quorum."),
     ("quota", "A write is rejected for lack of space only if the store is full."),
     ("recording", "The flight recorder replays what a member did."),
@@ -44,6 +46,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("replay", "After a restart a member has the state that it had before."),
     ("revisions", "Revisions have no gaps, and each belongs to one write."),
     ("stream-order", "A watch stream keeps fragments together, answers its requests in order, and keeps revisions in order for a client that keeps up."),
+    ("waste", "A member spends no more space, entries, messages and time than its work needs."),
     ("watch", "A watcher receives every event of its keys, once and in order, or is told why not."),
 ];
 

@@ -1,0 +1,138 @@
+//! A member that applies another command than all others, as if a bit had flipped in its memory.
+//!
+//! The command is replaced in every message to that member, and replaced back in every message from it. So the member is
+//! alone with its version, whether it leads or follows.
+
+use std::cell::{Cell, RefCell};
+
+use metastore_checkers::corruption::Reports;
+use metastore_core::api::command::Request;
+use metastore_core::raft::{MessageKind, PeerMessage};
+use metastore_proto::etcdserverpb::compare::TargetUnion;
+use metastore_proto::etcdserverpb::{Compare, LeaseGrantRequest, PutRequest, TxnRequest};
+
+use crate::cluster::network::Route;
+
+/// The member that differs, if there is one, and what the members report.
+#[derive(Default)]
+pub(crate) struct Divergence {
+    pub(crate) reports: RefCell<Reports>,
+    flip: RefCell<Option<Flip>>,
+    /// A snapshot from that member spreads its state, and one to it repairs it. Then it is not known who differs.
+    is_unknown: Cell<bool>,
+}
+
+/// The two versions of a command, encoded.
+struct Flip {
+    member: u64,
+    right: Vec<u8>,
+    wrong: Vec<u8>,
+}
+
+/// What differs between the two versions.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Difference {
+    Key,
+    Value,
+    LeaseId,
+    LeaseTtl,
+    /// Whether the guard of a transaction holds. No branch writes anything.
+    Branch,
+}
+
+impl Difference {
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Key,
+        Self::Value,
+        Self::LeaseId,
+        Self::LeaseTtl,
+        Self::Branch,
+    ];
+
+    /// The command with this bit, which is 0 or 1. No other request is like it.
+    fn request(self, bit: u8) -> Request {
+        let put = |key: u8, value: u8| {
+            Request::Put(PutRequest {
+                key: format!("flipped{key}").into(),
+                value: vec![value],
+                ..PutRequest::default()
+            })
+        };
+        let grant = |id: u8, ttl: u8| {
+            Request::LeaseGrant(LeaseGrantRequest {
+                id: LEASE + i64::from(id),
+                ttl: TTL_SECONDS + i64::from(ttl),
+            })
+        };
+        match self {
+            Self::Key => put(bit, 0),
+            Self::Value => put(0, bit),
+            Self::LeaseId => grant(bit, 0),
+            Self::LeaseTtl => grant(0, bit),
+            Self::Branch => Request::Txn(TxnRequest {
+                compare: vec![Compare {
+                    key: b"flipped".to_vec(),
+                    target_union: Some(TargetUnion::Version(bit.into())),
+                    ..Compare::default()
+                }],
+                ..TxnRequest::default()
+            }),
+        }
+    }
+}
+
+impl Divergence {
+    /// Returns the command that this member will get wrong. It has to be sent through another one.
+    pub(crate) fn begin(&self, member: u64, difference: Difference) -> Request {
+        let [right, wrong] = [0, 1].map(|bit| {
+            let mut bytes = Vec::new();
+            difference.request(bit).encode(&mut bytes);
+            bytes
+        });
+        self.flip.replace(Some(Flip {
+            member,
+            right,
+            wrong,
+        }));
+        difference.request(0)
+    }
+
+    /// Whether the state of this member cannot be compared with the history.
+    pub(crate) fn affects(&self, id: u64) -> bool {
+        self.is_unknown()
+            || self
+                .flip
+                .borrow()
+                .as_ref()
+                .is_some_and(|it| it.member == id)
+    }
+
+    /// Whether a snapshot has made it unknown who differs.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.is_unknown.get()
+    }
+
+    /// The message as its receiver gets it.
+    pub(crate) fn alter(&self, (from, to): Route, message: PeerMessage) -> PeerMessage {
+        let flip = self.flip.borrow();
+        let (old, new) = match &*flip {
+            Some(flip) if flip.member == to => (&flip.right, &flip.wrong),
+            Some(flip) if flip.member == from => (&flip.wrong, &flip.right),
+            _ => return message,
+        };
+        if message.kind() == MessageKind::Chunk {
+            self.is_unknown.set(true);
+            return message;
+        }
+        let mut bytes = Vec::new();
+        message.encode(&mut bytes);
+        while let Some(at) = bytes.windows(old.len()).position(|it| it == old) {
+            bytes[at..at + old.len()].copy_from_slice(new);
+        }
+        PeerMessage::decode(&bytes).expect("both versions are valid and have the same length")
+    }
+}
+
+const LEASE: i64 = 0x7a7a_7a7a_7a7a_7a70;
+/// Longer than the rest of a run.
+const TTL_SECONDS: i64 = 3600;

@@ -1,0 +1,267 @@
+//! One member silently gets another state. It must find that out and refuse clients, the others must go on, and an
+//! operator must be able to replace it.
+//!
+//! In some worlds so many voters are cut off at first that the healthy ones are no majority. Then a follower must give way
+//! to its leader, and the verdict must be corrected when the others are back.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use madsim::time::sleep;
+use metastore_checkers::Failure;
+use metastore_checkers::corruption::{Divergence, Reports};
+use metastore_checkers::history::Ending;
+use metastore_checkers::model::Op;
+use metastore_core::api::error::RequestError;
+use metastore_core::api::membership::MembershipChange;
+
+use super::majority::voters;
+use super::rng::Rng;
+use super::run::{agreement, members};
+use super::sometimes::Situation;
+use super::trace::now;
+use crate::clients::client::Client;
+use crate::clients::membership::{change_membership, remove};
+use crate::cluster::{COMPARISON_INTERVAL, Cluster};
+use crate::faults::divergence::Difference;
+use crate::story::event::Kind;
+
+/// Who is corrupt, and who is out of reach.
+struct Plan {
+    member: u64,
+    difference: Difference,
+    /// The other voters that are not cut off.
+    healthy: Vec<u64>,
+    cut_off: BTreeSet<u64>,
+    voters: usize,
+}
+
+/// Corrupts a member of a cluster that agrees, and checks all that follows.
+pub(super) async fn is_contained(cluster: &Rc<Cluster>) -> Result<(), Failure> {
+    let Some(plan) = Plan::draw(cluster) else {
+        return Ok(());
+    };
+    let verdict = follow(cluster, &plan).await;
+    let is_unknown = cluster.divergence.is_unknown();
+    cluster
+        .sometimes
+        .saw_if(is_unknown, Situation::SnapshotOfCorruptMember);
+    let (member, difference) = (plan.member, plan.difference);
+    match verdict {
+        Err(why) if !is_unknown => Err(Failure::new(
+            "corruption",
+            format!("m{member} has applied a command with another {difference:?}: {why}"),
+        )),
+        _ => Ok(()),
+    }
+}
+
+async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
+    let (member, some) = (plan.member, &cluster.sometimes);
+    let has_led = cluster.leader() == Some(member);
+    diverge(cluster, plan).await?;
+    if !plan.has_majority() {
+        let gives_way = reported(cluster, CHECKS_WITHOUT_MAJORITY, Reports::has_any).await;
+        gives_way.map_err(|time| format!("no follower gives way within {time:?}"))?;
+        some.saw(Situation::GaveWayToLeader);
+    }
+    if !plan.cut_off.is_empty() {
+        cluster.network.borrow_mut().end_split(&plan.cut_off);
+        tell(cluster, format_args!("all links are open again"));
+    }
+    if plan.has_majority() || !plan.cut_off.is_empty() {
+        let is_named = reported(cluster, CHECKS, |it| it.is_confirmed(member)).await;
+        is_named.map_err(|time| format!("it does not find out within {time:?}"))?;
+        some.saw_if(has_led, Situation::CorruptLeaderFound);
+    } else if !cluster.divergence.reports.borrow().has(member) {
+        // Of two voters the healthy one has given way. Nobody can know better.
+        return Ok(());
+    }
+    let mut client = Client::new(Rc::clone(cluster), OPERATOR);
+    refuses(&mut client, member).await?;
+    others_serve(&mut client, member).await?;
+    match cluster.world.fixed {
+        true => Ok(()),
+        false => replace(&mut client, member).await,
+    }
+}
+
+async fn diverge(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
+    let (member, difference, cut_off) = (plan.member, plan.difference, &plan.cut_off);
+    tell(
+        cluster,
+        format_args!("m{member} gets a command with another {difference:?}; cut off: {cut_off:?}"),
+    );
+    if !cut_off.is_empty() {
+        cluster.network.borrow_mut().split(cut_off.clone());
+    }
+    cluster.divergence.reports.borrow_mut().divergence = Some(Divergence {
+        member,
+        since: now(),
+        has_majority: plan.has_majority(),
+        interval: COMPARISON_INTERVAL,
+    });
+    let request = cluster.divergence.begin(member, difference);
+    for _ in 0..TRIES {
+        // A second grant of a lease is rejected.
+        let result = cluster.command(plan.healthy[0], request.clone()).await;
+        if let Some(Ok(_) | Err(RequestError::Lease(_))) = result {
+            return Ok(());
+        }
+        sleep(PAUSE).await;
+    }
+    Err("the command is not acknowledged".into())
+}
+
+/// Waits for so many checks of one leader. The error is the time that has passed.
+async fn reported(
+    cluster: &Cluster,
+    checks: u32,
+    is_done: impl Fn(&Reports) -> bool,
+) -> Result<(), Duration> {
+    // A clock may be slow by a tenth, and hashes take two messages.
+    let (began, within) = (now(), checks * COMPARISON_INTERVAL * 10 / 9 + MESSAGES_MAX);
+    while !is_done(&cluster.divergence.reports.borrow()) {
+        // A new leader starts again.
+        let elected = cluster.terms.borrow().last().copied().unwrap_or_default();
+        if now() > elected.clamp(began, began + LEADERS_MAX * within) + within {
+            return Err(now() - began);
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+async fn refuses(client: &mut Client, member: u64) -> Result<(), String> {
+    let (key, end) = (b"k99".to_vec(), Vec::new());
+    for op in [Op::read(key.clone(), end.clone()), Op::Delete { key, end }] {
+        client.member = member;
+        match client.perform(op.clone()).await {
+            Ending::Refused(RequestError::Corrupt) => {}
+            ending => return Err(format!("it knows that, and {op} gets: {ending}")),
+        }
+    }
+    Ok(())
+}
+
+/// All other members serve, also those that had given way, and one of them leads.
+async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
+    let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
+    for id in members(&cluster).into_iter().filter(|id| *id != member) {
+        loop {
+            client.member = id;
+            let (ending, leader) = (client.delete_missing_key().await, cluster.leader());
+            if matches!(ending, Ending::Wrote(_)) && leader != Some(member) {
+                break;
+            }
+            if now() > enough {
+                return Err(format!(
+                    "the leader is {leader:?}, and m{id} says: {ending}"
+                ));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+/// What the documents tell an operator: remove the member, delete its data, and add it anew.
+async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
+    let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
+    let pause = async |what: &str| {
+        sleep(PAUSE).await;
+        match now() > enough {
+            true => Err(format!("{what} within {RECOVERY_MAX:?}")),
+            false => Ok(()),
+        }
+    };
+    let others = voters(&cluster).into_iter().find(|id| *id != member);
+    let healthy = others.expect("a healthy voter has sent the command");
+    // Only members that have published their names count as started. In worlds without changes none has.
+    for id in members(&cluster) {
+        let publication = Op::Publish { id }.request().expect("it is a write");
+        while !matches!(
+            cluster.command(healthy, publication.clone()).await,
+            Some(Ok(_))
+        ) {
+            pause("no name is published").await?;
+        }
+    }
+    while cluster.is_member(member) {
+        client.member = healthy;
+        remove(client, member).await;
+        pause("it cannot be removed").await?;
+    }
+    cluster.destroy(member);
+    let id = cluster.nodes.borrow_mut().new_id();
+    while !cluster.is_member(id) {
+        client.member = healthy;
+        let add = MembershipChange::Add {
+            id,
+            peer_urls: vec![format!("http://m{id}")],
+            learner: false,
+        };
+        change_membership(client, add).await;
+        pause("no member can be added for it").await?;
+    }
+    cluster.add_node(id);
+    while !voters(&cluster).contains(&id) {
+        pause("its replacement does not come to vote").await?;
+    }
+    agreement(&cluster).await.map_err(|it| it.details)?;
+    cluster.sometimes.saw(Situation::CorruptMemberReplaced);
+    Ok(())
+}
+
+fn tell(cluster: &Cluster, words: std::fmt::Arguments<'_>) {
+    cluster.trace.tell(None, Kind::Phase, words);
+}
+
+impl Plan {
+    /// None for a single member. A single voter is a majority, so it is never the one that differs.
+    fn draw(cluster: &Cluster) -> Option<Self> {
+        let mut rng = Rng::new(cluster.world.seed, "corrupt member");
+        let (leader, voters) = (cluster.leader()?, voters(cluster));
+        let mut followers = members(cluster);
+        followers.retain(|id| *id != leader);
+        let member = match voters.len() > 1 && rng.permille(400) {
+            true => leader,
+            false if followers.is_empty() => return None,
+            false => followers[rng.index(followers.len())],
+        };
+        let mut healthy = voters.clone();
+        healthy.retain(|id| *id != member);
+        healthy.sort_by_key(|id| *id != leader);
+        // With the corrupt member, those that are left are just a quorum.
+        let cut_off = match voters.contains(&member) && rng.permille(400) {
+            true => healthy.drain(voters.len() / 2..).collect(),
+            false => BTreeSet::new(),
+        };
+        Some(Self {
+            member,
+            difference: Difference::ALL[rng.index(Difference::ALL.len())],
+            healthy,
+            cut_off,
+            voters: voters.len(),
+        })
+    }
+
+    fn has_majority(&self) -> bool {
+        2 * self.healthy.len() > self.voters
+    }
+}
+
+/// The number of this client.
+const OPERATOR: u64 = 1200;
+/// The first check may still be of the state before.
+const CHECKS: u32 = 2;
+/// A follower gives way when it is contradicted for the third time.
+const CHECKS_WITHOUT_MAJORITY: u32 = CHECKS + 2;
+/// Two messages on the slowest links.
+const MESSAGES_MAX: Duration = Duration::from_secs(1);
+/// After so many times the bound, new leaders are no excuse any more.
+const LEADERS_MAX: u32 = 5;
+const RECOVERY_MAX: Duration = Duration::from_secs(60);
+const TRIES: u64 = 50;
+const PAUSE: Duration = Duration::from_millis(100);

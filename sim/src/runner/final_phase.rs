@@ -1,0 +1,31 @@
+//! The final phase, after the last client history was checked. What happens here would not fit into a history.
+
+use std::rc::Rc;
+
+use metastore_checkers::Failure;
+
+use super::run::agreement;
+use super::{constants, corruption, costs};
+use crate::cluster::Cluster;
+
+/// Runs the steps that the world has.
+pub(super) async fn run(cluster: &Rc<Cluster>) -> Result<(), Failure> {
+    if let Err(failure) = steps(cluster).await {
+        cluster.fail(failure);
+    }
+    let first = cluster.failures.take_all().into_iter().next();
+    first.map_or(Ok(()), Err)
+}
+
+async fn steps(cluster: &Rc<Cluster>) -> Result<(), Failure> {
+    constants::check_collections()?;
+    // The command line may have made the links slower than they were drawn.
+    if cluster.world.measures_costs > 0 && cluster.world.message_ms_max == 1 {
+        costs::are_bounded(cluster).await?;
+    }
+    if cluster.world.corrupt_members > 0 {
+        agreement(cluster).await?;
+        corruption::is_contained(cluster).await?;
+    }
+    Ok(())
+}
