@@ -16,10 +16,12 @@ impl Cluster {
     /// Sends a message.
     pub(crate) fn send(self: &Rc<Self>, sender: &Rc<Process>, to: u64, message: PeerMessage) {
         bump(&self.counts.messages);
+        let from = sender.id;
+        let message = self.divergence.alter((from, to), message);
         if self.world.connections > 0 {
+            self.network.borrow_mut().count((from, to));
             return self.send_on_connection(sender, to, message);
         }
-        let from = sender.id;
         let message = match self.world.encodes_messages() {
             true => encode_and_decode(&message),
             false => message,
