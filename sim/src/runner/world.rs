@@ -13,7 +13,7 @@ use metastore_checkers::leases::CLOCK_RATE_PPM_MAX;
 use metastore_core::config::MemberLimits;
 
 /// The parameters of one run.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct World {
     /// The seed of all random numbers.
     pub(crate) seed: u64,
@@ -228,20 +228,9 @@ impl World {
             transfer_clients: rng.between(0, 2),
             lease_clients: rng.between(0, 2),
             membership_clients,
-            lock_clients: 0,
-            sticky_read_clients: 0,
-            auth_clients: 0,
-            watch_resume_clients: 0,
-            quota_bytes: None,
-            lease_storm_size: 0,
-            mixed_txn_permille: 0,
-            read_txn_permille: 0,
             compaction_back_max: 50,
             slow_permille: 200,
             fragment_bytes: 4096,
-            latency_max: None,
-            handovers_max: None,
-            coverage: None,
             watch_clients: rng.between(0, 3),
             keys: rng.between(2, 10),
             fault_phase,
@@ -259,28 +248,15 @@ impl World {
             checkpoint_log_bytes: [4096, 16_384, 131_072][rng.index(3)],
             snapshot_entries: [20, 100, 1000][rng.index(3)],
             catch_up_entries: [5, 50][rng.index(2)],
-            connections: 0,
-            disk_restarts: 0,
-            size_seed: 0,
-            constants_seed: 0,
             election_ms: ELECTION_MS,
             schedule,
             counts: options.counts,
             clock_rate_ppm_max: CLOCK_RATE_PPM_MAX,
-            targeted_fault_permille: 0,
-            hung_disk_ms: 0,
-            coincidence_permille: 0,
-            alarm_clients: 0,
-            backup_clients: 0,
-            flight_recorder: 0,
-            invalid_clients: 0,
-            tenant_clients: 0,
-            measures_costs: 0,
-            corrupt_members: 0,
-            omitted: OmittedFeatures::default(),
             duration: Duration::from_secs(3600 * options.hours.unwrap_or(0)),
             without: options.without.clone(),
             fixed: options.fixed,
+            // What `completed` draws, or only scenarios set.
+            ..Self::default()
         }
         .completed(seats, options)
     }
