@@ -1,4 +1,4 @@
-//! What a cluster without faults spends: entries and messages while it is idle, time for lease requests, and space after
+//! What a cluster without faults spends: entries and messages while it is idle, time for lease and lock requests, and space after
 //! compactions that overlap. The bounds hold only for worlds with fast links.
 
 use std::collections::BTreeMap;
@@ -53,7 +53,8 @@ async fn measure(cluster: &Rc<Cluster>, leader: u64) -> Result<(), Failure> {
     stay_idle(cluster, leader, leases).await?;
     write(cluster, leader, grant(LEASE - 1)).await?;
     all_serve_leases(cluster, LEASE - 1).await?;
-    leases_are_served_after_quorum_loss(cluster, leader, LEASE - 1).await
+    leases_are_served_after_quorum_loss(cluster, leader, LEASE - 1).await?;
+    lost_lock_request_ends(cluster, leader, LEASE - 1).await
 }
 
 /// Compacts at a revision with many tombstones, and at the next one while that is under way. Each member is checked when
@@ -161,6 +162,33 @@ async fn leases_are_served_after_quorum_loss(
     let ending = request.await.expect("no panic");
     cluster.sometimes.saw(Situation::LeaseRequestWithoutQuorum);
     check_served(member, &ending, now() - back)
+}
+
+/// A lock request has no timeout, since its client must know the outcome. If its message is lost and the leader stays, no
+/// entry will ever tell. It must end all the same.
+async fn lost_lock_request_ends(
+    cluster: &Rc<Cluster>,
+    leader: u64,
+    lease: i64,
+) -> Result<(), Failure> {
+    let Some(member) = members(cluster).into_iter().find(|id| *id != leader) else {
+        return Ok(());
+    };
+    let (name, value) = (b"lost".to_vec(), Vec::new());
+    let op = Op::Campaign { name, lease, value };
+    cluster.network.borrow_mut().cut((member, leader));
+    let request = spawn_local(ask(Rc::clone(cluster), member, op));
+    sleep(MESSAGE_MAX).await;
+    cluster.network.borrow_mut().repair((member, leader));
+    match request.await.expect("no panic") {
+        Ending::Lost => {
+            let details = format!(
+                "client {CLIENT} gets no response from m{member} to a lock request whose message was lost"
+            );
+            Err(Failure::new("deadline", details))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Waits until a member names this leader, for two election timeouts at most.
