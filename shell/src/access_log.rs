@@ -35,7 +35,7 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes of one ring that may wait.
 const PENDING_BYTES_MAX: usize = 16 << 20;
 
-/// The memory that an empty buffer may keep, in bytes.
+/// The memory of an empty buffer, in bytes. It has that from the start, so that no call waits while it is copied to grow.
 const KEPT_BYTES_MIN: usize = 256 << 10;
 
 /// The slow calls that are kept.
@@ -144,11 +144,12 @@ impl Files {
                 config.bytes / 2,
             )
         };
+        let buffers = || [(); 2].map(|()| Vec::with_capacity(KEPT_BYTES_MIN));
         let files = Arc::new(Self {
-            pending: Mutex::default(),
+            pending: Mutex::new(buffers()),
             writer: Mutex::new(Writer {
                 rings: [ring("changes")?, ring("reads")?],
-                batches: Default::default(),
+                batches: buffers(),
                 log_limit: LogRateLimit::default(),
             }),
         });
