@@ -72,7 +72,7 @@ const VERBS: &[Verb] = &[
     verb("test", "[filter…]", "minutes: every unit and real-socket test of the product", verbs::test),
     verb("fix", "", "the only verb that edits files: format, and lints that can mend themselves", verbs::fix),
     verb("verify", "", "read-only gate: check, test, docs, deny, tidy", verbs::verify),
-    verb("nightly", "", "an hour: the long rounds of simulator, real processes and fuzz targets", verbs::nightly),
+    verb("nightly", "", "hours: the long rounds of simulator, real processes and fuzz targets", verbs::nightly),
     verb("bench", "[name]", "criterion benches, all or one", verbs::bench),
     verb("cluster", "[--dev] [flag…]", "three members on this machine until Ctrl-C, their data under target/cluster", cluster::cluster),
     verb("compare", "[option…]", "etcd and MetaStore side by side under the load generator, release builds", verbs::compare),
