@@ -57,7 +57,7 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     )
     .variable(
         "METASTORE_TEST_PROGRAM",
-        &at_root("target/release/metastore").display().to_string(),
+        at_root("target/release/metastore").display().to_string(),
     )
     .run()?;
     crate::fuzz::fuzz(&words("all 120"))
