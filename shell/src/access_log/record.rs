@@ -172,7 +172,8 @@ impl Record {
     /// Whether its range has the key, or a key with this prefix. Yes if what is left of a long range cannot tell.
     fn touches(&self, wanted: &[u8], is_prefix: bool) -> bool {
         let ((key, end), is_truncated) = (self.key_and_end(), self.0[IS_TRUNCATED] != 0);
-        let starts_inside = is_prefix && key.starts_with(wanted);
+        let starts_inside =
+            is_prefix && (key.starts_with(wanted) || is_truncated && wanted.starts_with(key));
         starts_inside
             || match self.0[SHAPE] {
                 ONE if !is_truncated => key == wanted,

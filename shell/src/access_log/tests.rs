@@ -94,6 +94,23 @@ fn a_write_whose_client_has_left_is_a_change() {
     assert_eq!((found.len(), &*found[0].code), (1, "Canceled"));
 }
 
+#[test]
+fn a_range_whose_cut_start_may_have_the_prefix_passes_wherever_it_ends() {
+    let (start, end) = ([b'b'; 128], [b'a'; 63]);
+    let mut record = Record::EMPTY;
+    record.set_target(Target {
+        action: Action::Read,
+        range: KeyRange::new(&start, &end),
+        lease: 0,
+    });
+    let filter = Filter {
+        key: start[..127].to_vec(),
+        is_prefix: true,
+        ..Filter::default()
+    };
+    assert!(filter.passes(&record));
+}
+
 /// Keys that differ around the places where a record cuts them.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let tail = prop::collection::vec(prop::sample::select(&[0, b'a', b'b', 255][..]), 1..4);
