@@ -195,21 +195,25 @@ fn a_new_checkpoint_replaces_a_damaged_one() {
 /// segment had an end and the power failed, the log was refused.
 #[test]
 fn a_torn_tail_whose_removal_was_not_synced_does_not_come_back() {
-    let votes = |count| vec![Record::Vote(codec::encode(&Vote::new(1, 1))); count];
-    for seed in 0..1000 {
+    let vote = Record::Vote(codec::encode(&Vote::new(1, 1)));
+    let votes = |bytes: usize| vec![vote.clone(); bytes / vote.encoded_len()];
+    for seed in 0..3000 {
         let mut disk = Disk::new(1, 4096, Rng::new(seed, "disk"));
         disk.settings.wal.first_segment_bytes_max = 4096;
+        disk.settings.batch.bytes_max = usize::MAX;
         start(&mut disk);
-        disk.write(Duration::ZERO, 1, votes(200), true);
+        disk.write(Duration::ZERO, 1, votes(3000), true);
         disk.begin_commit();
         disk.crash();
+        disk.lose_power();
         let files = Arc::clone(&disk.files);
         files.fail(DiskError::Sync, 200, || disk.recover().is_ok());
         start(&mut disk);
         disk.open_files().segments.work();
-        disk.write(Duration::ZERO, 1, votes(1000), true);
+        disk.write(Duration::ZERO, 1, votes(5000), true);
         disk.commit(None).expect("nothing fails");
         disk.crash();
+        disk.lose_power();
         assert_eq!(start(&mut disk), 1, "seed {seed}");
     }
 }
