@@ -186,6 +186,9 @@ fn answers_request(answer: &WatchResponse, request: &StreamRequest) -> bool {
 /// Between two silences no watcher is behind, if little came, in revisions of one change, and no watcher began or ended.
 /// Then the revisions come in order across all watchers. Returns the number of such stretches with several watchers and
 /// revisions.
+///
+/// Revisions without an event on this stream count, too. If one has too many events for other streams, all watchers of the
+/// hub read it from the history.
 fn check_live_order(
     responses: &[WatchResponse],
     notes: &Notes,
@@ -201,7 +204,8 @@ fn check_live_order(
             continue;
         }
         let events: Vec<(i64, i64)> = stretch.iter().flat_map(revisions_with_watcher).collect();
-        if !events.iter().all(|(revision, _)| is_one_change(*revision)) {
+        let newest = events.iter().map(|(revision, _)| *revision).max();
+        if !(pair[0].revision + 1..=newest.unwrap_or(0)).all(&is_one_change) {
             continue;
         }
         if let Some(&[(newer, one), (older, other)]) =
@@ -429,19 +433,19 @@ mod tests {
 
     #[test]
     fn revisions_that_go_back_across_watchers_are_noticed_unless_one_may_be_behind() {
-        let check = |responses: &[WatchResponse], is_small| {
-            check_live_order(responses, &silent_after(&[0, responses.len()]), |_| {
-                is_small
-            })
-            .ok()
+        let check = |responses: &[WatchResponse], large_revision| {
+            let notes = silent_after(&[0, responses.len()]);
+            check_live_order(responses, &notes, |it| it != large_revision).ok()
         };
-        assert_eq!(
-            check(&[event(1, 5, false), event(2, 6, false)], true),
-            Some(1)
-        );
-        let back = [event(2, 6, false), event(1, 5, false)];
-        assert_eq!(check(&back, true), None);
-        assert_eq!(check(&back, false), Some(0));
-        assert_eq!(check(&[&[created(1)], &back[..]].concat(), true), Some(0));
+        let forward = [event(1, NOW + 2, false), event(2, NOW + 3, false)];
+        assert_eq!(check(&forward, 0), Some(1));
+        let back = [event(2, NOW + 3, false), event(1, NOW + 2, false)];
+        for before_or_after in [NOW, NOW + 4] {
+            assert_eq!(check(&back, before_or_after), None);
+        }
+        for large_revision in NOW + 1..=NOW + 3 {
+            assert_eq!(check(&back, large_revision), Some(0));
+        }
+        assert_eq!(check(&[&[created(1)], &back[..]].concat(), 0), Some(0));
     }
 }
