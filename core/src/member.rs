@@ -272,7 +272,7 @@ impl Member {
                 "a member starts only a cluster that it belongs to"
             );
             cx.spawn(async move { raft.initialize(members).await });
-        } else if metrics::is_only_voter(&metrics::newest_membership(&raft), cx.id) {
+        } else if metrics::is_only_voter(&cx.newest_membership(), cx.id) {
             // No other member can lead, so there is no need to wait for an election timeout.
             cx.spawn(async move { raft.trigger().elect(false).await });
         }
@@ -357,7 +357,10 @@ impl Member {
     /// Publishes what has changed since raft has run, and starts what follows from it.
     fn handle_raft_status(&mut self) {
         let active = 2 * self.cx.config.election_timeout;
-        let status = RaftStatus::at(&self.cx.raft, self.cx.now, active);
+        let status = {
+            let applied = &self.cx.state_machine.borrow().membership;
+            RaftStatus::at(&self.cx.raft, applied, self.cx.now, active)
+        };
         let leader = self.check_quorum.update(&self.cx, &status);
         let leader = leader.filter(|_| !self.log_stall.blocks_raft(self.cx.now));
         self.log_stall

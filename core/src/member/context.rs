@@ -16,6 +16,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::request_numbers::RequestNumbers;
@@ -27,12 +28,12 @@ use crate::failpoint::Failpoint;
 use crate::member::Output;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::message::{Body, Forwarded, LeaseResponses, PeerMessage};
-use crate::raft::metrics::Progress;
+use crate::raft::metrics::{self, Progress};
 use crate::raft::outbox::SharedOutbox;
 use crate::raft::proposer;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::StateMachineData;
-use crate::raft::types::Raft;
+use crate::raft::types::{Raft, StoredMembership};
 use crate::sizes::Size;
 use crate::state::published::Published;
 
@@ -160,6 +161,11 @@ impl Context {
     /// When a request that arrives now times out.
     pub(super) fn request_deadline(&self) -> Duration {
         self.now + self.config.request_timeout
+    }
+
+    /// The newest membership in the log. It may be uncommitted.
+    pub(super) fn newest_membership(&self) -> Arc<StoredMembership> {
+        metrics::newest_membership(&self.raft, &self.state_machine.borrow().membership)
     }
 
     /// What this leader knows of its followers. Active are those heard of within an election timeout.

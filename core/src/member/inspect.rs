@@ -26,14 +26,14 @@ impl Member {
     /// The log ids of the last applied membership and of the newest one in the log, which may not be committed. Cheap enough
     /// to call after each input.
     pub fn memberships_at(&self) -> (Option<LogId>, Option<LogId>) {
-        let newest = *metrics::newest_membership(&self.cx.raft).log_id();
+        let newest = *self.cx.newest_membership().log_id();
         let state_machine = self.cx.state_machine.borrow();
         (*state_machine.membership.log_id(), newest)
     }
 
     /// The last applied membership, and the newest one in the log.
     pub fn memberships(&self) -> (StoredMembership, StoredMembership) {
-        let newest = StoredMembership::clone(&metrics::newest_membership(&self.cx.raft));
+        let newest = StoredMembership::clone(&self.cx.newest_membership());
         let state_machine = self.cx.state_machine.borrow();
         (state_machine.membership.clone(), newest)
     }

@@ -246,7 +246,7 @@ impl MemberDiscovery {
         let is_ignored = cx.config.failpoints().is(Failpoint::IgnoresRemoval);
         // A later entry may make it a new cluster.
         let is_forced = || {
-            metrics::newest_membership(&cx.raft)
+            cx.newest_membership()
                 .membership()
                 .get_node(&cx.id)
                 .is_some()
@@ -262,7 +262,7 @@ impl MemberDiscovery {
         if !self.may_be_removed() {
             return false;
         }
-        let newest = metrics::newest_membership(&cx.raft);
+        let newest = cx.newest_membership();
         let voters: BTreeSet<u64> = match newest.log_id() {
             Some(_) => newest.membership().voter_ids().collect(),
             None => cx.config.known_members.keys().copied().collect(),
@@ -282,7 +282,7 @@ impl MemberDiscovery {
 
     fn is_listed(&self, cx: &Context, id: u64) -> bool {
         let lists = |it: &StoredMembership| it.membership().get_node(&id).is_some();
-        let newest = metrics::newest_membership(&cx.raft);
+        let newest = cx.newest_membership();
         // A joining member accepts everybody if the operator named no members.
         let accepts_all = newest.log_id().is_none() && cx.config.known_members.is_empty();
         accepts_all
@@ -292,7 +292,7 @@ impl MemberDiscovery {
     }
 
     fn known_members(&self, cx: &Context) -> BTreeSet<u64> {
-        let newest = metrics::newest_membership(&cx.raft);
+        let newest = cx.newest_membership();
         let nodes = newest.membership().nodes().map(|(id, _)| id);
         nodes.chain(self.discovered.keys()).copied().collect()
     }

@@ -428,7 +428,7 @@ fn respond(cx: &mut Context, client: Client, result: Result<(), RequestError>) {
 /// The members without this one after its removal, if its log tells: either the log contains the removal, or it reaches the
 /// leader's applied index of that time. A shorter log that does not list this member may date from before it was added.
 pub(super) fn remaining_members(cx: &Context, index: u64) -> Option<Arc<[MemberInfo]>> {
-    let newest = metrics::newest_membership(&cx.raft);
+    let newest = cx.newest_membership();
     let membership = newest.membership();
     let stays = membership
         .get_joint_config()

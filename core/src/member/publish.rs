@@ -73,12 +73,7 @@ impl Member {
         }
         let view = self.visible_state(&state_machine);
         let list = |it: &StoredMembership| list_members(it.membership(), &view.members);
-        // Raft reports its membership after a burst of entries, some of which may be applied by then.
-        let index = |it: &StoredMembership| it.log_id().map(|id| id.index());
-        let mut newest = match index(&state_machine.membership) > index(&raft.membership) {
-            true => list(&state_machine.membership),
-            false => list(&raft.membership),
-        };
+        let mut newest = list(&raft.membership);
         let is_complete = !self.add_discovered(&mut newest, &view.removed);
         let members = same_or_new(&old.members, newest);
         let committed_members = match state_machine.membership.log_id() {

@@ -55,7 +55,12 @@ pub(crate) struct RaftStatus {
 
 impl RaftStatus {
     /// The status at `now`. A follower is active if it responded within `time`.
-    pub(crate) fn at(raft: &Raft, now: Duration, time: Duration) -> Self {
+    pub(crate) fn at(
+        raft: &Raft,
+        applied: &StoredMembership,
+        now: Duration,
+        time: Duration,
+    ) -> Self {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         Self {
@@ -65,7 +70,7 @@ impl RaftStatus {
             committed: metrics.local_committed.map_or(0, |id| id.index()),
             snapshot: metrics.snapshot.map(|id| id.index()),
             replicated: replicated(&metrics, now, time),
-            membership: Arc::clone(&metrics.membership_config),
+            membership: newer(&metrics.membership_config, applied),
         }
     }
 
@@ -100,8 +105,17 @@ pub(crate) fn last_log_index(raft: &Raft) -> Option<u64> {
 }
 
 /// The newest membership in the log. It may be uncommitted.
-pub(crate) fn newest_membership(raft: &Raft) -> Arc<StoredMembership> {
-    Arc::clone(&raft.metrics().borrow_watched().membership_config)
+pub(crate) fn newest_membership(raft: &Raft, applied: &StoredMembership) -> Arc<StoredMembership> {
+    newer(&raft.metrics().borrow_watched().membership_config, applied)
+}
+
+/// openraft reports its membership after a burst of entries, some of which may be applied by then.
+fn newer(reported: &Arc<StoredMembership>, applied: &StoredMembership) -> Arc<StoredMembership> {
+    let index = |it: &StoredMembership| it.log_id().map(|id| id.index());
+    match index(applied) > index(reported) {
+        true => Arc::new(applied.clone()),
+        false => Arc::clone(reported),
+    }
 }
 
 /// The members whose progress this leader tracks, in order, including itself. None if it does not lead.
@@ -162,4 +176,22 @@ fn active_members(
     heartbeats
         .filter(move |(_, at)| at.is_some_and(|at| at.to_epoch() >= since))
         .map(|(id, _)| *id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::membership::MembershipConfig;
+
+    #[test]
+    fn an_applied_membership_counts_before_openraft_reports_it() {
+        let at = |index: Option<u64>| {
+            let id = index.map(|it| openraft::testing::log_id::<TypeConfig>(1, 1, it));
+            StoredMembership::new(id, MembershipConfig::default())
+        };
+        for (old, new) in [(None, Some(0)), (Some(4), Some(5))] {
+            assert_eq!(*newer(&Arc::new(at(old)), &at(new)), at(new));
+            assert_eq!(*newer(&Arc::new(at(new)), &at(old)), at(new));
+        }
+    }
 }

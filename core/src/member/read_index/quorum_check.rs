@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use crate::member::context::Context;
 use crate::raft::message::Forwarded;
-use crate::raft::metrics;
 use crate::raft::types::StoredMembership;
 
 pub(super) struct QuorumCheck {
@@ -28,7 +27,7 @@ impl QuorumCheck {
         let own = (cx.log.voted_term() <= term).then_some(cx.id);
         Self {
             index,
-            membership: metrics::newest_membership(&cx.raft),
+            membership: cx.newest_membership(),
             responded: own.into_iter().collect(),
         }
     }
