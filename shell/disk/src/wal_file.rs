@@ -226,10 +226,8 @@ impl<F: Files> Wal<F> {
             failed: false,
         };
         // A start does not wait for a new segment.
-        let full_at = std::mem::replace(&mut wal.current.full_at, u64::MAX);
         wal.push(Record::Opened)?;
-        wal.commit()?;
-        wal.current.full_at = full_at;
+        wal.write_to_current()?;
         Ok((wal, WalContents { replayed, torn }))
     }
 
@@ -276,10 +274,7 @@ impl<F: Files> Wal<F> {
         if self.needed_bytes() > self.current.full_at {
             self.rotate()?;
         }
-        if self.needed_bytes() > self.current.prepared {
-            self.grow()?;
-        }
-        self.write_batch()?;
+        self.write_to_current()?;
         self.failed = false;
         Ok(())
     }
@@ -335,6 +330,14 @@ impl<F: Files> Wal<F> {
         } else {
             Ok(())
         }
+    }
+
+    /// Writes the batch into the current segment, however full that is.
+    fn write_to_current(&mut self) -> Result<(), WalError> {
+        if self.needed_bytes() > self.current.prepared {
+            self.grow()?;
+        }
+        self.write_batch()
     }
 
     /// The length that the file needs for the batch, and later for the end of the segment.
