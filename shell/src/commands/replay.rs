@@ -24,7 +24,7 @@ use crate::snapshot::stream::{self, Selection};
 ///
 /// It applies the recorded entries, and compares the state with the recorded one. If the ring reaches back to the start
 /// of the process, raft's steps are repeated, too. It takes up to twice the memory of the member. The exit code is 1 if
-/// an assertion breaks, or if the replay differs from the recording.
+/// an assertion breaks, if the replay differs from the recording, or if it cannot be done.
 #[derive(clap::Args)]
 pub(super) struct Replay {
     /// The directory of --flight-recorder for its newest process, or one of the directories in it
@@ -128,7 +128,8 @@ fn find(dir: &Path) -> Result<Recording> {
         )
     })?;
     for earlier in all {
-        say!("note: an earlier process is in {}", earlier.path.display());
+        let path = earlier.path.display();
+        say!("note: for an earlier process, replay {path}");
     }
     Ok(newest)
 }
@@ -253,15 +254,13 @@ impl Run<'_> {
                 "the state is unknown here: no base follows the gap or the snapshot; stop earlier",
             )?;
         let progress = self.replay.progress();
-        say!(
-            "stopped     after entry {applied}, at {}",
-            format_time(self.time)
-        );
-        say!(
-            "entries     {} applied; the state was as recorded in all {} comparisons",
-            progress.entries,
-            progress.comparisons
-        );
+        let time = format_time(self.time);
+        say!("stopped     after entry {applied}, which this process had applied at {time}");
+        let compared = match progress.comparisons {
+            0 => "no state up to here is recorded, so none was compared".to_owned(),
+            count => format!("the state was as recorded in all {count} comparisons"),
+        };
+        say!("entries     {} applied; {compared}", progress.entries);
         say!(
             "raft        {} inputs repeated{}",
             progress.inputs,
