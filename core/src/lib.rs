@@ -22,8 +22,8 @@
 
 #![forbid(unsafe_code)]
 
-#[cfg(all(feature = "failpoints", not(debug_assertions)))]
-compile_error!("injected faults are for simulations; no release build has them");
+#[cfg(all(feature = "failpoints", not(any(debug_assertions, madsim))))]
+compile_error!("injected faults are for simulations; no release build of the server has them");
 
 pub mod api;
 pub mod auth;

@@ -343,6 +343,7 @@ async fn acknowledge(connection: Rc<Connection>, stream: Rc<Stream>, frames: u64
 async fn notice_silence(cluster: &Cluster, connection: &Connection, stream: &Rc<Stream>) {
     let election_timeout = Duration::from_millis(cluster.world.election_ms);
     let (began, mut acknowledged) = (now(), (now(), stream.acknowledged.get()));
+    let details = format!("a stream that has been silent since {began:?} is kept");
     while connection.is_current(stream) {
         let health = connection.queue.borrow_mut().check_health(
             now(),
@@ -360,7 +361,6 @@ async fn notice_silence(cluster: &Cluster, connection: &Connection, stream: &Rc<
         }
         let timeout =
             election_timeout * if connection.is_bulk { 2 } else { 1 } / if is_open { 2 } else { 1 };
-        let details = format!("a stream that has been silent since {began:?} is kept");
         connection.report(cluster, ensure(now() <= acknowledged.0 + timeout, &details));
         sleep(election_timeout / 16).await;
     }

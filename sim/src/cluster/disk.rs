@@ -51,7 +51,8 @@ pub(crate) struct Disk {
     open: Option<OpenFiles>,
     last_index: u64,
     /// The index of the last purge that was written, and of the last that is durable.
-    purged: (Option<u64>, Option<u64>),
+    written_purge: Option<u64>,
+    durable_purge: Option<u64>,
     found: Found,
     damage: Option<Damage>,
 }
@@ -114,7 +115,8 @@ impl Disk {
             rng,
             open: None,
             last_index: 0,
-            purged: (None, None),
+            written_purge: None,
+            durable_purge: None,
             found: Found::default(),
             damage: None,
         }
@@ -192,7 +194,7 @@ impl Disk {
     pub(crate) fn write(&mut self, now: Duration, ticket: u64, records: Vec<Record>, sync: bool) {
         for record in &records {
             if let Record::Purge { index, .. } = record {
-                self.purged.0 = Some(*index);
+                self.written_purge = Some(*index);
             }
         }
         let written = self.open_files().writer.write(now, ticket, records, sync);
@@ -212,7 +214,7 @@ impl Disk {
             None => open.writer.commit(),
             Some(error) => self.files.fail(error, 350, || open.writer.commit()).0,
         }?;
-        self.purged.1 = self.purged.0;
+        self.durable_purge = self.written_purge;
         self.last_index = self
             .last_index
             .max(open.writer.wal().next_index().saturating_sub(1));
@@ -351,8 +353,8 @@ impl Disk {
 
     /// A start takes its position from the checkpoint. That of the log only shows when a checkpoint is lost.
     fn check_purged(&mut self, checkpoint: Option<u64>) -> Result<(), String> {
-        self.purged.0 = self.purged.1;
-        if self.purged.1.is_none() || !self.rng.permille(200) {
+        self.written_purge = self.durable_purge;
+        if self.durable_purge.is_none() || !self.rng.permille(200) {
             return Ok(());
         }
         let header = SegmentHeader::decode(&self.contents(self.segments()[0].1));
@@ -362,11 +364,11 @@ impl Disk {
             .ok()
             .flatten()
             .and_then(|it| Some(it.replayed.purged?.0));
-        match found >= self.purged.1 {
+        match found >= self.durable_purge {
             true => Ok(()),
             false => Err(format!(
                 "the log is purged up to {found:?}, and was up to {:?}",
-                self.purged.1
+                self.durable_purge
             )),
         }
     }

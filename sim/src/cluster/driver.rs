@@ -89,7 +89,7 @@ impl StateSummary {
 
 /// Runs one process of a member.
 pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member: Member) {
-    let mut next_token = 0;
+    let (mut calls, mut next_token) = (Vec::new(), 0);
     let mut wakeups = TimerWakeups::default();
     let revision = member.published().view.revision();
     sentences::recovered(&cluster.trace, process.id, revision);
@@ -100,8 +100,7 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             return cluster.leave(&process);
         }
         let timeout = member.poll_timeout().map(|at| process.clock.when(at));
-        let first = process.inbox.recv_until(timeout).await;
-        let mut calls: Vec<Call> = first.into_iter().collect();
+        calls.extend(process.inbox.recv_until(timeout).await);
         while cluster.is_paused(process.id) && process.alive.get() {
             calls.push(process.inbox.recv().await);
         }
@@ -114,7 +113,14 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             failure.details = format!("m{}: {}", process.id, failure.details);
             return cluster.fail(failure);
         }
-        for input in inputs(&cluster, &process, &member, calls, &mut next_token) {
+        let inputs = inputs(
+            &cluster,
+            &process,
+            &member,
+            calls.drain(..),
+            &mut next_token,
+        );
+        for input in inputs.into_iter().flatten() {
             let applied = process.seen_membership.get().applied();
             process.applied_membership.set(applied);
             process.vote_candidate.set(asks_for_vote(&input));

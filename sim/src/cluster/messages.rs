@@ -18,8 +18,8 @@ impl Cluster {
         bump(&self.counts.messages);
         let from = sender.id;
         let message = self.divergence.alter((from, to), message);
+        self.network.borrow_mut().count((from, to));
         if self.world.connections > 0 {
-            self.network.borrow_mut().count((from, to));
             return self.send_on_connection(sender, to, message);
         }
         let message = match self.world.encodes_messages() {
@@ -29,9 +29,9 @@ impl Cluster {
         let copies = self.network.borrow_mut().send((from, to), &message);
         // The incarnation that the first of two copies reached.
         let reached = (copies.len() > 1).then(|| Rc::new(Cell::new(None)));
-        for (takes, lost) in copies {
-            let (cluster, message) = (Rc::clone(self), message.clone());
-            let reached = reached.clone();
+        let messages = std::iter::repeat_n(message, copies.len());
+        for ((takes, lost), message) in copies.into_iter().zip(messages) {
+            let (cluster, reached) = (Rc::clone(self), reached.clone());
             spawn_local(async move {
                 sleep(takes).await;
                 let kind = message.kind();

@@ -73,9 +73,9 @@ impl Network {
     pub(crate) fn send(&mut self, route: Route, message: &PeerMessage) -> Vec<(Duration, bool)> {
         let (lost, twice) = (self.loss_permille, self.duplicate_permille);
         let link = self.link(route);
-        link.sent += 1;
-        link.recent.push_back((now(), message.clone()));
-        let old = now().saturating_sub(CALL_TIME_MAX);
+        let now = now();
+        link.recent.push_back((now, message.clone()));
+        let old = now.saturating_sub(CALL_TIME_MAX);
         while link.recent.front().is_some_and(|(sent, _)| *sent < old) {
             link.recent.pop_front();
         }
@@ -106,7 +106,7 @@ impl Network {
         self.links.get(&route).is_some_and(|link| link.holds > 0)
     }
 
-    /// A message goes into a connection.
+    /// Counts a message.
     pub(crate) fn count(&mut self, route: Route) {
         self.link(route).sent += 1;
     }

@@ -52,9 +52,9 @@ pub(super) fn inputs(
     cluster: &Cluster,
     process: &Process,
     member: &Member,
-    calls: Vec<Call>,
+    calls: impl Iterator<Item = Call>,
     next_token: &mut u64,
-) -> Vec<Input> {
+) -> [Vec<Input>; 2] {
     let mut batch = InputBatch::default();
     for call in calls {
         match call {
@@ -112,7 +112,7 @@ pub(super) fn inputs(
             Call::Nothing => {}
         }
     }
-    batch.into_inputs().into_iter().flatten().collect()
+    batch.into_inputs()
 }
 
 /// Adds a request to the batch by its kind.

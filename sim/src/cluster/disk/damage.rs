@@ -140,7 +140,7 @@ impl Disk {
 
     /// Loses the last synced batch, which no correct disk does.
     pub(crate) fn forget_last_batch(&mut self) {
-        self.purged = (None, None);
+        (self.written_purge, self.durable_purge) = (None, None);
         let last = self.settled_segments().and_then(|mut it| it.pop());
         let after_head =
             |it: &SegmentContents<'_>| (it.batches.len() > 1).then(|| newest_batch(it));

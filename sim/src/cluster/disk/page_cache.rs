@@ -4,8 +4,9 @@
 //! stays in the cache until the power fails.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, is_separator};
 use std::sync::Arc;
 
 use crate::runner::rng::Rng;
@@ -17,11 +18,14 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Clone, Default)]
 pub(super) struct PageCache {
     inodes: BTreeMap<u64, Arc<Inode>>,
-    names: BTreeMap<PathBuf, Node>,
-    durable_names: BTreeMap<PathBuf, Node>,
+    names: Names,
+    durable_names: Names,
     /// What the next sync of its directory makes durable, in order.
     unsynced_names: Vec<NameChange>,
 }
+
+/// By the bytes of their paths, which are many times faster to compare than components. So a path has one spelling.
+type Names = BTreeMap<OsString, Node>;
 
 /// What a name stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,7 +107,11 @@ impl PageCache {
         // A directory comes before what is in it.
         self.names.clear();
         for (path, node) in &self.durable_names {
-            if path.parent().and_then(|dir| self.node(dir)).is_some() {
+            if Path::new(path)
+                .parent()
+                .and_then(|dir| self.node(dir))
+                .is_some()
+            {
                 self.names.insert(path.clone(), *node);
             }
         }
@@ -135,16 +143,18 @@ impl PageCache {
     }
 
     pub(super) fn node(&self, path: &Path) -> Option<Node> {
-        match path.parent() {
-            None => Some(Node::Dir),
-            Some(_) => self.names.get(path).copied(),
-        }
+        let named = self.names.get(path.as_os_str()).copied();
+        named.or_else(|| path.parent().is_none().then_some(Node::Dir))
     }
 
     /// What is in a directory, by name.
     pub(super) fn children(&self, dir: &Path) -> Vec<(PathBuf, Node)> {
-        let inside = self.names.iter().filter(|it| it.0.parent() == Some(dir));
-        inside.map(|(path, node)| (path.clone(), *node)).collect()
+        let start = dir.join("").into_os_string().into_encoded_bytes();
+        let inside = self.names.iter().filter(|(path, _)| {
+            let name = path.as_encoded_bytes().strip_prefix(start.as_slice());
+            name.is_some_and(|name| !name.iter().any(|it| is_separator(char::from(*it))))
+        });
+        inside.map(|(path, node)| (path.into(), *node)).collect()
     }
 
     pub(super) fn contents(&self, inode: u64) -> &[u8] {
@@ -186,11 +196,11 @@ impl NameChange {
     }
 
     /// An earlier change may be lost. A file still has one name at most.
-    fn apply(&self, names: &mut BTreeMap<PathBuf, Node>) {
+    fn apply(&self, names: &mut Names) {
         if self.node != Node::Dir {
             names.retain(|_, node| *node != self.node);
         }
-        names.extend(self.to.clone().map(|to| (to, self.node)));
+        names.extend(self.to.clone().map(|to| (to.into(), self.node)));
     }
 }
 
