@@ -45,12 +45,15 @@ struct CommandLine {
     brief: bool,
     /// Run N seeds, each in a process of its own, until one fails
     #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    #[arg(conflicts_with_all = ["log", "story"])]
     seeds: Option<u64>,
     /// Run seeds for N minutes
     #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    #[arg(conflicts_with_all = ["log", "story"])]
     minutes: Option<u32>,
     /// Run seeds until this time of the day
     #[arg(long, group = "limit", value_name = "HH:MM", value_parser = limit_until)]
+    #[arg(conflicts_with_all = ["log", "story"])]
     until: Option<Limit>,
     /// The first of many seeds
     #[arg(long, requires = "limit", value_name = "SEED")]
@@ -166,9 +169,12 @@ impl Task {
     }
 }
 
-fn scenario_name(name: &str) -> Result<String, &'static str> {
+fn scenario_name(name: &str) -> Result<String, String> {
     let known = name == "all" || scenarios::named(name).is_some();
-    known.then(|| name.to_owned()).ok_or("no such scenario")
+    known.then(|| name.to_owned()).ok_or_else(|| {
+        let names: Vec<&str> = scenarios::all().map(|it| it.name).collect();
+        format!("the scenarios are {}", names.join(", "))
+    })
 }
 
 fn limit_until(time: &str) -> Result<Limit, &'static str> {
@@ -285,6 +291,7 @@ mod tests {
             &["--meet-all"],
             &["--fixed", "pr"],
             &["meta", "1", "--log", "full"],
+            &["--seeds", "2", "--log", "full"],
             &["--seeds", "0"],
             &["--minutes", "0"],
         ] {

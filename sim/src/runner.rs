@@ -19,4 +19,5 @@ pub(crate) mod seeds;
 pub(crate) mod shrink;
 pub(crate) mod sometimes;
 pub(crate) mod trace;
+mod truncated_write;
 pub(crate) mod world;

@@ -3,6 +3,7 @@
 //!
 //! A run keeps events only if it is to tell its story. So a failing run is repeated for that, and passing runs pay nothing.
 
+use std::hash::{DefaultHasher, Hasher};
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{env, fs, io};
@@ -108,7 +109,11 @@ impl Story {
     fn write_page(&self) -> io::Result<PathBuf> {
         let folder = env::current_exe()?.with_file_name("stories");
         fs::create_dir_all(&folder)?;
-        let path = folder.join(format!("{}-{}.html", self.seed, self.failure.checker));
+        // The whole world of a seed must not replace its smallest one.
+        let mut options = DefaultHasher::new();
+        options.write(self.replay.as_bytes());
+        let (seed, checker, options) = (self.seed, self.failure.checker, options.finish() >> 48);
+        let path = folder.join(format!("{seed}-{checker}-{options:04x}.html"));
         fs::write(&path, page::write(self))?;
         Ok(path)
     }

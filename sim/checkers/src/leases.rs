@@ -58,7 +58,7 @@ pub fn check(
 ) -> Result<(), Failure> {
     let histories = histories(history, revision_history, ends, rate_ppm);
     for end in ends {
-        let told = format!("{end:?}");
+        let told = format!("revision {} deletes its keys", end.revision);
         let Some(lease) = histories.get(&end.id).filter(|it| !it.grants.is_empty()) else {
             return Err(wrong(end.id, format!("it ended without a request: {told}")));
         };

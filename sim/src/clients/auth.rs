@@ -24,6 +24,7 @@ use metastore_proto::etcdserverpb::{
 };
 
 use crate::clients::client::Client;
+use crate::clients::rights::Rights;
 use crate::cluster::Process;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
@@ -41,9 +42,16 @@ pub(crate) async fn run(mut admin: Client, mut user: Client) {
     if let Err(failure) = enable(&mut admin).await {
         return admin.cluster.fail(failure);
     }
+    let mut rights = None;
     while admin.is_active() {
-        // A change with an unknown result may be applied at any time, so no name is used twice.
-        let name = String::from_utf8_lossy(&admin.unique_word()).into_owned();
+        if rights.is_none() {
+            let name = new_name(&mut admin);
+            rights = Rights::grant(&mut admin, &name).await;
+        }
+        if let Some(Err(failure)) = rights.as_ref().map(|it| it.check(&mut admin)) {
+            return admin.cluster.fail(failure);
+        }
+        let name = new_name(&mut admin);
         if let Some(auth_revision) = grant(&mut admin, &name).await {
             user.caller = Caller::User(name.as_str().into(), credential(&name, auth_revision));
             user = revoke_while_used(&mut admin, user, &name).await;
@@ -51,6 +59,11 @@ pub(crate) async fn run(mut admin: Client, mut user: Client) {
         change(&mut admin, AuthChange::UserDelete(name.clone())).await;
         change(&mut admin, AuthChange::RoleDelete(name)).await;
     }
+}
+
+/// A change with an unknown result may be applied at any time, so no name is used twice.
+fn new_name(admin: &mut Client) -> String {
+    String::from_utf8_lossy(&admin.unique_word()).into_owned()
 }
 
 /// Auth can be enabled as soon as root has its role. Otherwise nothing else here would ever be checked.
@@ -73,13 +86,18 @@ async fn enable(admin: &mut Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the auth revision at which the user has the right.
-async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
+/// Adds a user with a role of the same name. Returns the auth revision after that.
+pub(super) async fn add_user(admin: &mut Client, name: &str) -> Option<u64> {
     let mut user = password(name);
     user.hash.take_if(|_| name.ends_with(WITHOUT_PASSWORD));
     change(admin, AuthChange::UserAdd(user)).await?;
     change(admin, AuthChange::RoleAdd(name.into())).await?;
-    change(admin, grant_role(name)).await?;
+    Some(change(admin, grant_role(name)).await?.0)
+}
+
+/// Returns the auth revision at which the user has the right.
+async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
+    add_user(admin, name).await?;
     let mut auth_revision = None;
     for (key, range_end) in ranges(name) {
         let perm = Some(Permission {
@@ -234,7 +252,7 @@ async fn watch(
 }
 
 /// The auth revision and the revision of the keys, if the change is acknowledged.
-async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
+pub(super) async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
     try_change(admin, change).await?.ok()
 }
 

@@ -12,6 +12,7 @@ use metastore_core::api::error::RequestError;
 
 use crate::clients::client::Client;
 use crate::runner::rng::Rng;
+use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use crate::runner::world::World;
 use metastore_checkers::history::Ending;
@@ -51,6 +52,7 @@ async fn keep_alive(client: &mut Client, id: i64, ttl_seconds: i64) -> LeaseStat
     for key in 0..client.rng.between(1, 3) {
         attach_key(client, id, key).await;
     }
+    delete_keys(client, id).await;
     for _ in 0..rounds {
         if !client.is_active() {
             return LeaseState::Unknown;
@@ -81,6 +83,26 @@ async fn keep_alive(client: &mut Client, id: i64, ttl_seconds: i64) -> LeaseStat
         };
     }
     LeaseState::RunsOut(runs_out)
+}
+
+/// Sometimes deletes the keys of a lease as a range, and attaches a new one. The range has a key without a lease, too: then no
+/// checker can take the delete for an expiry.
+async fn delete_keys(client: &mut Client, id: i64) {
+    let mut rng = Rng::new(client.cluster.world.seed, &format!("range {id}"));
+    if !client.is_active() || !rng.permille(250) {
+        return;
+    }
+    let put = Op::put(format!("h/{id}/x").into_bytes(), client.unique_word());
+    if matches!(client.perform(put).await, Ending::Wrote(_)) {
+        let [key, end] = ["/", "0"].map(|it| format!("h/{id}{it}").into_bytes());
+        let is_done = matches!(
+            client.perform(Op::Delete { key, end }).await,
+            Ending::Wrote(_)
+        );
+        let sometimes = &client.cluster.sometimes;
+        sometimes.saw_if(is_done, Situation::LeasedKeysDeleted);
+        attach_key(client, id, 0).await;
+    }
 }
 
 /// Whether the response to a revocation proves that the lease is gone.

@@ -116,12 +116,22 @@ pub(crate) fn with_parameters(mut world: World, asked: &[(&'static str, u64)]) -
     world
 }
 
-/// Parses `NAME=N`. `None` if the name is unknown or the value is invalid.
-pub(crate) fn parse(word: &str) -> Option<(&'static str, u64)> {
-    let (name, value) = word.split_once('=')?;
-    let parameter = named(name)?;
-    let value = value.parse().ok()?;
-    (value >= parameter.min.unwrap_or(1)).then_some((parameter.name, value))
+/// Parses `NAME=N`.
+///
+/// # Errors
+/// Which names or values there are.
+pub(crate) fn parse(word: &str) -> Result<(&'static str, u64), String> {
+    let (name, value) = word.split_once('=').unwrap_or((word, ""));
+    let Some(Parameter { name, min, .. }) = named(name) else {
+        let names = ALL.each_ref().map(|it| it.name);
+        return Err(format!("the parameters are {}", names.join(", ")));
+    };
+    let min = min.unwrap_or(1);
+    match (value.parse(), name.ends_with("_permille")) {
+        (Ok(1001..), true) => Err(format!("{name} is at most 1000")),
+        (Ok(value), _) if value >= min => Ok((name, value)),
+        _ => Err(format!("{name} takes a number, at least {min}")),
+    }
 }
 
 /// A number with its thousands grouped, as clippy requires for long ones.
@@ -154,10 +164,17 @@ mod tests {
             (parameter.set)(&mut world, value);
             assert_eq!((parameter.get)(&world), value, "{}", parameter.name);
         }
-        assert_eq!(parse("crash_permille=0"), Some(("crash_permille", 0)));
-        assert_eq!(parse("members=5"), Some(("members", 5)));
-        for wrong in ["", "crash_permille", "weather=1", "members=0", "keys=x"] {
-            assert_eq!(parse(wrong), None, "{wrong}");
+        assert_eq!(parse("crash_permille=0"), Ok(("crash_permille", 0)));
+        assert_eq!(parse("members=5"), Ok(("members", 5)));
+        for (wrong, advice) in [
+            ("", "key_clients"),
+            ("key-clients=1", "key_clients"),
+            ("crash_permille", "at least 0"),
+            ("crash_permille=1001", "at most 1000"),
+            ("members=0", "at least 1"),
+            ("keys=x", "a number"),
+        ] {
+            assert!(parse(wrong).is_err_and(|it| it.contains(advice)), "{wrong}");
         }
     }
 

@@ -112,7 +112,7 @@ fn report(cluster: &Cluster, time: Duration, failure: &Failure, replay: &str) {
     for line in failure.details.lines() {
         println!("  {line}");
     }
-    println!("  before that:");
+    println!("  the last events of the run:");
     for line in cluster.trace.recent() {
         println!("    {line}");
     }
@@ -378,6 +378,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 async fn serves_under_stress(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     overload::is_answered(cluster).await?;
     hung_disk::others_serve(cluster).await?;
+    super::truncated_write::run(cluster).await;
     majority::serves(cluster).await
 }
 

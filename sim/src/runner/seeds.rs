@@ -37,7 +37,10 @@ pub(crate) fn swarm(
     options: &Options,
     (meets_all, tells): (bool, bool),
 ) -> io::Result<bool> {
-    println!("from seed {first}: {limit:?}");
+    match limit {
+        Limit::Seeds(count) => println!("from seed {first}, {count} in all"),
+        Limit::Time(time) => println!("from seed {first}, for {} seconds", time.as_secs()),
+    }
     let words = |seed: u64| child::words(seed, options, &["--brief", "--counts"]);
     let swarm = SeedRuns::run(
         first,

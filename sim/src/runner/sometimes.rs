@@ -68,6 +68,7 @@ situations! {
     Overloaded = "a write was rejected because there were too many",
     SurvivedLeaderChange = "a write was requested under one leader and acknowledged under the next",
     ForwardedSurvived = "a forwarded proposal survived a leader change",
+    TruncatedAndCommitted = "a write was truncated on its leader, and committed by a later one",
     OutcomeUnknown = "a client was told that the outcome of its write is unknown",
     TimedOut = "a request timed out",
     DuplicateInLaterIncarnation = "a duplicate message reached a later incarnation",
@@ -83,6 +84,7 @@ situations! {
     RenewedUnderAnother = "a lease was renewed under another leader than granted it",
     LeaseExpired = "a lease expired",
     RenewedTooLate = "a renewal came too late",
+    LeasedKeysDeleted = "a range with keys of a lease was deleted",
     AttachedTooLate = "a key was to be attached to a missing lease",
     // Watchers.
     ResumedAcrossCompaction = "a watcher resumed across a compaction",
@@ -123,6 +125,7 @@ situations! {
     ReplayedFromLaterBase = "a recording was replayed from its start and from a later base",
     PanicReplayed = "a replay applied the entries of a step that had panicked",
     PrefixFull = "a write did not fit into the quota of a prefix",
+    RightMissing = "a user had only some of the rights that a request needs",
     CertificateOutlivedPassword = "the password of a user with a certificate was changed",
     // The final phase.
     CostsMeasured = "the costs of a cluster were measured under one leader",

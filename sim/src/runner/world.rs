@@ -141,9 +141,8 @@ pub(crate) struct World {
 /// What the command line sets instead of the seed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
-    /// An injected fault. `cargo x sim mutants` lists them.
-    #[arg(long = "inject", value_name = "NAME")]
-    #[arg(value_parser = |name: &str| InjectedFault::named(name).ok_or("no such fault"))]
+    /// An injected fault. `--inject list` names them.
+    #[arg(long = "inject", value_name = "NAME", value_parser = injected_fault)]
     pub(crate) injected_fault: Option<InjectedFault>,
     /// Messages are lost silently.
     #[arg(long)]
@@ -159,7 +158,7 @@ pub(crate) struct Options {
     pub(crate) without: Vec<u64>,
     /// Parameters with their values.
     #[arg(long, value_name = "NAME=N,…", value_delimiter = ',', action = clap::ArgAction::Set)]
-    #[arg(value_parser = |word: &str| parameters::parse(word).ok_or("no such parameter or value"))]
+    #[arg(value_parser = parameters::parse)]
     pub(crate) set: Vec<(&'static str, u64)>,
     /// Hours of virtual time, in as many rounds as that takes. By default one round.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=HOURS_MAX))]
@@ -170,6 +169,13 @@ pub(crate) struct Options {
     /// Print how often each situation occurred. This changes nothing in the run, so replays do not need it.
     #[arg(long)]
     pub(crate) counts: bool,
+}
+
+fn injected_fault(name: &str) -> Result<InjectedFault, String> {
+    InjectedFault::named(name).ok_or_else(|| {
+        let names: Vec<&str> = InjectedFault::ALL.iter().map(|it| it.name).collect();
+        format!("the faults are {}", names.join(", "))
+    })
 }
 
 /// A run of this length still fits into a night.

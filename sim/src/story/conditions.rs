@@ -34,7 +34,7 @@ pub(super) fn left_out(world: &World, drawn: &World) -> Vec<String> {
     let faults = drawn.schedule.len().saturating_sub(world.schedule.len()) as u64;
     words.extend((faults > 0).then(|| counted(faults, "scheduled fault")));
     let members = drawn.members.saturating_sub(world.members);
-    words.extend((members > 0).then(|| counted(members, "member")));
+    words.extend((members > 0).then(|| counted(members, "more member")));
     let is_gone = |((now, _), (before, _)): &((u64, &str), (u64, &str))| *now == 0 && *before > 0;
     let random = iter::zip(random_faults(world), random_faults(drawn)).filter(is_gone);
     words.extend(random.map(|((_, what), _)| what.to_owned()));

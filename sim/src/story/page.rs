@@ -26,7 +26,7 @@ pub(super) fn write(story: &Story) -> String {
          <div class='facts'><section><h2>It was broken at {at:.3}s</h2><pre class='details'>{details}</pre></section>\n\
          <section><h2>In a world with</h2><ul>{conditions}</ul>{left_out}</section></div>\n\
          <section><h2>How it came about</h2>{chart}\n{LEGEND}\n{table}</section>\n\
-         <section><h2>Replay</h2><pre>cargo x sim {replay} --story</pre></section></body></html>\n",
+         <section><h2>Replay</h2><pre>cargo x sim {replay} --story\ncargo x sim {replay} --log full</pre></section></body></html>\n",
         promise = escaped(story.promise),
         at = story.at.as_secs_f64(),
         details = escaped(&story.failure.details),

@@ -131,7 +131,7 @@ fn what_a_world_lacks_of_its_seed_is_not_needed() {
     let left_out = conditions::left_out(&world, &drawn).join(", ");
     assert_eq!(
         left_out,
-        "1 scheduled fault, 2 members, lost messages, watch clients"
+        "1 scheduled fault, 2 more members, lost messages, watch clients"
     );
     assert!(conditions::of(&world)[0].starts_with("3 members, 1 key client"));
 }

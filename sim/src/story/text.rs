@@ -24,6 +24,7 @@ pub(super) fn write(story: &Story) -> String {
     }
     let _ = writeln!(text, "\nHow it came about\n{}", timeline(story));
     let _ = writeln!(text, "  replay: cargo x sim {} --story", story.replay);
+    let _ = writeln!(text, "  trace:  cargo x sim {} --log full", story.replay);
     text
 }
 
