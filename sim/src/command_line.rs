@@ -4,7 +4,7 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::error::ErrorKind;
-use clap::{Args, CommandFactory, Parser, Subcommand, value_parser};
+use clap::{ArgGroup, Args, CommandFactory, Parser, Subcommand, value_parser};
 
 use crate::runner::seeds::Limit;
 use crate::runner::trace::Telling;
@@ -30,7 +30,8 @@ pub(crate) fn main() -> ExitCode {
 #[command(
     bin_name = "cargo x sim",
     args_conflicts_with_subcommands = true,
-    args_override_self = true
+    args_override_self = true,
+    group = ArgGroup::new("limit").conflicts_with_all(["log", "story"])
 )]
 struct CommandLine {
     #[command(subcommand)]
@@ -45,15 +46,12 @@ struct CommandLine {
     brief: bool,
     /// Run N seeds, each in a process of its own, until one fails
     #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u64).range(1..))]
-    #[arg(conflicts_with_all = ["log", "story"])]
     seeds: Option<u64>,
     /// Run seeds for N minutes
     #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u32).range(1..))]
-    #[arg(conflicts_with_all = ["log", "story"])]
     minutes: Option<u32>,
     /// Run seeds until this time of the day
     #[arg(long, group = "limit", value_name = "HH:MM", value_parser = limit_until)]
-    #[arg(conflicts_with_all = ["log", "story"])]
     until: Option<Limit>,
     /// The first of many seeds
     #[arg(long, requires = "limit", value_name = "SEED")]
@@ -292,6 +290,8 @@ mod tests {
             &["--fixed", "pr"],
             &["meta", "1", "--log", "full"],
             &["--seeds", "2", "--log", "full"],
+            &["--minutes", "2", "--story"],
+            &["--seeds", "2", "--minutes", "2"],
             &["--seeds", "0"],
             &["--minutes", "0"],
         ] {

@@ -99,23 +99,30 @@ pub(super) async fn add_user(admin: &mut Client, name: &str) -> Option<u64> {
 async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
     add_user(admin, name).await?;
     let mut auth_revision = None;
-    for (key, range_end) in ranges(name) {
-        let perm = Some(Permission {
-            perm_type: permission::Type::Readwrite.into(),
-            key: key.to_vec(),
-            range_end: range_end.to_vec(),
-        });
-        let grant = AuthRoleGrantPermissionRequest {
-            name: name.into(),
-            perm,
-        };
-        auth_revision = Some(
-            change(admin, AuthChange::RoleGrantPermission(grant))
-                .await?
-                .0,
-        );
+    for range in ranges(name) {
+        let granted = grant_permission(admin, name, permission::Type::Readwrite, *range);
+        auth_revision = Some(granted.await?);
     }
     auth_revision
+}
+
+/// Gives a role a right to a range. Returns the auth revision after that.
+pub(super) async fn grant_permission(
+    admin: &mut Client,
+    role: &str,
+    kind: permission::Type,
+    (key, range_end): (&[u8], &[u8]),
+) -> Option<u64> {
+    let grant = AuthRoleGrantPermissionRequest {
+        name: role.into(),
+        perm: Some(Permission {
+            perm_type: kind.into(),
+            key: key.to_vec(),
+            range_end: range_end.to_vec(),
+        }),
+    };
+    let (auth_revision, _) = change(admin, AuthChange::RoleGrantPermission(grant)).await?;
+    Some(auth_revision)
 }
 
 fn credential(name: &str, auth_revision: u64) -> Credential {
@@ -252,7 +259,7 @@ async fn watch(
 }
 
 /// The auth revision and the revision of the keys, if the change is acknowledged.
-pub(super) async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
+async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
     try_change(admin, change).await?.ok()
 }
 

@@ -3,18 +3,17 @@
 use std::ops::Range;
 
 use metastore_checkers::Failure;
-use metastore_core::api::auth::{AuthChange, Caller, Credential};
+use metastore_core::api::auth::{Caller, Credential};
 use metastore_core::api::command::Request;
 use metastore_core::auth::Access;
 use metastore_core::mvcc::leases::Leases;
-use metastore_proto::authpb::{Permission, permission};
+use metastore_proto::authpb::permission;
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{
-    AuthRoleGrantPermissionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest,
-    RequestOp, TxnRequest,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use super::auth::{add_user, change};
+use super::auth::{add_user, grant_permission};
 use super::client::Client;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
@@ -47,15 +46,8 @@ impl Rights {
         let mut auth_revision = add_user(admin, name).await?;
         for (at, kind) in sections.iter().enumerate() {
             let Some(kind) = kind else { continue };
-            let grant = AuthRoleGrantPermissionRequest {
-                name: name.into(),
-                perm: Some(Permission {
-                    perm_type: (*kind).into(),
-                    key: vec![BOUNDS[at]],
-                    range_end: vec![BOUNDS[at + 1]],
-                }),
-            };
-            (auth_revision, _) = change(admin, AuthChange::RoleGrantPermission(grant)).await?;
+            let (key, range_end) = ([BOUNDS[at]], [BOUNDS[at + 1]]);
+            auth_revision = grant_permission(admin, name, *kind, (&key, &range_end)).await?;
         }
         Some(Self {
             caller: Caller::User(name.into(), Credential::Certificate),

@@ -374,7 +374,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     last.map_or(Ok(()), Err)
 }
 
-/// The recovered cluster gets too many writes, then a disk that hangs, then cut links.
+/// The recovered cluster gets too many writes, then a disk that hangs, then cut links in two ways.
 async fn serves_under_stress(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     overload::is_answered(cluster).await?;
     hung_disk::others_serve(cluster).await?;
