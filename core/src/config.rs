@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::command::MemberAttributes;
 use crate::failpoint::Failpoints;
 use crate::storage::snapshot;
 
@@ -13,6 +14,11 @@ use crate::storage::snapshot;
 pub struct MemberConfig {
     /// The member's id. No other member of the cluster ever has the same.
     pub id: u64,
+    /// The highest cluster version that this member knows: [`crate::state::cluster::VERSION`], except where a
+    /// simulation plays an older release.
+    pub version: u32,
+    /// What this member publishes about itself once it has a leader. `None` to publish nothing.
+    pub attributes: Option<MemberAttributes>,
     /// The initial members of a new cluster, with their peer URLs. Empty if this member waits until it is added.
     pub initial_members: BTreeMap<u64, Vec<String>>,
     /// The members of the cluster that this member joins, with their peer URLs. It accepts only their messages until its
@@ -77,6 +83,8 @@ impl MemberConfig {
     pub(crate) fn usual(id: u64) -> Self {
         Self {
             id,
+            version: crate::state::cluster::VERSION,
+            attributes: None,
             initial_members: BTreeMap::new(),
             known_members: BTreeMap::new(),
             heartbeat: Duration::from_millis(100),

@@ -26,6 +26,7 @@ use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
 
 pub mod admission;
+mod attributes;
 mod auto_compaction;
 mod background_compaction;
 mod check_quorum;
@@ -62,6 +63,7 @@ pub use kept::Kept;
 pub use output::Output;
 pub use timers::Timer;
 
+use attributes::AttributePublisher;
 use auto_compaction::AutoCompactor;
 use background_compaction::BackgroundCompaction;
 use check_quorum::CheckQuorum;
@@ -101,6 +103,7 @@ pub struct Member {
     membership_changes: MembershipChanges,
     leader_transfer: LeaderTransfer,
     // The cluster.
+    attributes: AttributePublisher,
     check_quorum: CheckQuorum,
     member_discovery: MemberDiscovery,
     corruption_check: CorruptionCheck,
@@ -173,6 +176,7 @@ impl Member {
             lease_requests: LeaseRequests::new(config),
             membership_changes: MembershipChanges::default(),
             leader_transfer: LeaderTransfer::default(),
+            attributes: AttributePublisher::default(),
             check_quorum: CheckQuorum::default(),
             member_discovery: MemberDiscovery::new(&cx, &view.removed),
             corruption_check: CorruptionCheck::default(),
@@ -347,6 +351,7 @@ impl Member {
                     .lease_requests
                     .handle_proposal_result(proposal, result.err()),
                 Proposer::AutoCompaction => self.auto_compactor.handle_result(&self.cx, &result),
+                Proposer::Attributes => self.attributes.handle_result(&self.cx, result.is_ok()),
                 Proposer::Client(_) | Proposer::Remote { .. } => {
                     unreachable!("clients are answered at once")
                 }
@@ -376,6 +381,10 @@ impl Member {
     fn poll_protocols(&mut self) -> bool {
         let mut has_work = self.poll_lease_requests();
         has_work |= self.poll_auto_compaction();
+        let is_corrupt = self.corruption_check.is_corrupt();
+        if let Some(attributes) = self.attributes.poll(&mut self.cx, is_corrupt) {
+            self.proposals.propose_attributes(&self.cx, attributes);
+        }
         let timeout_error = self.check_quorum.timeout_error(&self.cx);
         has_work |= self.membership_changes.poll(&mut self.cx, &timeout_error);
         has_work |= self.poll_leader_transfer();

@@ -238,15 +238,7 @@ impl State {
                     physical: compact.physical,
                 })
             }
-            Request::Publish(attributes) => {
-                if self.removed.contains(&attributes.member_id) {
-                    return Err(MembershipError::NotFound.into());
-                }
-                self.members
-                    .insert(attributes.member_id, attributes.clone());
-                self.cluster.raise_version(&self.members);
-                Ok(CommandResponse::MemberAnnounced)
-            }
+            Request::Publish(attributes) => Ok(self.publish(attributes)?),
             Request::LeaseGrant(grant) => Ok(CommandResponse::LeaseGranted(
                 self.kv.grant_lease(index, grant)?,
             )),
@@ -279,6 +271,29 @@ impl State {
             Access::Execute(command.request()),
             self.kv.leases(),
         )?)
+    }
+
+    fn publish(
+        &mut self,
+        attributes: &MemberAttributes,
+    ) -> Result<CommandResponse, MembershipError> {
+        if self.removed.contains(&attributes.member_id) {
+            return Err(MembershipError::NotFound);
+        }
+        let mut attributes = attributes.clone();
+        // A member that lags does not know yet that it may send these fields. It publishes them with its next entry.
+        if let Some(before) = self.members.get(&attributes.member_id)
+            && attributes.directory_id == 0
+        {
+            attributes.directory_id = before.directory_id;
+            attributes.backend_quota_bytes = before.backend_quota_bytes;
+        }
+        if self.cluster.history_id == 0 {
+            self.cluster.history_id = attributes.directory_id;
+        }
+        self.members.insert(attributes.member_id, attributes);
+        self.cluster.raise_version(&self.members);
+        Ok(CommandResponse::MemberAnnounced)
     }
 
     fn change_auth(&mut self, request: &AuthRequest) -> Result<CommandResponse, AuthError> {
@@ -337,6 +352,11 @@ impl State {
         if let Some(id) = ids.find(|id| self.removed.contains(id)) {
             Arc::make_mut(&mut self.removed).remove(&id);
         }
+    }
+
+    /// What a member has published last.
+    pub fn attributes(&self, member_id: u64) -> Option<&MemberAttributes> {
+        self.members.get(&member_id)
     }
 
     /// The ids of all removed members.

@@ -231,7 +231,6 @@ impl Server {
             recorder: start_recorder(config, origin, identity.member_id)?,
             queues: queues.clone(),
             outbound: peers.outbound(),
-            attributes: options::member_attributes(config, identity, memory.state_bytes),
             tokens: Arc::clone(&shared.auth.tokens),
             ready,
         }

@@ -75,7 +75,7 @@ impl From<AuthChange> for Request {
 }
 
 /// The attributes that a member publishes when it starts.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct MemberAttributes {
     /// The id of the member.
     #[prost(uint64, tag = "1")]
@@ -92,6 +92,27 @@ pub struct MemberAttributes {
     /// The highest cluster version that the member knows.
     #[prost(uint32, tag = "5")]
     pub version: u32,
+    /// A random number that stands for the member's data directory. 0 below cluster version 3.
+    #[prost(uint64, tag = "6")]
+    pub directory_id: u64,
+    /// Its `--quota-backend-bytes`. 0 if it has no such limit, and below cluster version 3.
+    #[prost(uint64, tag = "7")]
+    pub backend_quota_bytes: u64,
+}
+
+impl MemberAttributes {
+    /// The attributes without the fields that this cluster version lacks. An older member would drop those from its log
+    /// and its state, and differ from the others after its upgrade.
+    pub(crate) fn at_version(&self, cluster_version: u32) -> Self {
+        match cluster_version >= 3 {
+            true => self.clone(),
+            false => Self {
+                directory_id: 0,
+                backend_quota_bytes: 0,
+                ..self.clone()
+            },
+        }
+    }
 }
 
 /// The bytes are not a command of this version.

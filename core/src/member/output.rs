@@ -37,6 +37,9 @@ pub enum Output {
         /// The response or the error.
         result: Result<ClientResponse, RequestError>,
     },
+    /// The cluster has the attributes of this member, and this member has applied everything that was committed before
+    /// it started. This comes once.
+    AttributesPublished,
     /// Background compaction is done up to this revision.
     Compacted {
         /// The compact revision.

@@ -22,6 +22,8 @@ pub(super) enum Proposer {
     },
     Lessor(LessorProposal),
     AutoCompaction,
+    /// This member, for its own attributes.
+    Attributes,
 }
 
 pub(super) struct PendingProposal {

@@ -27,7 +27,7 @@ use super::context::Context;
 use super::kept::Kept;
 use super::pending_proposals::{PendingProposal, PendingProposals, ProposalState, Proposer};
 use crate::api::auth::Caller;
-use crate::api::command::{Command, Origin, Request};
+use crate::api::command::{Command, MemberAttributes, Origin, Request};
 use crate::api::error::RequestError;
 use crate::api::response::{ClientResponse, CommandResponse};
 use crate::failpoint::Failpoint;
@@ -129,6 +129,18 @@ impl Proposals {
             return self.queue.push_back(number);
         }
         cx.propose(cx.term(), number, command);
+    }
+
+    /// This member proposes its attributes. Unlike its other proposals, they are forwarded if another member leads.
+    pub(super) fn propose_attributes(&mut self, cx: &Context, attributes: MemberAttributes) {
+        let number = self.pending.add(PendingProposal {
+            proposer: Proposer::Attributes,
+            deadline: cx.request_deadline(),
+            command: Command::new(Request::Publish(attributes), Caller::Server),
+            state: ProposalState::Queued,
+            awaits_result: false,
+        });
+        self.queue.push_back(number);
     }
 
     /// Another member forwards proposals of its clients to the leader of this term.
@@ -267,7 +279,7 @@ impl Proposals {
             return false;
         };
         let is_repeated = match proposal.proposer {
-            Proposer::Client(_) => !is_expired,
+            Proposer::Client(_) | Proposer::Attributes => !is_expired,
             Proposer::Remote { .. } => includes_remote,
             Proposer::Lessor(_) | Proposer::AutoCompaction => false,
         };
@@ -407,7 +419,9 @@ impl Proposals {
                     result,
                 });
             }
-            Proposer::Lessor(_) | Proposer::AutoCompaction => self.internal_results.push(finished),
+            Proposer::Lessor(_) | Proposer::AutoCompaction | Proposer::Attributes => {
+                self.internal_results.push(finished)
+            }
         }
     }
 

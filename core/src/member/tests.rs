@@ -294,7 +294,7 @@ impl Cluster {
         while let Some(output) = self.members.get_mut(&id).and_then(Member::poll_output) {
             busy = true;
             match output {
-                Output::Login { .. } => {}
+                Output::Login { .. } | Output::AttributesPublished => {}
                 Output::Disk(DiskOp::Write {
                     ticket, records, ..
                 }) => {

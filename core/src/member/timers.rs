@@ -37,6 +37,8 @@ pub enum Timer {
     CorruptionCheck,
     /// A write of the log has waited for another half of an election timeout.
     LogStall,
+    /// The attributes of this member are proposed again.
+    Attributes,
 }
 
 impl Member {
@@ -50,7 +52,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 15] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 16] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -76,6 +78,7 @@ impl Member {
             (Timer::MemberDiscovery, self.member_discovery.deadline(cx)),
             (Timer::CorruptionCheck, self.corruption_check.deadline(cx)),
             (Timer::LogStall, self.log_stall.deadline(cx.now)),
+            (Timer::Attributes, self.attributes.deadline()),
         ]
     }
 }

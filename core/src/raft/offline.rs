@@ -59,7 +59,7 @@ pub(crate) fn restored_metadata(
         auth: auth.encode(),
         cluster: ClusterState {
             version: VERSION,
-            alarms: Vec::new(),
+            ..ClusterState::default()
         },
         ..EncodedMetadata::default()
     };

@@ -22,7 +22,8 @@ use crate::api::command::{MemberAttributes, Request};
 /// | 0 | none | keys, leases, members |
 /// | 1 | 0.1 | auth, alarms |
 /// | 2 | after 0.1 | quotas of prefixes, rate limits |
-pub const VERSION: u32 = 2;
+/// | 3 | after 0.1 | ids of data directories and of the history, space is checked at apply |
+pub const VERSION: u32 = 3;
 
 /// The cluster version and the alarms.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -33,6 +34,10 @@ pub struct ClusterState {
     /// In the order in which they were raised.
     #[prost(message, repeated, tag = "2")]
     pub alarms: Vec<Alarm>,
+    /// Tells this history from those of other clusters that were started with the same flags. 0 until the first member
+    /// has published the id of its data directory.
+    #[prost(uint64, tag = "3")]
+    pub history_id: u64,
 }
 
 impl ClusterState {

@@ -70,6 +70,12 @@ impl MemberIdentity {
         }
     }
 
+    /// The random number that tells this data directory from others of the same member. It is never 0. Directories of
+    /// all releases have one, because it is derived from the id of the log.
+    pub fn directory_id(&self) -> u64 {
+        1 << 32 | u64::from(self.log_id)
+    }
+
     /// The identity that the segments of the log must have.
     pub fn log(&self) -> LogIdentity {
         LogIdentity {

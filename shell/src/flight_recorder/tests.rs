@@ -22,6 +22,8 @@ fn config() -> MemberConfig {
     let second = Duration::from_secs(1);
     MemberConfig {
         id: 1,
+        version: metastore_core::state::cluster::VERSION,
+        attributes: None,
         initial_members: Default::default(),
         known_members: Default::default(),
         heartbeat: second / 10,

@@ -7,8 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use metastore_core::api::command::Command;
-use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::MemberInfo;
 use metastore_core::member::{Input, Member, Output};
 use metastore_core::mvcc::View;
@@ -34,8 +32,7 @@ use crate::metrics;
 use crate::sync::Instant;
 use crate::sync::mpsc::{Sender, SyncSender};
 
-/// The tokens of the driver's own requests; no connection thread has them.
-const PUBLISH_TOKEN: u64 = u64::MAX;
+/// The token of the driver's own request; no connection thread has it.
 const STEP_DOWN_TOKEN: u64 = u64::MAX - 1;
 
 /// Everything that the member thread owns or sends to.
@@ -68,32 +65,15 @@ pub(crate) struct Driver {
     pub(crate) recorder: Option<FlightRecorder>,
     /// Zero of the member's time.
     pub(crate) origin: Instant,
-    pub(crate) publish: PublishAttributes,
-}
-
-/// The request that publishes this member's name and client URLs to the cluster, when the member starts.
-pub(crate) struct PublishAttributes {
-    command: Command,
-    proposed: bool,
-    committed: bool,
-    /// Told when the request is committed, and this member votes if it is to vote.
-    ready: Option<SyncSender<Readiness>>,
+    /// Whether the cluster has this member's attributes, and this member has caught up.
+    pub(crate) has_published_attributes: bool,
+    /// Told when that is so, and this member votes if it is to vote.
+    pub(crate) ready: Option<SyncSender<Readiness>>,
 }
 
 /// The place where views are published, or the reason why the member cannot start. Sent when the member starts, and
 /// again when it is ready.
 pub(crate) type Readiness = Result<Arc<ArcSwap<Published>>, BadMetadata>;
-
-impl PublishAttributes {
-    pub(crate) fn new(command: Command, ready: SyncSender<Readiness>) -> Self {
-        Self {
-            command,
-            proposed: false,
-            committed: false,
-            ready: Some(ready),
-        }
-    }
-}
 
 /// Why the loop ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -125,7 +105,6 @@ impl Driver {
         self.collect_outputs(self.origin.elapsed(), &mut responses);
         self.flush(&mut responses);
         loop {
-            self.publish_attributes(&mut responses);
             // Checked before the wait: the log may say from the start that this member was removed, and then no call
             // may ever come.
             if let Some(exit) = self.exit.take() {
@@ -163,37 +142,18 @@ impl Driver {
         }
     }
 
-    /// Proposes this member's attributes as soon as there is a leader.
-    fn publish_attributes(&mut self, responses: &mut Responses) {
-        if self.publish.proposed
-            || self.publish.committed
-            || self.member.published().leader.is_none()
-        {
-            return;
-        }
-        self.publish.proposed = true;
-        let proposal = ClientRequest::Propose(self.publish.command.clone());
-        let input = Input::Requests(vec![(PUBLISH_TOKEN, proposal)]);
-        self.handle(input, responses);
-        self.flush(responses);
-    }
-
-    /// Success means that this member has a leader and all its data. After a failure the proposal is repeated.
-    fn attributes_published(&mut self, result: &MemberResponse) {
-        self.publish.proposed = false;
-        if result.is_ok() {
-            self.publish.committed = true;
-            tracing::info!("published local member to cluster through raft");
-            self.report_ready();
-        }
+    fn attributes_published(&mut self) {
+        self.has_published_attributes = true;
+        tracing::info!("published local member to cluster through raft");
+        self.report_ready();
     }
 
     /// Reports ready only once this member votes: operators often remove another member next.
     fn report_ready(&mut self) {
-        if self.publish.committed
-            && self.publish.ready.is_some()
+        if self.has_published_attributes
+            && self.ready.is_some()
             && self.member.votes_if_it_should()
-            && let Some(ready) = self.publish.ready.take()
+            && let Some(ready) = self.ready.take()
         {
             // The start may have stopped waiting.
             let _ = ready.send(Ok(Arc::clone(&self.published)));
@@ -244,13 +204,13 @@ impl Driver {
                 Output::Disk(op) => self.perform_disk(op),
                 Output::Publish(published) => self.publish_view(published),
                 Output::Response { token, result } => match token {
-                    PUBLISH_TOKEN => self.attributes_published(&result),
                     STEP_DOWN_TOKEN => self.stepped_down(&result),
                     token => respond(token, result),
                 },
                 // Until this member has caught up, a login may be of any age.
-                Output::Login { .. } if !self.publish.committed => {}
+                Output::Login { .. } if !self.has_published_attributes => {}
                 Output::Login { index, login } => self.tokens.add(index, &login),
+                Output::AttributesPublished => self.attributes_published(),
                 Output::Compacted { revision } => {
                     tracing::info!(compact_revision = revision, "finished scheduled compaction");
                 }

@@ -4,6 +4,7 @@
 //! checkpoint keeps what compactions free and writes replace. The log needs its memory beside that, and at a start
 //! twice: as bytes, and as entries.
 
+use metastore_core::api::command::MemberAttributes;
 use metastore_core::config::{MemberConfig, MemberLimits};
 
 use super::{MemoryLimit, find_limit};
@@ -46,6 +47,10 @@ impl MemoryBudget {
     pub(crate) fn apply_to(self, settings: MemberConfig) -> MemberConfig {
         let held = usize::try_from(self.log_bytes).unwrap_or(usize::MAX);
         MemberConfig {
+            attributes: settings.attributes.map(|attributes| MemberAttributes {
+                memory_quota_bytes: self.state_bytes.unwrap_or_default(),
+                ..attributes
+            }),
             checkpoint_log_bytes: settings.checkpoint_log_bytes.min(self.log_bytes),
             limits: MemberLimits {
                 log_bytes_held_max: settings.limits.log_bytes_held_max.min(held),

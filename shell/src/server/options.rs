@@ -4,10 +4,11 @@ use std::hash::{BuildHasher, RandomState};
 use std::thread;
 use std::time::Duration;
 
-use metastore_core::api::command::{Command, MemberAttributes, Request};
+use metastore_core::api::command::MemberAttributes;
 use metastore_core::api::validate::TxnLimits;
 use metastore_core::config::{MemberConfig, MemberLimits};
 use metastore_core::member::admission::{AdmissionLimits, lease_ttl_seconds_min};
+use metastore_core::state::cluster::VERSION;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::wal_file::WalOptions;
 
@@ -50,6 +51,8 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
     let random = RandomState::new();
     MemberConfig {
         id: bootstrap.identity.member_id,
+        version: VERSION,
+        attributes: Some(member_attributes(config, &bootstrap.identity)),
         initial_members: bootstrap.initial_members.clone(),
         known_members: known.map(|it| (it.id, it.peer_urls.clone())).collect(),
         heartbeat: config.heartbeat_interval,
@@ -75,21 +78,18 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
     }
 }
 
-/// The request that publishes this member's name, client URLs and memory to the cluster.
-pub(super) fn member_attributes(
-    config: &Config,
-    identity: &MemberIdentity,
-    memory_bytes: Option<u64>,
-) -> Command {
+/// What this member publishes to the cluster. Its memory is added by [`MemoryBudget::apply_to`].
+fn member_attributes(config: &Config, identity: &MemberIdentity) -> MemberAttributes {
     let client_urls = config.advertise_client_urls.iter();
-    Request::Publish(MemberAttributes {
+    MemberAttributes {
         member_id: identity.member_id,
-        version: metastore_core::state::cluster::VERSION,
+        version: VERSION,
         name: config.name.clone(),
         client_urls: client_urls.map(Url::to_string).collect(),
-        memory_quota_bytes: memory_bytes.unwrap_or_default(),
-    })
-    .into()
+        memory_quota_bytes: 0,
+        directory_id: identity.directory_id(),
+        backend_quota_bytes: config.quota_backend_bytes.unwrap_or_default(),
+    }
 }
 
 pub(super) fn local_member(

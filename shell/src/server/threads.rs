@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use metastore_core::api::command::Command;
 use metastore_core::config::MemberConfig;
 use metastore_core::flight_recorder::Base;
 use metastore_core::member::{Member, Recovered};
@@ -27,7 +26,7 @@ use crate::disk::segment_thread::SegmentThread;
 use crate::flight_recorder::FlightRecorder;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHasher;
-use crate::member::driver::{Driver, DriverExit, PublishAttributes, Readiness};
+use crate::member::driver::{Driver, DriverExit, Readiness};
 use crate::member::group_commit::GroupCommit;
 use crate::member::handle::MemberCall;
 use crate::member::log_queue::LogQueue;
@@ -81,8 +80,6 @@ pub(super) struct MemberThread {
     pub(super) queues: Vec<ThreadQueues>,
     pub(super) outbound: OutboundQueue,
     pub(super) tokens: Arc<Tokens>,
-    /// The request that publishes this member's attributes.
-    pub(super) attributes: Command,
     pub(super) ready: SyncSender<Readiness>,
 }
 
@@ -160,7 +157,8 @@ impl MemberThread {
             compactions: self.compactions,
             recorder: self.recorder,
             origin: self.origin,
-            publish: PublishAttributes::new(self.attributes, self.ready),
+            has_published_attributes: false,
+            ready: Some(self.ready),
         };
         Some(driver.run())
     }

@@ -7,7 +7,6 @@ use metastore_proto::etcdserverpb::AlarmType;
 
 use super::Failure;
 use crate::history::{Ending, Record};
-use crate::model::Op;
 
 /// One alarm. No other has its member and its kind.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +50,7 @@ pub fn check(
         let (begun, ended) = (record.begun.time, ended.time);
         let mut corrupt = of_kind(AlarmType::Corrupt);
         let why = match ending {
-            Ending::Wrote(_) if !matches!(record.op, Op::Publish { .. }) => {
+            Ending::Wrote(_) => {
                 let covers = |it: &&AlarmPeriod| {
                     it.certain
                         .is_some_and(|(from, to)| from < begun && ended < to)
@@ -103,7 +102,7 @@ mod tests {
         };
         let record = Record {
             client: 1,
-            op: Op::put(b"k".to_vec(), Vec::new()),
+            op: crate::model::Op::put(b"k".to_vec(), Vec::new()),
             begun: moment(second),
             ended: Some((moment(second + 1), ending)),
         };

@@ -155,11 +155,6 @@ pub enum Op {
     },
     /// Lists the leases that the member knows.
     Leases,
-    /// A member publishes its attributes, as each does when it starts.
-    Publish {
-        /// Its id.
-        id: u64,
-    },
     /// Changes the membership.
     Change(MembershipChange),
     /// Lists the members.

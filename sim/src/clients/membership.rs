@@ -7,17 +7,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::time::sleep;
-use metastore_core::api::auth::Caller;
 use metastore_core::api::error::MembershipError;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::response::MemberInfo;
 
 use crate::clients::client::Client;
-use crate::cluster::channel::Channel;
-use crate::cluster::driver::Call;
+use crate::cluster::Cluster;
 use crate::cluster::nodes::NodeState;
-use crate::cluster::{Cluster, Process};
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use metastore_checkers::history::Ending;
@@ -260,26 +257,6 @@ pub(crate) fn can_lose(cluster: &Cluster, id: u64) -> bool {
         && nodes.state(id) == Some(NodeState::InService)
 }
 
-/// Publishes the attributes of a member, as the server does at each start.
-pub(crate) async fn publish(cluster: Rc<Cluster>, process: Rc<Process>) {
-    // In quiescence the state must not change.
-    while process.alive.get() && !cluster.quiescent.get() {
-        let answer = Channel::new();
-        let publication = Op::Publish { id: process.id };
-        process
-            .inbox
-            .push(Call::Client(publication, Caller::Server, answer.clone()));
-        // A process that ends before it has read the request does not answer.
-        let ending = answer.recv_until(Some(now() + TIMEOUT)).await;
-        if let Some(Ending::Wrote(_)) = ending {
-            return;
-        }
-        sleep(Duration::from_millis(500)).await;
-    }
-}
-
-/// Longer than the request timeout of a member.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// Clients add no more members than this.
 const MEMBERS_MAX: usize = 7;
 /// Tries, a tenth of a second apart: longer than a change takes at most.

@@ -44,6 +44,8 @@ const ERRORS: [DiskError; 3] = [DiskError::Io, DiskError::Full, DiskError::Sync]
 /// One member's disk.
 pub(crate) struct Disk {
     member_id: u64,
+    /// The id of the data directory. 0 until it was opened.
+    directory_id: u64,
     settings: Settings,
     files: Arc<SimulatedFiles>,
     rng: Rng,
@@ -110,6 +112,7 @@ impl Disk {
         let files = SimulatedFiles::new(cache, Rng::new(rng.next_u64(), "files"));
         Self {
             member_id,
+            directory_id: 0,
             settings,
             files: Arc::new(files),
             rng,
@@ -120,6 +123,10 @@ impl Disk {
             found: Found::default(),
             damage: None,
         }
+    }
+
+    pub(crate) fn directory_id(&self) -> u64 {
+        self.directory_id
     }
 
     /// Creates or recovers the data directory, as a starting server does.
@@ -316,6 +323,7 @@ impl Disk {
             name: format!("m{}", self.member_id),
             log_id: (self.files.nonce() >> 32) as u32,
         });
+        self.directory_id = identity.directory_id();
         let opened = recovery::open(&mut data, &identity, self.settings.wal, Loading::Sequential);
         let opened = opened.map_err(|it| it.to_string())?;
         let covered = opened.recovered.log.purged.map(|at| at.index());

@@ -167,7 +167,7 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Publish(published) => publish(cluster, process, member, published),
             Output::Response { token, result } => respond(cluster, process, token, result),
             Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
-            Output::Login { .. } => {}
+            Output::Login { .. } | Output::AttributesPublished => {}
             Output::Removed => removed = true,
             Output::Diverged { leader, index } => {
                 let id = process.id;

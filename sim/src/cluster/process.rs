@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use metastore_core::api::auth::Caller;
+use metastore_core::api::command::MemberAttributes;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
@@ -15,6 +16,7 @@ use metastore_core::config::MemberConfig;
 use metastore_core::flight_recorder::Base;
 use metastore_core::member::{Kept, Member, Recovered};
 use metastore_core::state::checkpoint::Checkpoint;
+use metastore_core::state::cluster::VERSION;
 
 use super::channel::Channel;
 use super::clock::Clock;
@@ -23,7 +25,6 @@ use super::driver::{self, Call};
 use super::recording::Recording;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
 use super::{Cluster, storage};
-use crate::clients::membership;
 use crate::faults;
 use crate::faults::injected::InjectedFault;
 use crate::faults::schedule::DiskError;
@@ -128,7 +129,11 @@ impl Cluster {
             clock.suspend(now());
         }
         let bootstraps = id <= self.world.members && is_blank(&recovered);
-        let settings = self.settings(id, incarnation, seed, bootstraps);
+        let settings = MemberConfig {
+            // In quiescence the state must not change.
+            attributes: (!self.quiescent.get()).then(|| self.attributes(id)),
+            ..self.settings(id, incarnation, seed, bootstraps)
+        };
         let compacted = recovered.checkpoint.as_ref();
         let compacted = compacted.map_or(0, |(store, _)| store.compact_revision());
         let last = recovered.log.entries.last();
@@ -186,9 +191,6 @@ impl Cluster {
             Rc::clone(self),
             Rc::clone(&process),
         ));
-        if self.world.membership_changes() {
-            spawn_local(membership::publish(Rc::clone(self), Rc::clone(&process)));
-        }
         if self.world.watch_clients + self.world.watch_resume_clients + self.world.lock_clients > 0
         {
             spawn_local(watch_streams::run(Rc::clone(self), process, rng));
@@ -209,6 +211,16 @@ impl Cluster {
         recording
     }
 
+    fn attributes(&self, id: u64) -> MemberAttributes {
+        MemberAttributes {
+            member_id: id,
+            name: format!("m{id}"),
+            version: VERSION,
+            directory_id: self.disk(id).borrow().directory_id(),
+            ..MemberAttributes::default()
+        }
+    }
+
     pub(super) fn settings(
         &self,
         id: u64,
@@ -219,6 +231,8 @@ impl Cluster {
         let initial_members = (1..=self.world.members).filter(|_| bootstraps);
         MemberConfig {
             id,
+            version: VERSION,
+            attributes: None,
             initial_members: initial_members
                 .map(|id| (id, vec![format!("http://m{id}")]))
                 .collect(),

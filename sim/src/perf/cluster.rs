@@ -418,6 +418,8 @@ fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
     let urls = |id: u64| (id, vec![format!("http://m{id}")]);
     MemberConfig {
         id,
+        version: metastore_core::state::cluster::VERSION,
+        attributes: None,
         initial_members: (1..=members).map(urls).collect(),
         known_members: BTreeMap::new(),
         heartbeat: Duration::from_millis(100),

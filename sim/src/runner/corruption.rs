@@ -178,16 +178,6 @@ async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
     };
     let others = voters(&cluster).into_iter().find(|id| *id != member);
     let healthy = others.expect("a healthy voter has sent the command");
-    // Only members that have published their names count as started. In worlds without changes none has.
-    for id in members(&cluster) {
-        let publication = Op::Publish { id }.request().expect("it is a write");
-        while !matches!(
-            cluster.command(healthy, publication.clone()).await,
-            Some(Ok(_))
-        ) {
-            pause("no name is published").await?;
-        }
-    }
     while cluster.is_member(member) {
         client.member = healthy;
         remove(client, member).await;

@@ -386,7 +386,7 @@ async fn serves_under_stress(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 fn check_version(cluster: &Cluster) -> Result<(), Failure> {
     let leader = cluster.leader().and_then(|id| cluster.process(id));
     match leader.map(|it| it.published.borrow().cluster.version) {
-        Some(version) if version != VERSION && cluster.world.membership_changes() => {
+        Some(version) if version != VERSION => {
             let details =
                 format!("all members have version {VERSION}, and the cluster has {version}");
             Err(Failure::new("liveness", details))

@@ -52,6 +52,12 @@ struct Client {
 fn settings() -> MemberConfig {
     MemberConfig {
         id: 1,
+        version: VERSION,
+        attributes: Some(MemberAttributes {
+            member_id: 1,
+            version: VERSION,
+            ..MemberAttributes::default()
+        }),
         initial_members: BTreeMap::from([(1, vec!["http://one".into()])]),
         known_members: BTreeMap::new(),
         heartbeat: Duration::from_millis(100),
@@ -82,11 +88,6 @@ impl Threads {
         let checkpoints = Checkpoints::at(Arc::clone(&files), dir);
         let queues = ThreadQueues::for_threads(2);
         let ((ready, readiness), (stop, stopped)) = (sync_channel(2), channel());
-        let attributes = MemberAttributes {
-            member_id: 1,
-            version: VERSION,
-            ..MemberAttributes::default()
-        };
         let member = MemberThread {
             settings: settings(),
             recovered: Recovered::default(),
@@ -102,7 +103,6 @@ impl Threads {
             queues: queues.clone(),
             outbound: OutboundQueue::default(),
             tokens: Arc::new(Tokens::new(LONG)),
-            attributes: Request::Publish(attributes).into(),
             ready,
         }
         .spawn(stop)?;

@@ -147,6 +147,8 @@ fn outputs(seed: u64) -> String {
 fn settings(seed: u64) -> MemberConfig {
     MemberConfig {
         id: 1,
+        version: metastore_core::state::cluster::VERSION,
+        attributes: None,
         initial_members: BTreeMap::from([(1, vec!["http://127.0.0.1:2380".to_owned()])]),
         known_members: BTreeMap::new(),
         heartbeat: Duration::from_millis(100),
@@ -204,6 +206,7 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
             Output::Removed => writeln!(text, "removed"),
             Output::Corrupt { index, .. } => writeln!(text, "corrupt {index}"),
             Output::Diverged { index, .. } => writeln!(text, "diverged {index}"),
+            Output::AttributesPublished => writeln!(text, "attributes published"),
             Output::CorruptionCleared => writeln!(text, "corruption cleared"),
         }
         .expect("a string takes it");

@@ -131,7 +131,6 @@ impl fmt::Display for Op {
             | Op::Renew { .. }
             | Op::TimeToLive { .. }
             | Op::Leases => self.fmt_lease_op(f),
-            Op::Publish { id } => write!(f, "publish m{id}"),
             Op::Change(change) => write!(f, "change: {change:?}"),
             Op::List { serializable: true } => f.write_str("list the members, serializable"),
             Op::List { .. } => f.write_str("list the members"),

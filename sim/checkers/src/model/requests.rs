@@ -1,8 +1,7 @@
 //! Requests in etcd's terms, as members receive them.
 
-use metastore_core::api::command::{MemberAttributes, Request};
+use metastore_core::api::command::Request;
 use metastore_core::api::lease::LeaseRequestKind;
-use metastore_core::state::cluster::VERSION;
 use metastore_core::state::concurrency;
 use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::request_op::Request as OpRequest;
@@ -26,12 +25,6 @@ impl Op {
             | Op::Change(_)
             | Op::List { .. }
             | Op::Transfer { .. } => return None,
-            Op::Publish { id } => Request::Publish(MemberAttributes {
-                member_id: *id,
-                name: format!("m{id}"),
-                version: VERSION,
-                ..MemberAttributes::default()
-            }),
             Op::Put { key, value, lease } => Request::Put(put_request(key, value, *lease)),
             Op::Delete { key, end } => Request::DeleteRange(delete_request(key, end)),
             Op::Compact { revision, physical } => Request::Compact(CompactionRequest {

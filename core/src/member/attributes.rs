@@ -1,0 +1,64 @@
+//! A member publishes its attributes through the log: at each start, and again whenever the replicated state has other
+//! ones for it. The second case occurs when the cluster version rises, because some fields may not be sent before.
+
+use std::time::Duration;
+
+use super::Output;
+use super::context::Context;
+use crate::api::command::MemberAttributes;
+
+/// The pause after a proposal has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Keeps the replicated attributes of this member equal to those of its configuration.
+#[derive(Default)]
+pub(super) struct AttributePublisher {
+    /// A proposal has no result yet.
+    is_proposed: bool,
+    /// The end of the pause after a failure.
+    retry_at: Option<Duration>,
+    /// A proposal of this process was applied. So this member has everything that was committed before its start.
+    has_applied: bool,
+    /// [`Output::AttributesPublished`] was given out.
+    has_reported: bool,
+}
+
+impl AttributePublisher {
+    /// Returns the attributes to propose, if that is due. A corrupt member proposes nothing.
+    pub(super) fn poll(&mut self, cx: &mut Context, is_corrupt: bool) -> Option<MemberAttributes> {
+        self.retry_at = self.retry_at.filter(|at| *at > cx.now);
+        if self.is_proposed || self.retry_at.is_some() {
+            return None;
+        }
+        let outdated = self.outdated(cx);
+        if outdated.is_none() && self.has_applied && !self.has_reported {
+            self.has_reported = true;
+            cx.output(Output::AttributesPublished);
+        }
+        let proposal = outdated.filter(|_| cx.leader().is_some() && !is_corrupt);
+        self.is_proposed = proposal.is_some();
+        proposal
+    }
+
+    /// The attributes that this member may send, unless they are published already.
+    fn outdated(&self, cx: &Context) -> Option<MemberAttributes> {
+        let own = cx.config.attributes.as_ref()?;
+        let state = &cx.state_machine.borrow().state;
+        let published = state.attributes(cx.id).filter(|_| self.has_applied);
+        if published == Some(own) {
+            return None;
+        }
+        Some(own.at_version(state.cluster().version)).filter(|it| published != Some(it))
+    }
+
+    /// Takes the result of the proposal.
+    pub(super) fn handle_result(&mut self, cx: &Context, is_applied: bool) {
+        self.is_proposed = false;
+        self.has_applied |= is_applied;
+        self.retry_at = (!is_applied).then_some(cx.now + RETRY_PAUSE);
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.retry_at
+    }
+}
