@@ -58,10 +58,10 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} is near its limit of writes."}
       - alert: MetaStoreOldBackup
-        expr: time() - metastore_backup_last_success_timestamp_seconds > 2 * (metastore_backup_interval_seconds > 0)
+        expr: abs(time() - metastore_backup_last_success_timestamp_seconds) > 2 * (metastore_backup_interval_seconds > 0)
         for: 10m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} has written no backup for two intervals. Its log says why."}
+        annotations: {summary: "{{ $labels.instance }} has written no backup for two intervals, or its clock is wrong. Check its log and its clock."}
       - alert: MetaStoreFailedBackups
         expr: rate(metastore_backup_failures_total[5m]) > 0
         for: 10m

@@ -1,13 +1,14 @@
 //! etcd's backend: the bbolt database that is its snapshot and its file `member/snap/db`, as bytes.
 //!
 //! [`Export`] writes a state as such a database. [`Database`] reads one. etcd orders records by revision and a
-//! checkpoint by key, so a restore has two passes, [`RevisionCheck`] and [`Import`]. The caller sorts between them.
+//! checkpoint by key, so a restore has two passes, [`FileChain`] and [`Import`]. The caller sorts between them.
 //!
 //! The sources are bbolt 1.5 (`internal/common`) and etcd 3.5 to 3.7 (`server/storage/schema`).
 
 mod bbolt;
 mod database;
 mod export;
+mod file_chain;
 mod import;
 mod position_order;
 mod schema;
@@ -20,6 +21,7 @@ use std::io;
 pub use bbolt::ReadAt;
 pub use database::{Contents, Database, Metadata};
 pub use export::{Export, LeaseTime};
+pub use file_chain::FileChain;
 pub use import::{Import, Imported, RevisionCheck};
 
 /// The highest revision that is read. It leaves room for any life of a cluster.

@@ -69,6 +69,18 @@ pub enum Failpoint {
     KeepsRemovedSenders,
     /// The view with a removal lists the removed member, if an operator or a peer had named it.
     ListsRemovedMembers,
+    /// A member continues the backups in its folder, whichever history they are of.
+    ContinuesAnyBackups,
+    /// A restore that finds several histories takes the highest revision.
+    RestoresAnyHistory,
+    /// A restore to a revision takes the first backup with that revision, not the last.
+    RestoresFirstFileOfRevision,
+    /// A backup is never dated before the previous one, and a time in the future counts as recent.
+    TrustsBackupTimes,
+    /// A restore to a time believes the times of backups that contradict their order.
+    RestoresByWrongClock,
+    /// A backup counts as soon as it is uploaded.
+    CountsUnverifiedBackups,
     /// A leader whose disk hangs goes on leading.
     LeadsWithHungDisk,
     /// The history of another watcher may be read between two fragments.

@@ -14,6 +14,7 @@
 //! | [`raft`] | raft, by openraft |
 //! | [`peers`] | the messages of a connection between members, as bytes |
 //! | [`backend`] | etcd's snapshots as bytes |
+//! | [`backup`] | which backups a member writes and deletes, and which a restore reads |
 //! | [`watch`] | which watcher receives which event |
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
 //! | [`flight_recorder`] | a member's inputs as bytes, and their replay |
@@ -28,6 +29,7 @@ compile_error!("injected faults are for simulations; no release build of the ser
 pub mod api;
 pub mod auth;
 pub mod backend;
+pub mod backup;
 pub mod config;
 pub mod failpoint;
 pub mod flight_recorder;

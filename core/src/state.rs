@@ -54,6 +54,8 @@ pub struct State {
 /// An immutable copy of the state at one index. Taking it is O(1) in the number of keys.
 #[derive(Clone)]
 pub struct StateView {
+    /// The index of the last applied entry. 0 if there is none.
+    pub applied: u64,
     /// The keys and their history.
     pub kv: View,
     /// See [`Store::bytes_in_use`]: approximately the size of the keys, without leases.
@@ -397,6 +399,7 @@ impl State {
     /// An immutable copy of the state.
     pub fn view(&self) -> StateView {
         StateView {
+            applied: self.applied.unwrap_or(0),
             kv: self.kv.view(),
             bytes_in_use: self.kv.bytes_in_use(),
             leases: self.kv.leases().clone(),

@@ -1,24 +1,30 @@
 //! Backups that run themselves: a snapshot at each interval, and if wanted the changes in between.
 //!
-//! Each member with `--backup-url` has a folder of its own there. So members need no agreement, and none removes the
-//! files of another. The names of the files are all the state there is: a restart goes on where they end.
+//! Each member with `--backup-url` has a folder of its own there, so members need no agreement. This thread performs
+//! what [`metastore_core::backup::Writer`] decides.
 
-pub(crate) mod catalog;
+mod bookmark;
 pub(crate) mod location;
+pub(crate) mod names;
 
+use std::hash::{BuildHasher, RandomState};
 use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use chrono::{SubsecRound, TimeDelta, Utc};
-use metastore_core::backend::{Contents, LeaseTime};
-use metastore_core::mvcc::{Record, View};
-use metastore_core::state::{Digest, StateView};
+use chrono::Utc;
+use metastore_core::backend::LeaseTime;
+use metastore_core::backup::{Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
+use metastore_core::failpoint::Failpoints;
+use metastore_core::mvcc::View;
+use metastore_core::state::StateView;
 use metastore_disk::data_dir::MemberIdentity;
 
-use self::catalog::BackupFile;
+use self::bookmark::BookmarkFile;
 use self::location::Location;
-use crate::config::{BackupConfig, Config};
+use crate::config::Config;
+use crate::member::driver::Readiness;
 use crate::member::handle::MemberHandle;
 use crate::snapshot::stream::{self, Selection};
 use crate::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -28,32 +34,48 @@ use crate::{background, metrics};
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
+/// The pause while the cluster has no history id yet.
+const WAIT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest pause. The metric follows a correction of the clock within this time.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
 /// The most views that wait in [`Backups::compactions`].
 const COMPACTIONS_MAX: usize = 16;
 
+/// Gets a message when the member has applied all that was committed before its start. `None` if it has done so.
+pub(crate) type PendingReadiness = Option<Receiver<Readiness>>;
+
 pub(crate) struct Backups {
-    /// Its URL is the folder of this member.
-    config: BackupConfig,
+    /// The folder of this member.
+    url: String,
     location: Location,
+    bookmark: BookmarkFile,
+    writer: Writer,
+    /// Whether the writer has seen the folder of its series since the start or the last failure.
+    is_listed: bool,
+    changes_interval: Option<Duration>,
     member_id: u64,
+    started: Instant,
+    unready: PendingReadiness,
     /// The first view of each compaction. It still has the revisions that the next file of changes may need.
     compactions: Receiver<View>,
     /// The other end, if changes are written.
     pub(crate) compaction_sender: Option<SyncSender<View>>,
 }
 
-/// What is in the folder.
-struct Written {
-    /// The oldest first.
-    files: Vec<BackupFile>,
-    /// That of the state in the last file, if this process wrote it.
-    digest: Option<Digest>,
-    next_snapshot: Instant,
-}
-
 impl Backups {
     /// Makes the folder, if it is in a directory. A bucket is not asked: a member must start without it.
-    pub(crate) fn new(config: &Config, identity: &MemberIdentity) -> Result<Option<Self>> {
+    pub(crate) fn new(
+        config: &Config,
+        identity: &MemberIdentity,
+        wal_dir: &Path,
+    ) -> Result<Option<Self>> {
+        let bookmark = BookmarkFile::in_dir(wal_dir);
+        // The history forks here. Below cluster version 3 no history id shows that.
+        if config.force_new_cluster {
+            bookmark.remove()?;
+        }
         let Some(config) = &config.backup else {
             return Ok(None);
         };
@@ -66,45 +88,54 @@ impl Backups {
             "{}/{cluster_id:x}/{member_id:x}",
             config.url.trim_end_matches('/')
         );
-        let location = Location::create(&url)?;
+        let policy = Policy {
+            interval: config.interval,
+            writes_changes: config.changes_interval.is_some(),
+            retention: config.retention,
+        };
+        metrics::BACKUP_INTERVAL.set(config.interval.as_secs_f64());
         let (sender, compactions) = sync_channel(COMPACTIONS_MAX);
         Ok(Some(Self {
-            config: BackupConfig {
-                url,
-                ..config.clone()
-            },
-            location,
+            location: Location::create(&url)?,
+            url,
+            writer: Writer::new(policy, bookmark.load()?, Failpoints::default()),
+            bookmark,
+            is_listed: false,
+            changes_interval: config.changes_interval,
             member_id,
+            started: Instant::now(),
+            unready: None,
             compactions,
             compaction_sender: config.changes_interval.map(|_| sender),
         }))
     }
 
     /// The thread ends with the process.
-    pub(crate) fn spawn(self, member: MemberHandle) -> io::Result<()> {
+    pub(crate) fn spawn(
+        mut self,
+        member: MemberHandle,
+        unready: PendingReadiness,
+    ) -> io::Result<()> {
+        self.unready = unready;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        metrics::BACKUP_INTERVAL.set(self.config.interval.as_secs_f64());
         background::spawn("backup", move || runtime.block_on(self.run(&member))).map(drop)
     }
 
-    async fn run(self, member: &MemberHandle) {
-        let (mut written, mut retry_pause) = (None, RETRY_PAUSE);
+    async fn run(mut self, member: &MemberHandle) {
+        let mut retry_pause = RETRY_PAUSE;
         loop {
-            let pause = match self.write_due(member, written.take()).await {
-                Ok(now) => {
+            let pause = match self.write_due(member).await {
+                Ok(pause) => {
                     retry_pause = RETRY_PAUSE;
-                    let left = written
-                        .insert(now)
-                        .next_snapshot
-                        .saturating_duration_since(Instant::now());
-                    self.config.changes_interval.unwrap_or(left).min(left)
+                    pause
                 }
                 Err(error) => {
+                    self.is_listed = false;
                     metrics::BACKUP_FAILURES.inc();
                     tracing::error!(
-                        url = self.config.url,
+                        url = self.url,
                         error = format!("{error:#}"),
                         "a backup failed; trying again"
                     );
@@ -112,157 +143,150 @@ impl Backups {
                     retry_pause
                 }
             };
-            tokio::time::sleep(pause).await;
+            self.report();
+            tokio::time::sleep(pause.min(PAUSE_MAX)).await;
         }
     }
 
-    async fn read_folder(&self) -> Result<Written> {
-        Location::prepare(&self.config.url)?;
-        let mut written = Written {
-            files: self.location.list().await?,
-            digest: None,
-            next_snapshot: Instant::now(),
-        };
-        if let Some(Ok(age)) = written
-            .last_snapshot()
-            .map(|it| (Utc::now() - it.time).to_std())
-        {
-            written.next_snapshot += self.config.interval.saturating_sub(age);
-        }
-        Ok(written)
-    }
-
-    async fn write_due(&self, member: &MemberHandle, written: Option<Written>) -> Result<Written> {
+    /// Returns the pause until the next call.
+    async fn write_due(&mut self, member: &MemberHandle) -> Result<Duration> {
         let mut views: Vec<_> = self.compactions.try_iter().collect();
-        let mut written = match written {
-            Some(written) => written,
-            None => self.read_folder().await?,
-        };
-        written.report();
+        if !self.is_listed {
+            self.read_folder().await?;
+        }
         let state = self.current_state(member).await?;
-        views.extend(self.compactions.try_iter().chain([state.kv.clone()]));
-        let mut is_due = written.next_snapshot <= Instant::now();
-        if self.config.changes_interval.is_some() && written.digest != Some(state.digest) {
-            match written
-                .files
-                .last()
-                .and_then(|last| records_after(last, &views))
-            {
-                Some(records) => {
-                    self.write(&mut written, &state, Selection::Changes(records))
-                        .await?
+        let now = self.clocks();
+        views.extend(self.compactions.try_iter());
+        if self.writer.is_due(&state, now) && !self.is_folder_as_left().await? {
+            self.read_folder().await?;
+        }
+        loop {
+            let member = MemberState {
+                state: &state,
+                earlier_views: &views,
+            };
+            match self.writer.plan(member, now) {
+                Step::Idle => break,
+                Step::Wait => return Ok(WAIT_PAUSE),
+                Step::BeginSeries(reason) => self.begin_series(reason, &state).await?,
+                Step::Write(plan) => {
+                    views.clear();
+                    let is_snapshot = plan.file.is_snapshot();
+                    self.write(*plan, &state, now).await?;
+                    if is_snapshot {
+                        self.remove_expired().await?;
+                        break;
+                    }
                 }
-                None => is_due = true,
             }
         }
-        drop(views);
-        if is_due {
-            self.write(
-                &mut written,
-                &state,
-                Selection::Snapshot(LeaseTime::Remaining),
-            )
-            .await?;
-            written.report();
-            tracing::info!(
-                url = self.config.url,
-                revision = state.kv.revision(),
-                "wrote a backup and checked it"
-            );
-            written.next_snapshot = Instant::now() + self.config.interval;
-            // Somebody may have removed files.
-            written.files = self.location.list().await?;
-            let expired = catalog::expired(&written.files, self.config.retention);
-            // Backwards, so that what is left at any time can be restored.
-            for file in written.files.drain(..expired).rev() {
-                self.location.remove(&file).await?;
-            }
-        }
-        Ok(written)
+        let left = self.writer.time_to_snapshot(self.clocks());
+        Ok(self.changes_interval.unwrap_or(left).min(left))
     }
 
     /// A stale state must neither count as a backup nor replace one.
-    async fn current_state(&self, member: &MemberHandle) -> Result<StateView> {
+    async fn current_state(&mut self, member: &MemberHandle) -> Result<StateView> {
+        self.unready.take_if(|it| it.try_iter().next().is_some());
         let state = member.state_view().await?;
         let published = member.published();
         ensure!(
             published.leader.is_some() && state.members.contains_key(&self.member_id),
             "this member has no leader"
         );
-        published
-            .rejection
-            .clone()
-            .map_or(Ok(state), |error| Err(error.into()))
+        ensure!(
+            self.unready.is_none(),
+            "this member has not caught up with its cluster"
+        );
+        match &published.rejection {
+            Some(error) => Err(error.clone().into()),
+            None => Ok(state),
+        }
     }
 
-    async fn write(
-        &self,
-        written: &mut Written,
-        state: &StateView,
-        selection: Selection,
-    ) -> Result<()> {
-        // Changes are useless without the files before them. After this error the folder is read anew.
-        for earlier in written
-            .last_snapshot()
-            .into_iter()
-            .chain(written.files.last())
-        {
-            self.location.check_exists(earlier).await?;
+    async fn read_folder(&mut self) -> Result<()> {
+        if let Some(folder) = self.folder() {
+            self.location.prepare(&folder)?;
+            let objects = self.location.list(&folder).await?;
+            self.writer.observe(&objects, self.clocks());
         }
-        // Names ascend even if the clock is set back.
-        let earliest = written
-            .files
-            .last()
-            .map(|it| it.time + TimeDelta::milliseconds(1));
-        let file = BackupFile {
-            folder: String::new(),
-            time: Utc::now()
-                .trunc_subsecs(3)
-                .max(earliest.unwrap_or_default()),
-            revision: state.kv.revision(),
-            checksum: state.kv.revision_hash(state.kv.revision()),
-            contents: match selection {
-                Selection::Snapshot(_) => Contents::Snapshot,
-                Selection::Changes(_) => Contents::Changes,
-            },
-        };
-        self.location
-            .write(&file, stream::spawn(state.clone(), selection, ())?)
-            .await?;
-        written.files.push(file);
-        written.digest = Some(state.digest);
+        self.is_listed = true;
+        self.report();
         Ok(())
     }
-}
 
-impl Written {
-    fn last_snapshot(&self) -> Option<&BackupFile> {
-        self.files.iter().rfind(|it| it.is_snapshot())
+    /// Whether nobody else has added a file, or deleted one that the next changes need. A series can have too many
+    /// files to list all of them before each write.
+    async fn is_folder_as_left(&self) -> Result<bool> {
+        let (Some(folder), Some(newest), Some(snapshot)) = (
+            self.folder(),
+            self.writer.newest(),
+            self.writer.newest_snapshot(),
+        ) else {
+            return Ok(false);
+        };
+        Ok(self.location.ends_with(&folder, newest).await?
+            && self.location.stored_at(&folder, snapshot).await?.is_some())
+    }
+
+    async fn begin_series(&mut self, reason: NewSeries, state: &StateView) -> Result<()> {
+        let legacy = self.location.list("").await?;
+        self.writer
+            .begin_series(RandomState::new().hash_one(()), &legacy, state);
+        let url = format!("{}/{}", self.url, self.folder().unwrap_or_default());
+        let text =
+            "beginning a new series of backups; any earlier series stays until you delete it";
+        match reason {
+            NewSeries::NoBookmark => tracing::info!(url, %reason, "{text}"),
+            _ => tracing::warn!(url, %reason, "{text}"),
+        }
+        self.read_folder().await
+    }
+
+    async fn write(&mut self, plan: Plan, state: &StateView, planned: Clocks) -> Result<()> {
+        self.bookmark.store(&plan.bookmark)?;
+        let selection = plan.changes.map_or(
+            Selection::Snapshot(LeaseTime::Remaining),
+            Selection::Changes,
+        );
+        let chunks = stream::spawn(state.clone(), selection, ())?;
+        self.location
+            .write(&names::of_series(plan.series), &plan.file, chunks)
+            .await?;
+        self.writer.confirm(plan.file, planned, self.clocks());
+        if plan.file.is_snapshot() {
+            tracing::info!(
+                url = self.url,
+                revision = state.kv.revision(),
+                "wrote a backup and checked it"
+            );
+        }
+        Ok(())
+    }
+
+    async fn remove_expired(&mut self) -> Result<()> {
+        self.read_folder().await?;
+        if let Some(folder) = self.folder() {
+            for object in self.writer.take_expired() {
+                self.location.remove(&folder, &object).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The folder of the series within that of the member.
+    fn folder(&self) -> Option<String> {
+        self.writer.series().map(names::of_series)
+    }
+
+    fn clocks(&self) -> Clocks {
+        Clocks {
+            wall_ms: Utc::now().timestamp_millis(),
+            monotonic_ms: i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX),
+        }
     }
 
     fn report(&self) {
-        metrics::BACKUP_TIME.set(self.last_snapshot().map_or(0, |it| it.time.timestamp()));
+        let time_ms = self.writer.snapshot_time_ms(self.clocks());
+        metrics::BACKUP_TIME.set(time_ms.unwrap_or(0) / 1000);
     }
-}
-
-/// The records after a file, up to the last view. `None` if some are compacted, or if the file is of another history.
-fn records_after(file: &BackupFile, views: &[View]) -> Option<Vec<Record>> {
-    let end = views.last()?.revision();
-    if end < file.revision
-        || views
-            .iter()
-            .all(|it| it.revision_hash(file.revision) != file.checksum)
-    {
-        return None;
-    }
-    let mut records = Vec::new();
-    for revision in file.revision + 1..=end {
-        records.extend_from_slice(
-            views
-                .iter()
-                .map(|it| it.records(revision))
-                .find(|it| !it.is_empty())?,
-        );
-    }
-    Some(records)
 }

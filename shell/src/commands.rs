@@ -7,6 +7,7 @@ macro_rules! say {
     };
 }
 
+mod backups;
 mod check;
 mod client;
 mod drain;

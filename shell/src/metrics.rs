@@ -107,7 +107,7 @@ metrics! {
     BACKUP_INTERVAL: Gauge = register_gauge!("metastore_backup_interval_seconds",
         "--backup-interval, or 0 without backups.");
     BACKUP_TIME: IntGauge = register_int_gauge!("metastore_backup_last_success_timestamp_seconds",
-        "When the newest snapshot among the backups was taken, or 0.");
+        "When the newest verified snapshot of this member's history was taken, or 0.");
     BACKUP_FAILURES: IntCounter = register_int_counter!("metastore_backup_failures_total",
         "Attempts to write, check or remove a backup that failed.");
 

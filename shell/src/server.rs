@@ -49,8 +49,8 @@ use self::connections::{Connections, ThreadQueues};
 use self::threads::MemberThread;
 use crate::access_log::AccessLog;
 use crate::auth::Authenticator;
-use crate::backup::Backups;
 use crate::backup::location::Location;
+use crate::backup::{Backups, PendingReadiness};
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
 use crate::cluster::discovery;
 use crate::config::{Config, Side, Url};
@@ -204,7 +204,8 @@ impl Server {
         let (auth, client_tls, peer_tls) = load_keys(config).map_err(StartError::Security)?;
         let (bootstrap, opened) = open_data(config, &mut data, peer_tls.as_ref())?;
         let identity = &bootstrap.identity;
-        let backups = Backups::new(config, identity).map_err(StartError::Backup)?;
+        let backups =
+            Backups::new(config, identity, &data.wal_dir()).map_err(StartError::Backup)?;
         let shared = Shared::new(config, identity.member_id, auth, peer_tls.clone())?;
         let (calls, receiver) = queue::new();
         let peers = PeerThread::start(
@@ -235,12 +236,12 @@ impl Server {
             ready,
         }
         .spawn(stop)?;
-        let published = wait_until_ready(config, &readiness, &stopped)?;
+        let (published, unready) = wait_until_ready(config, readiness, &stopped)?;
         let handle = MemberHandle::new(calls.clone(), published);
         let context = shared.into_context(config, &bootstrap, handle, peers.connectivity());
         let options = options::connection_options(config, memory, client_tls);
         let connections = Connections::start(client_listeners, limits, queues, &context, &options)?;
-        backups.map_or(Ok(()), |it| it.spawn(context.member))?;
+        backups.map_or(Ok(()), |it| it.spawn(context.member, unready))?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
             connections,
@@ -370,26 +371,29 @@ fn log_stats(stats: &LogStats) {
     );
 }
 
-/// Waits until the member runs, and then for a while until it is ready.
+/// Waits until the member runs, and then for a while until it is ready. Gives `readiness` back if it is not.
 fn wait_until_ready(
     config: &Config,
-    readiness: &Receiver<Readiness>,
+    readiness: Receiver<Readiness>,
     stopped: &Receiver<Stopped>,
-) -> Result<Arc<ArcSwap<Published>>, StartError> {
+) -> Result<(Arc<ArcSwap<Published>>, PendingReadiness), StartError> {
     let failed = || StartError::Data(first_failure(stopped));
     let published = readiness.recv().map_err(|_| failed())??;
-    match readiness.recv_timeout(READY_TIMEOUT) {
-        Ok(_) => {}
-        Err(RecvTimeoutError::Timeout) => tracing::warn!(
-            waited = ?READY_TIMEOUT,
-            "no leader has taken this member in yet; serving what needs none"
-        ),
+    let unready = match readiness.recv_timeout(READY_TIMEOUT) {
+        Ok(_) => None,
+        Err(RecvTimeoutError::Timeout) => {
+            tracing::warn!(
+                waited = ?READY_TIMEOUT,
+                "no leader has taken this member in yet; serving what needs none"
+            );
+            Some(readiness)
+        }
         Err(RecvTimeoutError::Disconnected) => return Err(failed()),
-    }
+    };
     if let Some(warning) = config.exposure(published.load().auth.is_enabled()) {
         tracing::warn!("{warning}");
     }
-    Ok(published)
+    Ok((published, unready))
 }
 
 fn first_failure(stopped: &Receiver<Stopped>) -> String {

@@ -10,3 +10,8 @@ pub(crate) mod stream;
 pub(crate) const FULL_TTL: &str = "metastore-full-ttl";
 
 const HASH_BYTES: usize = 32;
+
+/// A file without a name, with mode 600. `tempfile::tempfile_in` would leave the mode to the umask.
+pub(crate) fn temporary_file(folder: &std::path::Path) -> std::io::Result<std::fs::File> {
+    Ok(tempfile::NamedTempFile::new_in(folder)?.into_file())
+}

@@ -23,7 +23,7 @@ pub struct Database<'a> {
 }
 
 /// Which records a database has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contents {
     /// All.
     Snapshot,

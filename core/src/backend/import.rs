@@ -36,7 +36,7 @@ impl RevisionCheck {
     }
 
     /// Before the first record of a file with the changes after this revision.
-    pub fn of_changes(revision: i64) -> Self {
+    pub(super) fn of_changes(revision: i64) -> Self {
         Self {
             advice: BEFORE_THE_GAP,
             ..Self::new(revision)
@@ -90,6 +90,8 @@ pub struct Imported {
     pub leases: usize,
     /// Those that only a key named.
     pub missing_leases: usize,
+    /// Whether clients need credentials.
+    pub is_auth_enabled: bool,
 }
 
 impl<W: Write + Seek> Import<W> {
@@ -97,6 +99,7 @@ impl<W: Write + Seek> Import<W> {
     pub fn new(output: W, metadata: Metadata, missing_lease_seconds: i64) -> io::Result<Self> {
         let imported = Imported {
             revision: metadata.compact_revision.max(FIRST_REVISION),
+            is_auth_enabled: metadata.auth.is_enabled(),
             ..Imported::default()
         };
         Ok(Self {

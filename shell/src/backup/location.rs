@@ -1,23 +1,29 @@
 //! Where backups are: a directory, or a prefix in an S3 bucket.
 
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use chrono::{DateTime, Utc};
 use futures_util::TryStreamExt;
+use metastore_core::backup::{BackupFile, Catalog, Object};
+use metastore_core::failpoint::Failpoints;
 use metastore_disk::directories;
-use metastore_disk::files::RealFiles;
+use metastore_disk::files::{FILE_MODE, Files, RealFiles};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::buffered::BufWriter;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::Receiver;
 
-use super::catalog::BackupFile;
+use super::names;
 use crate::config;
 use crate::snapshot::stream::{Chunk, HashCheck};
 
@@ -25,12 +31,21 @@ use crate::snapshot::stream::{Chunk, HashCheck};
 const PART_BYTES: usize = 5 << 20;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) struct Location(Arc<dyn ObjectStore>);
+/// Ends the name of a file in a directory while it is written. `object_store` never lists such a file.
+const UNFINISHED: &str = "#1";
+
+/// A `folder` within it is empty, or ends with a slash.
+pub(crate) struct Location {
+    store: Arc<dyn ObjectStore>,
+    /// `None` for a bucket. `object_store` would create files and directories that all users can read, so it only reads
+    /// and deletes here.
+    directory: Option<PathBuf>,
+}
 
 impl Location {
     /// A directory must exist.
     pub(crate) fn open(url: &str) -> Result<Self> {
-        Ok(Self(match url.split_once("://") {
+        let store: Arc<dyn ObjectStore> = match url.split_once("://") {
             None if !std::path::Path::new(url).is_dir() => bail!("there is no directory {url}"),
             None => Arc::new(
                 LocalFileSystem::new_with_prefix(url)
@@ -57,48 +72,101 @@ impl Location {
             Some((scheme, _)) => {
                 bail!("{scheme}:// is unknown; give the path of a directory, or s3://BUCKET/PREFIX")
             }
-        }))
+        };
+        let directory = (!url.contains("://")).then(|| url.into());
+        Ok(Self { store, directory })
     }
 
-    /// The same for the only writer.
+    /// The same for a writer. It makes the directory.
     pub(super) fn create(url: &str) -> Result<Self> {
-        Self::prepare(url)?;
-        Self::open(url)
-    }
-
-    /// Makes a directory for this user alone, and clears it of interrupted writes. `object_store` would make one for all.
-    pub(super) fn prepare(url: &str) -> Result<()> {
         if !url.contains("://") {
             prepare_folder(url.as_ref()).with_context(|| format!("cannot use {url}"))?;
         }
-        Ok(())
+        Self::open(url)
     }
 
-    /// Fails if the file is gone.
-    pub(super) async fn check_exists(&self, file: &BackupFile) -> Result<()> {
-        self.0.head(&path(file)?).await.map(drop).map_err(flatten)
+    /// Makes a folder in a directory for this user alone, and clears it of interrupted writes.
+    pub(super) fn prepare(&self, folder: &str) -> Result<()> {
+        let Some(path) = self.directory.as_ref().map(|it| it.join(folder)) else {
+            return Ok(());
+        };
+        prepare_folder(&path).with_context(|| format!("cannot use {}", path.display()))
     }
 
-    /// The backups in all folders, by name.
-    pub(crate) async fn list(&self) -> Result<Vec<BackupFile>> {
-        let mut paths: Vec<_> = self
-            .0
-            .list(None)
-            .map_ok(|it| it.location)
-            .try_collect()
-            .await
-            .map_err(flatten)?;
-        paths.sort_unstable();
-        Ok(paths
-            .iter()
-            .filter_map(|it| BackupFile::parse(it.as_ref()))
-            .collect())
+    /// The backups in all folders.
+    pub(crate) async fn catalog(&self) -> Result<Catalog> {
+        let paths = self.store.list(None).map_ok(|it| it.location.to_string());
+        let paths: Vec<_> = paths.try_collect().await.map_err(flatten)?;
+        Ok(Catalog::new(&names::folders(&paths), Failpoints::default()))
     }
 
-    /// Writes a file, which appears whole or not at all. Then it is read back, and removed if its hash is wrong.
-    pub(super) async fn write(&self, file: &BackupFile, mut chunks: Receiver<Chunk>) -> Result<()> {
-        let mut upload = BufWriter::with_capacity(Arc::clone(&self.0), path(file)?, PART_BYTES)
-            .with_max_concurrency(2);
+    /// The objects directly in a folder.
+    pub(super) async fn list(&self, folder: &str) -> Result<Vec<Object>> {
+        let folder = Path::parse(folder)?;
+        let listed = self.store.list_with_delimiter(Some(&folder)).await;
+        Ok(objects(&listed.map_err(flatten)?.objects))
+    }
+
+    /// Whether the folder of a series ends with this file and its marker. Unlike a full listing, it takes one request.
+    pub(super) async fn ends_with(&self, folder: &str, file: &BackupFile) -> Result<bool> {
+        let offset = Path::parse(format!("{folder}{}", names::number(file)))?;
+        let listed = self
+            .store
+            .list_with_offset(Some(&Path::parse(folder)?), &offset);
+        let mut found = objects(&listed.try_collect::<Vec<_>>().await.map_err(flatten)?);
+        found.sort_unstable();
+        Ok(found == [Object::Data(*file), Object::Marker(*file)])
+    }
+
+    /// When the storage got a file, by its own clock. `None` if there is no such file.
+    pub(crate) async fn stored_at(
+        &self,
+        folder: &str,
+        file: &BackupFile,
+    ) -> Result<Option<DateTime<Utc>>> {
+        match self.store.head(&path(folder, &Object::Data(*file))?).await {
+            Ok(found) => Ok(Some(found.last_modified)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(flatten(error)),
+        }
+    }
+
+    /// Writes a backup, reads it back, and writes its marker if its hash is right.
+    pub(super) async fn write(
+        &self,
+        folder: &str,
+        file: &BackupFile,
+        chunks: Receiver<Chunk>,
+    ) -> Result<()> {
+        let data = Object::Data(*file);
+        self.put(&path(folder, &data)?, Some(chunks)).await?;
+        let mut check = HashCheck::new();
+        let read = self.read(folder, file, |piece| {
+            check.push(piece);
+            Ok(())
+        });
+        if let Err(error) = read.await.and_then(|()| check.finish()) {
+            // This only frees the space. Without a marker the file does not count.
+            let _ = self.remove(folder, &data).await;
+            return Err(error.context(format!("cannot read {} back", names::of_file(file))));
+        }
+        self.put(&path(folder, &Object::Marker(*file))?, None).await
+    }
+
+    /// Writes a file, which appears whole or not at all. Without chunks it is empty.
+    async fn put(&self, path: &Path, chunks: Option<Receiver<Chunk>>) -> Result<()> {
+        if let Some(directory) = &self.directory {
+            let path = directory.join(path.as_ref());
+            let written = write_file(&path, chunks).await;
+            return written.with_context(|| format!("cannot write {}", path.display()));
+        }
+        let Some(mut chunks) = chunks else {
+            let put = self.store.put(path, PutPayload::new()).await;
+            return put.map(drop).map_err(flatten);
+        };
+        let mut upload =
+            BufWriter::with_capacity(Arc::clone(&self.store), path.clone(), PART_BYTES)
+                .with_max_concurrency(2);
         while let Some(chunk) = chunks.recv().await {
             if let Err(error) = upload.put(chunk.bytes.into()).await {
                 // The first error is the one to report.
@@ -106,42 +174,53 @@ impl Location {
                 return Err(flatten(error));
             }
         }
-        upload.shutdown().await.map_err(flatten)?;
-        let mut check = HashCheck::new();
-        let read = self.read(file, |piece| {
-            check.push(piece);
-            Ok(())
-        });
-        let checked = read.await.and_then(|()| check.finish());
-        if checked.is_err() {
-            let _ = self.remove(file).await;
-        }
-        checked.with_context(|| format!("cannot read {file} back"))
+        upload.shutdown().await.map_err(flatten)
     }
 
     /// Reads in ranges, because each request has a timeout.
     pub(crate) async fn read(
         &self,
+        folder: &str,
         file: &BackupFile,
         mut visit: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<()> {
-        let path = path(file)?;
-        let size = self.0.head(&path).await.map_err(flatten)?.size;
+        let path = path(folder, &Object::Data(*file))?;
+        let size = self.store.head(&path).await.map_err(flatten)?.size;
         for start in (0..size).step_by(PART_BYTES) {
-            visit(
-                &self
-                    .0
-                    .get_range(&path, start..size.min(start + PART_BYTES as u64))
-                    .await
-                    .map_err(flatten)?,
-            )?;
+            let range = start..size.min(start + PART_BYTES as u64);
+            visit(&self.store.get_range(&path, range).await.map_err(flatten)?)?;
         }
         Ok(())
     }
 
-    pub(super) async fn remove(&self, file: &BackupFile) -> Result<()> {
-        self.0.delete(&path(file)?).await.map_err(flatten)
+    pub(super) async fn remove(&self, folder: &str, object: &Object) -> Result<()> {
+        let path = path(folder, object)?;
+        self.store.delete(&path).await.map_err(flatten)
     }
+}
+
+/// It blocks. The thread of backups has no other task.
+async fn write_file(path: &std::path::Path, mut chunks: Option<Receiver<Chunk>>) -> io::Result<()> {
+    let mut unfinished = path.as_os_str().to_owned();
+    unfinished.push(UNFINISHED);
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(FILE_MODE)
+        .open(&unfinished)?;
+    while let Some(chunks) = &mut chunks
+        && let Some(chunk) = chunks.recv().await
+    {
+        file.write_all(&chunk.bytes)?;
+    }
+    file.sync_all()?;
+    fs::rename(unfinished, path)?;
+    RealFiles.sync_dir(&path.with_file_name(""))
+}
+
+fn objects(listed: &[object_store::ObjectMeta]) -> Vec<Object> {
+    let names = listed.iter().filter_map(|it| it.location.filename());
+    names.filter_map(names::parse_object).collect()
 }
 
 /// `object_store` 0.14.2 panics at its first request if it cannot make a URL or a header of its settings. That would end
@@ -192,10 +271,9 @@ fn prepare_folder(folder: &std::path::Path) -> io::Result<()> {
     directories::sync_names_to(&RealFiles, folder)?;
     for entry in fs::read_dir(folder)? {
         let name = entry?.file_name();
-        // `object_store` writes to NAME#1, and never lists such a file.
         if name
             .to_str()
-            .and_then(|it| BackupFile::parse(it.split_once('#')?.0))
+            .and_then(|it| names::parse_object(it.split_once('#')?.0))
             .is_some()
         {
             fs::remove_file(folder.join(name))?;
@@ -204,8 +282,11 @@ fn prepare_folder(folder: &std::path::Path) -> io::Result<()> {
     Ok(())
 }
 
-fn path(file: &BackupFile) -> Result<Path> {
-    Ok(Path::parse(file.to_string())?)
+fn path(folder: &str, object: &Object) -> Result<Path> {
+    Ok(Path::parse(format!(
+        "{folder}{}",
+        names::of_object(object)
+    ))?)
 }
 
 /// An error of `object_store` repeats the texts of all its sources, except the last ones.
@@ -242,7 +323,7 @@ mod tests {
     async fn neither_an_interrupted_backup_nor_one_with_a_wrong_hash_stays() {
         let (folder, name) = (
             tempfile::tempdir().unwrap(),
-            "19700101T000001.000Z-1-00000000.db",
+            "0000000001-19700101T000001.000Z-1-00000000-1-00000000-0.db",
         );
         fs::write(folder.path().join(format!("{name}#1")), "half").unwrap();
         let location = Location::create(folder.path().to_str().unwrap()).unwrap();
@@ -256,7 +337,7 @@ mod tests {
             .unwrap();
         drop(sender);
         let error = location
-            .write(&BackupFile::parse(name).unwrap(), chunks)
+            .write("", names::parse_object(name).unwrap().file(), chunks)
             .await
             .unwrap_err();
         assert!(format!("{error:#}").contains("SHA-256"), "{error:#}");

@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
+use std::io;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -13,6 +13,7 @@ use std::thread;
 use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, Utc};
 use metastore_core::backend::Imported;
+use metastore_core::backup::RecoveryPoint;
 use metastore_core::raft::RESTORED_INDEX;
 use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
@@ -21,8 +22,8 @@ use metastore_disk::wal_file::{Wal, WalOptions};
 use tempfile::NamedTempFile;
 
 use super::POLL_INTERVAL;
-use crate::backup::catalog::{self, BackupFile, RecoveryPoint};
-use crate::backup::location::Location;
+use super::backups::BackupSource;
+use crate::backup::names;
 use crate::cluster::ids;
 use crate::config::Config;
 use crate::snapshot::conversion::{Conversion, Options};
@@ -75,6 +76,9 @@ pub(super) struct Restore {
     /// Leave out all backups after this time, such as 2026-12-25T08:00:00Z
     #[arg(long, value_name = "TIME", conflicts_with = "to_revision", value_parser = parse_time)]
     to_time: Option<DateTime<Utc>>,
+    /// Use only this series of backups. A restore that finds several histories lists the choices
+    #[arg(long, value_name = "NAME")]
+    series: Option<String>,
     /// They tune bbolt in etcdutl, and have no effect.
     #[arg(long = "initial-memory-map-size", alias = "timeout", hide = true)]
     _ignored: Option<String>,
@@ -105,25 +109,28 @@ impl Restore {
             "{source} is a data directory of etcd; restore {source}/member/snap/db"
         );
         if source.contains("://") || path.is_dir() {
-            let time = self
-                .to_time
-                .map_or(RecoveryPoint::NEWEST, RecoveryPoint::Time);
-            read_backups(
-                source,
-                self.to_revision.map_or(time, RecoveryPoint::Revision),
-                &mut conversion,
-                &destination.folder,
-            )
-            .await
-            .context(source.clone())?;
+            let read = async {
+                let backups = BackupSource::open(source).await?;
+                let selected = backups.select(self.point(), self.series.as_deref()).await?;
+                backups
+                    .read(selected, &mut conversion, &destination.folder)
+                    .await
+            };
+            read.await.context(source.clone())?;
         } else {
             ensure!(
                 self.to_time.is_none(),
                 "--to-time needs a folder of backups, because a snapshot has no times"
             );
+            ensure!(self.series.is_none(), "--series needs a folder of backups");
             let file = SnapshotFile::open(path)?;
             conversion.add(&file)?;
-            if BackupFile::parse(source).is_some() {
+            if source
+                .rsplit('/')
+                .next()
+                .and_then(names::parse_object)
+                .is_some()
+            {
                 say!(
                     "note: this is one snapshot of the backups; name its folder to get the changes after it, too"
                 );
@@ -134,7 +141,23 @@ impl Restore {
                 );
             }
         }
+        if let Some(revision) = conversion.files().auth_taken_at() {
+            say!(
+                "note: users and roles are those of revision {revision}; the backups do not tell whether they were the same at --to-revision"
+            );
+        }
         destination.write(conversion)
+    }
+
+    fn point(&self) -> RecoveryPoint {
+        match (self.to_revision, self.to_time) {
+            (Some(revision), _) => RecoveryPoint::Revision(revision),
+            (None, Some(time)) => RecoveryPoint::Time {
+                time_ms: time.timestamp_millis(),
+                now_ms: Utc::now().timestamp_millis(),
+            },
+            (None, None) => RecoveryPoint::Newest,
+        }
     }
 
     fn config(&self) -> Result<Config> {
@@ -154,48 +177,6 @@ impl Restore {
             .filter_map(|(name, value)| Some(format!("--{name}={}", value.as_ref()?)));
         super::member_config(&given.collect::<Vec<_>>(), [])
     }
-}
-
-/// Gives a conversion the backups that reach a point. `folder` takes one file at a time.
-pub(super) async fn read_backups(
-    url: &str,
-    point: RecoveryPoint,
-    conversion: &mut Conversion,
-    folder: &Path,
-) -> Result<()> {
-    let location = Location::open(url)?;
-    let files = location.list().await?;
-    ensure!(!files.is_empty(), "it is not a folder with backups");
-    let chain = catalog::select(&files, point)?;
-    say!(
-        "reading {} and {} files of changes, up to {:?}",
-        chain[0],
-        chain.len() - 1,
-        chain[chain.len() - 1].time
-    );
-    let other = files.iter().rfind(|it| it.folder != chain[0].folder);
-    let other = other.map_or(String::new(), |it| {
-        format!("{}/{} or ", url.trim_end_matches('/'), it.folder)
-    });
-    for file in chain {
-        let mut copy = tempfile::tempfile_in(folder)?;
-        location.read(file, |piece| copy.write_all(piece)).await?;
-        let advice = || {
-            format!(
-                "cannot use the backup of {:?} (try {other}an earlier --to-time)",
-                file.time
-            )
-        };
-        conversion
-            .add(&SnapshotFile::new(copy, file.to_string())?)
-            .with_context(advice)?;
-        ensure!(
-            conversion.revision() == file.revision,
-            "{}: a file before it is missing",
-            advice()
-        );
-    }
-    Ok(())
 }
 
 /// A member without data.
@@ -246,6 +227,7 @@ impl Destination {
             keys,
             leases,
             missing_leases,
+            is_auth_enabled,
         } = import.finish(&members.collect())?;
         checkpoint.as_file().sync_all()?;
         let identity = MemberIdentity::new(
@@ -263,6 +245,10 @@ impl Destination {
             "restored revision {revision} with {keys} keys and {leases} leases into {}",
             config.data_dir.display()
         );
+        match is_auth_enabled {
+            true => say!("auth is enabled"),
+            false => say!("auth is disabled: every client can read and write all keys"),
+        }
         say!(
             "it is member {} of the new cluster {:x}",
             config.name,

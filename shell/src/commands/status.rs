@@ -1,16 +1,16 @@
 //! `metastore snapshot status` and `metastore snapshot list`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{env, io};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use metastore_core::backend::{Contents, Database, Imported};
+use metastore_core::backup::RecoveryPoint;
 use serde_json::json;
 
-use super::restore::read_backups;
-use crate::backup::catalog::{self, RecoveryPoint};
-use crate::backup::location::Location;
+use super::backups::BackupSource;
+use crate::backup::names;
 use crate::snapshot::conversion::{Conversion, Options};
 use crate::snapshot::file::SnapshotFile;
 
@@ -31,7 +31,7 @@ pub(super) struct Status {
 pub(super) struct List {
     /// Their --backup-url
     url: String,
-    /// Also read the newest backup of each member as a restore would. It needs twice its size in TMPDIR
+    /// Also read the newest backup of each series as a restore would. It needs twice its size in TMPDIR
     #[arg(long)]
     verify: bool,
 }
@@ -83,36 +83,37 @@ impl Status {
 
 impl List {
     pub(super) async fn run(self) -> Result<()> {
-        let files = Location::open(&self.url)?.list().await?;
-        ensure!(
-            catalog::chains(&files).next().is_some(),
-            "there are no backups in {}",
-            self.url
-        );
-        for chain in catalog::chains(&files) {
-            let (first, last) = (&chain[0], &chain[chain.len() - 1]);
-            say!(
-                "{first}  revision {} to {}  {:?} to {:?}",
-                first.revision,
-                last.revision,
-                first.time,
-                last.time
-            );
-        }
-        if self.verify {
-            for folder in files.iter().map(|it| &it.folder).collect::<BTreeSet<_>>() {
-                let url = format!("{}/{folder}", self.url.trim_end_matches('/'));
-                let mut conversion = Conversion::new(&env::temp_dir(), Options::default())?;
-                let read = read_backups(
-                    &url,
-                    RecoveryPoint::NEWEST,
-                    &mut conversion,
-                    &env::temp_dir(),
-                )
-                .await;
-                let imported = read.and_then(|()| check(conversion)).context(url.clone())?;
-                say!("{url} restores to revision {}", imported.revision);
+        let backups = BackupSource::open(&self.url).await;
+        let backups = backups.context(self.url.clone())?;
+        for series in backups.catalog.series() {
+            for chain in series.chains() {
+                let (first, last) = (&chain[0], &chain[chain.len() - 1]);
+                say!(
+                    "{}{}  revision {} to {}  {:?} to {:?}",
+                    series.path,
+                    names::of_file(first),
+                    first.position.revision,
+                    last.position.revision,
+                    names::time(first),
+                    names::time(last)
+                );
             }
+        }
+        if !backups.catalog.has_one_history() {
+            say!("note: {}", backups.several_histories());
+        }
+        for series in backups.catalog.series().iter().filter(|_| self.verify) {
+            let url = format!("{}/{}", self.url.trim_end_matches('/'), series.path);
+            let verify = async {
+                let mut conversion = Conversion::new(&env::temp_dir(), Options::default())?;
+                let selected = backups.select(RecoveryPoint::Newest, Some(&series.name));
+                backups
+                    .read(selected.await?, &mut conversion, &env::temp_dir())
+                    .await?;
+                check(conversion)
+            };
+            let imported = verify.await.context(url.clone())?;
+            say!("{url} restores to revision {}", imported.revision);
         }
         Ok(())
     }

@@ -6,9 +6,7 @@ use std::thread;
 
 use anyhow::{Context, Result, bail, ensure};
 use metastore_core::api::lease::TTL_SECONDS_MAX;
-use metastore_core::backend::{
-    Contents, Database, Import, Metadata, REVISION_MAX, ReadAt, RevisionCheck,
-};
+use metastore_core::backend::{FileChain, Import, REVISION_MAX, ReadAt};
 
 use super::file::SnapshotFile;
 use super::progress::Progress;
@@ -29,22 +27,18 @@ pub(crate) struct Options {
 pub(crate) struct Conversion {
     options: Options,
     sorter: Sorter,
-    /// `None` before the first file.
-    metadata: Option<Metadata>,
-    /// The revision at the end of the last file.
-    revision: i64,
+    files: FileChain,
 }
 
 impl Conversion {
     /// `folder` needs as much free space as the files have.
     pub(crate) fn new(folder: &Path, options: Options) -> Result<Self> {
-        let runs = tempfile::tempfile_in(folder)
+        let runs = super::temporary_file(folder)
             .with_context(|| format!("cannot write in {}", folder.display()))?;
         Ok(Self {
             options,
             sorter: Sorter::new(runs, RUN_BYTES),
-            metadata: None,
-            revision: 0,
+            files: FileChain::new(options.to_revision, options.bump_revision.is_none()),
         })
     }
 
@@ -76,8 +70,9 @@ impl Conversion {
 
     /// Writes all records. The caller finishes the checkpoint.
     pub(crate) fn import<W: Write + Seek>(self, output: W) -> Result<Import<W>> {
-        let mut metadata = self.metadata.expect("a file was added");
-        let (first, last) = (metadata.compact_revision.max(1), self.revision);
+        let last = self.files.revision();
+        let mut metadata = self.files.into_metadata().expect("a file was added");
+        let first = metadata.compact_revision.max(1);
         let revision = self.options.to_revision.unwrap_or(last);
         ensure!(
             (first..=last).contains(&revision),
@@ -102,44 +97,15 @@ impl Conversion {
     }
 
     fn read(&mut self, file: &SnapshotFile) -> Result<()> {
-        let contents = self
-            .metadata
-            .as_ref()
-            .map_or(Contents::Snapshot, |_| Contents::Changes);
-        let (database, metadata) = Database::open(file, contents)?;
-        let mut check = match contents {
-            Contents::Changes => RevisionCheck::of_changes(self.revision),
-            Contents::Snapshot if self.options.bump_revision.is_some() => {
-                RevisionCheck::new(REVISION_MAX)
-            }
-            Contents::Snapshot => RevisionCheck::new(metadata.compact_revision),
-        };
-        let (mut progress, to_revision) = (
-            Progress::new("reading", file.size()),
-            self.options.to_revision.unwrap_or(i64::MAX),
-        );
-        database.records(|record| {
+        let mut progress = Progress::new("reading", file.size());
+        Ok(self.files.read(file, |record| {
             progress.add(record.as_bytes().len())?;
-            check.push(&record)?;
-            match self.revision < record.mod_revision() && record.mod_revision() <= to_revision {
-                true => self.sorter.push(record),
-                false => Ok(()),
-            }
-        })?;
-        self.revision = match contents {
-            Contents::Snapshot => check.revision().max(metadata.compact_revision),
-            Contents::Changes => check.revision().max(self.revision),
-        };
-        match &mut self.metadata {
-            // Only a part of this file counts. Its keys may need its leases.
-            Some(earlier) if self.revision > to_revision => earlier.leases.extend(metadata.leases),
-            any => *any = Some(metadata),
-        }
-        Ok(())
+            self.sorter.push(record)
+        })?)
     }
 
-    /// The revision at the end of the last file.
-    pub(crate) fn revision(&self) -> i64 {
-        self.revision
+    /// What was read so far.
+    pub(crate) fn files(&self) -> &FileChain {
+        &self.files
     }
 }

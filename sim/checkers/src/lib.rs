@@ -11,6 +11,7 @@ use metastore_core::state::published::Published;
 
 pub mod alarms;
 pub mod auth;
+pub mod backup_histories;
 pub mod backups;
 pub mod bank;
 pub mod bounds;

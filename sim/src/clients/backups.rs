@@ -1,5 +1,8 @@
 //! A client that backs up any member in etcd's format, as a snapshot or as the changes since its last backup, and restores
-//! each backup at once. Sometimes it rehearses the loss of the cluster.
+//! each backup at once. Sometimes it rehearses the loss of the cluster, or a fork of its history.
+
+mod continuity;
+mod forks;
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor};
@@ -9,19 +12,19 @@ use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_checkers::backups::{self, Restored};
 use metastore_checkers::revision_history::RevisionHistory;
-use metastore_core::backend::{
-    Contents, Database, Export, Import, LeaseTime, Metadata, RevisionCheck,
-};
+use metastore_core::backend::{Export, FileChain, Import, LeaseTime, Metadata};
 use metastore_core::mvcc::Record;
 use metastore_core::raft::{self, RecoveredLog};
 use metastore_core::state::StateView;
 use metastore_core::storage::snapshot;
 
+use self::continuity::Continuity;
 use crate::clients::client::Client;
 use crate::clients::disaster_recovery;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
 use crate::faults::injected::InjectedFault;
+use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 
@@ -29,7 +32,8 @@ use crate::runner::trace::now;
 pub(crate) async fn run(mut client: Client) {
     // A snapshot, the files with the changes after it, and the revision that they reach.
     let (mut files, mut reached) = (Vec::new(), 0);
-    let mut turn = 0;
+    let (mut turn, mut continuity) = (0, Continuity::default());
+    let mut fork_rng = Rng::new(client.cluster.world.seed, "forked backups");
     while client.is_active() {
         sleep(Duration::from_millis(client.rng.between(100, 4000))).await;
         client.pick_member();
@@ -65,6 +69,10 @@ pub(crate) async fn run(mut client: Client) {
         let history = &cluster.checkers.borrow().revision_history;
         turn += 1;
         let checked = check(&files, &state, history, turn).and_then(|checkpoint| {
+            continuity.back_up(process.id, &state)?;
+            if turn % 4 == 1 {
+                forks::run(cluster, state.clone(), &mut fork_rng)?;
+            }
             let rng = &mut client.rng;
             let rehearsed = match rng.index(6) {
                 0 => disaster_recovery::start_restored(cluster, checkpoint, state.kv, rng),
@@ -127,21 +135,16 @@ fn restore(
     files: &[Vec<u8>],
     change: impl FnOnce(&mut Metadata),
 ) -> io::Result<(Restored, Vec<u8>)> {
-    let (mut records, mut newest, mut reached) = (Vec::new(), None, None);
+    let (mut records, mut chain) = (Vec::new(), FileChain::new(None, true));
     for file in files {
-        let contents = reached.map_or(Contents::Snapshot, |_| Contents::Changes);
-        let (database, metadata) = Database::open(file, contents)?;
-        let mut check = reached.map_or(
-            RevisionCheck::new(metadata.compact_revision),
-            RevisionCheck::of_changes,
-        );
-        database.records(|record| check.push(&record).map(|()| records.push(record)))?;
-        reached = Some(check.revision().max(metadata.compact_revision));
-        newest = Some(metadata);
+        chain.read(file, |record| {
+            records.push(record);
+            Ok(())
+        })?;
     }
     records.sort_by(|one, other| one.key().cmp(other.key()));
     let mut checkpoint = Cursor::new(Vec::new());
-    let mut metadata = newest.expect("there is a snapshot");
+    let mut metadata = chain.into_metadata().expect("there is a snapshot");
     change(&mut metadata);
     let mut import = Import::new(&mut checkpoint, metadata, 1)?;
     records

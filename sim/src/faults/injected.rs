@@ -92,6 +92,10 @@ impl Mutant {
             set: &[],
         }
     }
+
+    const fn of_backups(fault: CoreFault, name: &'static str) -> Self {
+        Self::new(InjectedFault::Core(fault), name, 100, &["backup-histories"])
+    }
 }
 
 impl InjectedFault {
@@ -482,6 +486,18 @@ impl InjectedFault {
             "backup-loses-record",
             100,
             &["backups"],
+        ),
+        Mutant::of_backups(CoreFault::ContinuesAnyBackups, "continues-any-backups"),
+        Mutant::of_backups(CoreFault::RestoresAnyHistory, "restores-any-history"),
+        Mutant::of_backups(
+            CoreFault::RestoresFirstFileOfRevision,
+            "restores-first-file-of-revision",
+        ),
+        Mutant::of_backups(CoreFault::TrustsBackupTimes, "trusts-backup-times"),
+        Mutant::of_backups(CoreFault::RestoresByWrongClock, "restores-by-wrong-clock"),
+        Mutant::of_backups(
+            CoreFault::CountsUnverifiedBackups,
+            "counts-unverified-backups",
         ),
         Mutant::new(
             InjectedFault::IgnoresPendingWrites,

@@ -11,6 +11,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("alarms", "An alarm stops the writes that it should, from when it is raised until it is disarmed."),
     ("answers", "Every response is what a single, correct store would answer at its revision."),
     ("auth", "A user reads, writes and watches only while it has the right, and is not denied before."),
+    ("backup-histories", "A member chains to and deletes only backups of its own history, and a restore gives the state that was asked for, or says why it cannot."),
     ("backups", "A restore gives the keys with their history, the leases and the rights that were backed up."),
     ("bank", "A transaction is atomic: transfers between accounts never change their total."),
     ("bounds", "A member needs bounded memory, and rests when there is nothing to do."),

@@ -18,6 +18,7 @@ const LAYERS: &[&str] = &[
     "raft",
     "peers",
     "backend",
+    "backup",
     "watch",
     "member",
     "flight_recorder",

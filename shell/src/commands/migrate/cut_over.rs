@@ -123,7 +123,7 @@ async fn finish(
 
 /// The users, roles and leases of a cluster now.
 async fn metadata(client: &Client, folder: &Path) -> Result<Metadata> {
-    let file = tempfile::tempfile_in(folder)?;
+    let file = crate::snapshot::temporary_file(folder)?;
     client.header().await?;
     save::download(client, &file, None).await?;
     Ok(Database::open(&SnapshotFile::new(file, String::new())?, Contents::Snapshot)?.1)

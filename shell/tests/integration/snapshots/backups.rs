@@ -1,5 +1,8 @@
 //! Backups by interval, and restores from them.
 
+mod histories;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::Stdio;
 

@@ -1,0 +1,271 @@
+//! Which backups there are, and which of them a restore reads.
+
+use std::collections::BTreeSet;
+
+use super::{BackupFile, Object, Position, SeriesId, first_conflict, point_in_time, verified};
+use crate::failpoint::{Failpoint, Failpoints};
+
+/// One folder with backups, as it was listed.
+#[derive(Clone, Debug, Default)]
+pub struct Folder {
+    /// Where it is. The catalog only passes this on.
+    pub path: String,
+    /// Equal for the folders of one cluster id.
+    pub cluster: String,
+    /// Equal for the folders of one member id.
+    pub member: String,
+    /// `None` for the folder of a member, which has the legacy files, and for a folder whose name is unknown.
+    pub series: Option<SeriesId>,
+    /// The objects directly in it, in any order.
+    pub objects: Vec<Object>,
+}
+
+/// The backups that one member wrote of one history.
+#[derive(Clone, Debug)]
+pub struct Series {
+    /// What an operator calls it: 16 hexadecimal digits, or `legacy-` and 8.
+    pub name: String,
+    /// See [`Folder::path`].
+    pub path: String,
+    /// The verified files, oldest first. The first is a snapshot.
+    pub files: Vec<BackupFile>,
+    /// The number of later files that do not count, because two processes wrote them.
+    pub conflicting_files: usize,
+    member: (String, String),
+    after_legacy: Option<Position>,
+}
+
+impl Series {
+    /// Each snapshot with the changes after it.
+    pub fn chains(&self) -> impl Iterator<Item = &[BackupFile]> {
+        self.files.chunk_by(|_, next| !next.is_snapshot())
+    }
+
+    /// The newest file.
+    pub fn newest(&self) -> &BackupFile {
+        &self.files[self.files.len() - 1]
+    }
+
+    /// The files that a restore of the file at this index reads.
+    pub(super) fn up_to(&self, end: usize) -> Selected<'_> {
+        let start = self.files[..=end].iter().rposition(BackupFile::is_snapshot);
+        Selected {
+            series: self,
+            files: &self.files[start.expect("the first file is a snapshot")..=end],
+        }
+    }
+
+    /// Whether this series began where that one of legacy files ends.
+    fn follows(&self, legacy: &Self) -> bool {
+        self.member == legacy.member
+            && legacy.newest().is_legacy()
+            && self.after_legacy == Some(legacy.newest().position)
+    }
+
+    /// Whether it reaches back to a time at which the cluster had no history id.
+    fn began_without_id(&self) -> bool {
+        self.after_legacy.is_some() || self.files[0].position.history_id == 0
+    }
+}
+
+/// How far a restore goes.
+#[derive(Clone, Copy, Debug)]
+pub enum RecoveryPoint {
+    /// As far as the backups go.
+    Newest,
+    /// To the end of this revision.
+    Revision(i64),
+    /// To the last file that is not later than a time.
+    Time {
+        /// That time, in milliseconds since 1970.
+        time_ms: i64,
+        /// The present time.
+        now_ms: i64,
+    },
+}
+
+/// The files that a restore reads.
+#[derive(Clone, Copy, Debug)]
+pub struct Selected<'a> {
+    /// Their series.
+    pub series: &'a Series,
+    /// A snapshot and the changes after it.
+    pub files: &'a [BackupFile],
+}
+
+impl Selected<'_> {
+    /// The last of the files.
+    pub fn newest(&self) -> &BackupFile {
+        &self.files[self.files.len() - 1]
+    }
+
+    /// Orders the states of one history. The revision comes first, because legacy files have no index.
+    pub(super) fn progress(&self) -> (i64, u64, i64) {
+        let BackupFile {
+            position, time_ms, ..
+        } = self.newest();
+        (position.revision, position.index, *time_ms)
+    }
+}
+
+/// Why a restore does not choose any files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SelectError {
+    /// The series may be of different histories. The operator has to name one.
+    SeveralHistories,
+    /// No series has the given name.
+    UnknownSeries,
+    /// No backup reaches the point.
+    NotReached,
+    /// A clock was wrong, so the times do not tell which state is meant.
+    WrongClock {
+        /// A file whose time cannot be right together with that of `later`.
+        earlier: Box<BackupFile>,
+        /// A file with a later state and an earlier time. `None` if `earlier` is dated in the future.
+        later: Option<Box<BackupFile>>,
+    },
+}
+
+/// All series in a location.
+pub struct Catalog {
+    series: Vec<Series>,
+    failpoints: Failpoints,
+}
+
+impl Catalog {
+    /// Leaves out the files that cannot be restored: those without a marker, and changes without a snapshot.
+    pub fn new(folders: &[Folder], failpoints: Failpoints) -> Self {
+        let mut series = Vec::new();
+        for folder in folders {
+            let files = verified(&folder.objects, failpoints);
+            for files in files.chunk_by(|earlier, later| !starts_over(earlier, later)) {
+                let end = first_conflict(files).unwrap_or(files.len());
+                let Some(start) = files[..end].iter().position(BackupFile::is_snapshot) else {
+                    continue;
+                };
+                series.push(Series {
+                    name: name(folder, &files[start]),
+                    path: folder.path.clone(),
+                    files: files[start..end].to_vec(),
+                    conflicting_files: files.len() - end,
+                    member: (folder.cluster.clone(), folder.member.clone()),
+                    after_legacy: folder.series.and_then(|it| it.after_legacy),
+                });
+            }
+        }
+        Self { series, failpoints }
+    }
+
+    /// In the order of their folders.
+    pub fn series(&self) -> &[Series] {
+        &self.series
+    }
+
+    /// Whether all series are taken for backups of one history, so that a restore need not ask.
+    pub fn has_one_history(&self) -> bool {
+        let all = || self.series.iter();
+        // A member begins a second series only if it cannot show that it continues the first.
+        let mut members = BTreeSet::new();
+        let is_followed = |legacy: &Series| all().any(|it| it.follows(legacy));
+        let one_series_each = all()
+            .filter(|it| !is_followed(it))
+            .all(|it| members.insert(&it.member));
+        let clusters: BTreeSet<_> = all().map(|it| &it.member.0).collect();
+        let id = |series: &Series| series.newest().position.history_id;
+        let ids: BTreeSet<_> = all().map(id).collect();
+        // In a rolling upgrade some members have written the id already, and others have not.
+        let is_upgrade = || all().any(|it| id(it) != 0 && it.began_without_id());
+        let ids_agree = ids.len() <= 1 || (ids.len() == 2 && ids.contains(&0) && is_upgrade());
+        one_series_each && clusters.len() <= 1 && ids_agree && self.positions_agree()
+    }
+
+    /// In one history an index has one state, and revisions do not fall. This can show a fork that no member has noticed,
+    /// because the one that wrote the abandoned backups never ran again.
+    fn positions_agree(&self) -> bool {
+        let files = self.series.iter().flat_map(|it| &it.files);
+        let positions = files.filter(|it| !it.is_legacy()).map(|it| it.position);
+        let positions: BTreeSet<_> = positions
+            .map(|it| (it.index, it.digest, it.revision))
+            .collect();
+        let mut pairs = positions.iter().zip(positions.iter().skip(1));
+        pairs.all(|(earlier, later)| earlier.0 < later.0 && earlier.2 <= later.2)
+    }
+
+    /// The files that lead to a point, from the series with this name or else from any.
+    ///
+    /// # Errors
+    /// If there are none, or if the choice would be a guess.
+    pub fn select(
+        &self,
+        point: RecoveryPoint,
+        name: Option<&str>,
+    ) -> Result<Selected<'_>, SelectError> {
+        let is_named = |it: &&Series| name.is_none_or(|name| it.name == name);
+        let series: Vec<&Series> = self.series.iter().filter(is_named).collect();
+        if name.is_some() && series.is_empty() {
+            return Err(SelectError::UnknownSeries);
+        }
+        if series.len() > 1
+            && !self.has_one_history()
+            && !self.failpoints.is(Failpoint::RestoresAnyHistory)
+        {
+            return Err(SelectError::SeveralHistories);
+        }
+        let selected = match point {
+            RecoveryPoint::Newest => {
+                let newest = series.iter().map(|it| it.up_to(it.files.len() - 1));
+                newest.max_by_key(Selected::progress)
+            }
+            RecoveryPoint::Revision(revision) => self.at_revision(&series, revision),
+            RecoveryPoint::Time { time_ms, now_ms } => {
+                point_in_time::select(&series, time_ms, now_ms, self.failpoints)?
+            }
+        };
+        selected.ok_or(SelectError::NotReached)
+    }
+
+    fn at_revision<'a>(&self, series: &[&'a Series], revision: i64) -> Option<Selected<'a>> {
+        let (mut exact, mut beyond) = (Vec::new(), Vec::new());
+        for &series in series {
+            let files = &series.files;
+            let first = files.partition_point(|it| it.position.revision < revision);
+            let end = files.partition_point(|it| it.position.revision <= revision);
+            if first < end && self.failpoints.is(Failpoint::RestoresFirstFileOfRevision) {
+                exact.push(series.up_to(first));
+            } else if first < end {
+                // Users and leases change without a revision, so several files can have it.
+                exact.push(series.up_to(end - 1));
+            } else if end < files.len() {
+                beyond.push(series.up_to(end));
+            }
+        }
+        // Changes have the revision for sure. A later snapshot has it in its history, unless that is compacted.
+        let nearest = |it: &Selected<'_>| (it.newest().is_snapshot(), it.progress());
+        let exact = exact.into_iter().max_by_key(Selected::progress);
+        exact.or_else(|| beyond.into_iter().min_by_key(nearest))
+    }
+}
+
+/// Whether two neighbours in a folder are of different series. Earlier releases wrote all histories of a member into one
+/// folder.
+fn starts_over(earlier: &BackupFile, later: &BackupFile) -> bool {
+    let (from, to) = (earlier.position, later.position);
+    // The checksum is 0 if the records are compacted.
+    let is_rewritten = from.revision == to.revision
+        && from.checksum != to.checksum
+        && from.checksum != 0
+        && to.checksum != 0;
+    earlier.is_legacy() && (!later.is_legacy() || to.revision < from.revision || is_rewritten)
+}
+
+fn name(folder: &Folder, first: &BackupFile) -> String {
+    let hash = crc32c::crc32c_append(
+        crc32c::crc32c(folder.path.as_bytes()),
+        &first.time_ms.to_le_bytes(),
+    );
+    match folder.series {
+        _ if first.is_legacy() => format!("legacy-{hash:08x}"),
+        Some(series) => format!("{:016x}", series.random),
+        None => format!("{hash:016x}"),
+    }
+}

@@ -1,0 +1,377 @@
+//! What a member writes next, and what it may delete.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::{BackupFile, Object, Position, SeriesId, digest_of, first_conflict, verified};
+use crate::backend::Contents;
+use crate::failpoint::{Failpoint, Failpoints};
+use crate::mvcc::{Record, View};
+use crate::state::StateView;
+
+/// The first cluster version with a history id.
+const HISTORY_ID_VERSION: u32 = 3;
+
+/// The flags of backups.
+#[derive(Clone, Copy, Debug)]
+pub struct Policy {
+    /// The time between two snapshots.
+    pub interval: Duration,
+    /// Whether the changes between snapshots are written.
+    pub writes_changes: bool,
+    /// The number of snapshots that are kept. At least 1.
+    pub retention: u32,
+}
+
+/// The time by both clocks, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Clocks {
+    /// Since 1970. It may be wrong, and may jump.
+    pub wall_ms: i64,
+    /// Since any moment in the life of this process. It never jumps.
+    pub monotonic_ms: i64,
+}
+
+/// The backups that the data of a member has passed through. The caller stores it with the WAL, as a protobuf message.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Bookmark {
+    #[prost(message, required, tag = "1")]
+    series: SeriesId,
+    /// The newest file that is known to be verified.
+    #[prost(message, optional, tag = "2")]
+    verified: Option<Mark>,
+    /// The newest file that was begun. After a crash it may be verified or not.
+    #[prost(message, optional, tag = "3")]
+    begun: Option<Mark>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+struct Mark {
+    #[prost(uint64, tag = "1")]
+    number: u64,
+    #[prost(message, required, tag = "2")]
+    position: Position,
+}
+
+impl Mark {
+    fn of(file: &BackupFile) -> Option<Self> {
+        Some(Self {
+            number: file.number,
+            position: file.position,
+        })
+    }
+}
+
+/// What a member can back up.
+#[derive(Clone, Copy)]
+pub struct MemberState<'a> {
+    /// Its state. It must have all that was committed before the process started. A member that still applies its log
+    /// looks like one that was rolled back.
+    pub state: &'a StateView,
+    /// Earlier views of the keys, which still have revisions that are compacted in `state`.
+    pub earlier_views: &'a [View],
+}
+
+/// What the caller does next.
+pub enum Step {
+    /// Nothing is due.
+    Idle,
+    /// The cluster is about to get its history id. Ask again soon.
+    Wait,
+    /// Call [`Writer::begin_series`], and ask again.
+    BeginSeries(NewSeries),
+    /// Write a file.
+    Write(Box<Plan>),
+}
+
+/// Why a member begins a series.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewSeries {
+    /// The data directory has no bookmark.
+    NoBookmark,
+    /// The newest file of the series is not the one in the bookmark.
+    OtherFiles,
+    /// The state cannot have passed through the file in the bookmark.
+    OtherHistory,
+}
+
+impl fmt::Display for NewSeries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoBookmark => "this data directory has no record of an earlier backup",
+            Self::OtherFiles => {
+                "the newest backup is not the one that this data directory wrote last: the directory was rolled back or copied, or backups were deleted"
+            }
+            Self::OtherHistory => "the data does not continue the newest backup",
+        })
+    }
+}
+
+/// One backup. In this order: store the bookmark durably, write the file into the folder of the series, read it back and
+/// check it, write its marker, and call [`Writer::confirm`]. After an error, call [`Writer::observe`].
+pub struct Plan {
+    /// It replaces the stored one.
+    pub bookmark: Bookmark,
+    /// The series of the file.
+    pub series: SeriesId,
+    /// The name of the file.
+    pub file: BackupFile,
+    /// The records of a file of changes. `None` for a snapshot.
+    pub changes: Option<Vec<Record>>,
+}
+
+/// The newest snapshot on the monotonic clock.
+#[derive(Clone, Copy)]
+struct SnapshotTime {
+    number: u64,
+    taken_ms: i64,
+    next_due_ms: i64,
+}
+
+/// The backups of one process of a member.
+pub struct Writer {
+    policy: Policy,
+    failpoints: Failpoints,
+    /// `None` if the member has no series that it may continue.
+    bookmark: Option<Bookmark>,
+    /// Why there is no bookmark.
+    reason: NewSeries,
+    /// Whether a state was compared with the bookmark. Within one process the history only grows, so once is enough.
+    is_compared: bool,
+    /// The verified files of the series, oldest first.
+    files: Vec<BackupFile>,
+    /// Its files without a marker, and its markers without a file.
+    leftovers: Vec<Object>,
+    /// `None` if there is no snapshot, or if its age is unknown.
+    snapshot: Option<SnapshotTime>,
+}
+
+impl Writer {
+    /// `bookmark` is the stored one. If there is one, call [`Writer::observe`] next.
+    pub fn new(policy: Policy, bookmark: Option<Bookmark>, failpoints: Failpoints) -> Self {
+        let by_flags = failpoints.is(Failpoint::ContinuesAnyBackups);
+        Self {
+            policy,
+            failpoints,
+            bookmark: bookmark.or(by_flags.then(Bookmark::default)),
+            reason: NewSeries::NoBookmark,
+            is_compared: false,
+            files: Vec::new(),
+            leftovers: Vec::new(),
+            snapshot: None,
+        }
+    }
+
+    /// The series that the member continues.
+    pub fn series(&self) -> Option<SeriesId> {
+        self.bookmark.map(|it| it.series)
+    }
+
+    /// The newest verified file of the series.
+    pub fn newest(&self) -> Option<&BackupFile> {
+        self.files.last()
+    }
+
+    /// The newest verified snapshot of the series.
+    pub fn newest_snapshot(&self) -> Option<&BackupFile> {
+        self.files.iter().rfind(|it| it.is_snapshot())
+    }
+
+    /// Takes all objects in the folder of [`Writer::series`]. Call it whenever the folder may differ from what was
+    /// written: another process may write there, and an operator may delete files.
+    pub fn observe(&mut self, objects: &[Object], now: Clocks) {
+        let Some(bookmark) = &mut self.bookmark else {
+            return;
+        };
+        let files = verified(objects, self.failpoints);
+        if let Some(newest) = files.last().map(Mark::of) {
+            let is_own = [bookmark.verified, bookmark.begun].contains(&newest)
+                && first_conflict(&files).is_none();
+            if !is_own && !self.failpoints.is(Failpoint::ContinuesAnyBackups) {
+                return self.leave_series(NewSeries::OtherFiles);
+            }
+            bookmark.verified = newest;
+        }
+        let is_leftover = |it: &&Object| files.binary_search(it.file()).is_err();
+        self.leftovers = objects.iter().filter(is_leftover).copied().collect();
+        self.files = files;
+        self.snapshot = self.newest_snapshot().and_then(|file| {
+            let known = self.snapshot.filter(|it| it.number == file.number);
+            known.or_else(|| self.date_by_name(file, now))
+        });
+    }
+
+    /// A snapshot from the future has no known age, so the next one is due at once.
+    fn date_by_name(&self, file: &BackupFile, now: Clocks) -> Option<SnapshotTime> {
+        let age_ms = now.wall_ms.saturating_sub(file.time_ms);
+        let taken_ms = now.monotonic_ms.saturating_sub(age_ms);
+        (age_ms >= 0 || self.failpoints.is(Failpoint::TrustsBackupTimes)).then(|| SnapshotTime {
+            number: file.number,
+            taken_ms,
+            next_due_ms: taken_ms.saturating_add(self.interval_ms()),
+        })
+    }
+
+    fn interval_ms(&self) -> i64 {
+        i64::try_from(self.policy.interval.as_millis()).unwrap_or(i64::MAX)
+    }
+
+    fn leave_series(&mut self, reason: NewSeries) {
+        *self = Self {
+            reason,
+            ..Self::new(self.policy, None, self.failpoints)
+        };
+    }
+
+    /// When the newest snapshot was taken, in milliseconds since 1970 by the wall clock as it is set now. `None` if there
+    /// is none, or if its age is unknown.
+    pub fn snapshot_time_ms(&self, now: Clocks) -> Option<i64> {
+        let age_ms = now.monotonic_ms - self.snapshot?.taken_ms;
+        Some(now.wall_ms - age_ms)
+    }
+
+    /// The time until the next snapshot is due.
+    pub fn time_to_snapshot(&self, now: Clocks) -> Duration {
+        let left_ms = self
+            .snapshot
+            .map_or(0, |it| it.next_due_ms.saturating_sub(now.monotonic_ms));
+        Duration::from_millis(left_ms.try_into().unwrap_or(0))
+    }
+
+    /// Whether there is anything to write.
+    pub fn is_due(&self, state: &StateView, now: Clocks) -> bool {
+        self.time_to_snapshot(now).is_zero() || self.has_changes(state)
+    }
+
+    fn has_changes(&self, state: &StateView) -> bool {
+        let is_written = |file: &BackupFile| {
+            file.position.index == state.applied || file.position.digest == digest_of(state)
+        };
+        self.policy.writes_changes && !self.newest().is_some_and(is_written)
+    }
+
+    /// The next step. `now` is the time just after the state was taken. If a snapshot is due, the changes up to it come
+    /// first, so that every revision is in a file. Ask again with the same arguments after them.
+    pub fn plan(&mut self, member: MemberState<'_>, now: Clocks) -> Step {
+        let state = member.state;
+        // Without the id, a restore could not tell that the backups of two members belong together.
+        if state.cluster.version >= HISTORY_ID_VERSION && state.cluster.history_id == 0 {
+            return Step::Wait;
+        }
+        if let Some(Mark { position, .. }) = self.bookmark.and_then(|it| it.begun)
+            && !self.is_compared
+            && contradicts(state, position)
+            && !self.failpoints.is(Failpoint::ContinuesAnyBackups)
+        {
+            self.leave_series(NewSeries::OtherHistory);
+        }
+        self.is_compared = true;
+        let Some(mut bookmark) = self.bookmark else {
+            return Step::BeginSeries(self.reason);
+        };
+        if !self.is_due(state, now) {
+            return Step::Idle;
+        }
+        let changes = self
+            .end_of_chain()
+            .filter(|_| self.has_changes(state))
+            .and_then(|file| records_after(file.position.revision, member));
+        let file = BackupFile {
+            number: bookmark.verified.map_or(0, |it| it.number) + 1,
+            time_ms: match self.newest() {
+                Some(newest) if self.failpoints.is(Failpoint::TrustsBackupTimes) => {
+                    now.wall_ms.max(newest.time_ms + 1)
+                }
+                _ => now.wall_ms,
+            },
+            position: Position::of(state),
+            contents: match changes {
+                Some(_) => Contents::Changes,
+                None => Contents::Snapshot,
+            },
+        };
+        bookmark.begun = Mark::of(&file);
+        self.bookmark = Some(bookmark);
+        Step::Write(Box::new(Plan {
+            bookmark,
+            series: bookmark.series,
+            file,
+            changes,
+        }))
+    }
+
+    /// The newest file, unless a file between it and its snapshot is missing.
+    fn end_of_chain(&self) -> Option<&BackupFile> {
+        let start = self.files.iter().rposition(BackupFile::is_snapshot)?;
+        let chain = &self.files[start..];
+        let newest = chain.last()?;
+        (newest.number - chain[0].number + 1 == chain.len() as u64).then_some(newest)
+    }
+
+    /// Begins a series with a `random` id. `member_folder` has the objects directly in the folder of the member.
+    pub fn begin_series(&mut self, random: u64, member_folder: &[Object], state: &StateView) {
+        let legacy = member_folder.iter().map(Object::file);
+        let newest = legacy.filter(|it| it.is_legacy()).max();
+        let after_legacy = newest.map(|it| it.position).filter(|it| {
+            !state.kv.records(it.revision).is_empty()
+                && state.kv.revision_hash(it.revision) == it.checksum
+        });
+        self.leave_series(self.reason);
+        self.bookmark = Some(Bookmark {
+            series: SeriesId {
+                random,
+                after_legacy,
+            },
+            ..Bookmark::default()
+        });
+    }
+
+    /// The planned file and its marker are written. `planned` is the time that [`Writer::plan`] was given.
+    pub fn confirm(&mut self, file: BackupFile, planned: Clocks, now: Clocks) {
+        if let Some(bookmark) = &mut self.bookmark {
+            bookmark.verified = Mark::of(&file);
+        }
+        self.leftovers.retain(|it| *it.file() != file);
+        self.files.push(file);
+        if file.is_snapshot() {
+            self.snapshot = Some(SnapshotTime {
+                number: file.number,
+                taken_ms: planned.monotonic_ms,
+                next_due_ms: now.monotonic_ms.saturating_add(self.interval_ms()),
+            });
+        }
+    }
+
+    /// Returns what can be deleted from the folder of the series, and forgets it. Call it just after
+    /// [`Writer::observe`]. If the objects are deleted in this order, what is left at any moment can be restored.
+    pub fn take_expired(&mut self) -> Vec<Object> {
+        let mut snapshots = (0..self.files.len()).filter(|at| self.files[*at].is_snapshot());
+        let kept_from = snapshots.nth_back(self.policy.retention as usize - 1);
+        let expired = self.files.drain(..kept_from.unwrap_or(0)).rev();
+        let expired = expired.flat_map(|it| [Object::Marker(it), Object::Data(it)]);
+        expired.chain(self.leftovers.drain(..)).collect()
+    }
+}
+
+/// Whether a state shows that it has not passed through a position. The bookmark says that it has, so this catches a
+/// data directory that was only partly replaced.
+fn contradicts(state: &StateView, earlier: Position) -> bool {
+    let now = Position::of(state);
+    let has_records = earlier.revision > state.kv.compact_revision();
+    (earlier.history_id != 0 && earlier.history_id != now.history_id)
+        || now.index < earlier.index
+        || now.revision < earlier.revision
+        || (now.index == earlier.index && now.digest != earlier.digest)
+        || (has_records && state.kv.revision_hash(earlier.revision) != earlier.checksum)
+}
+
+/// The records after a revision, up to that of the state. `None` if some are compacted.
+fn records_after(revision: i64, member: MemberState<'_>) -> Option<Vec<Record>> {
+    let views = || member.earlier_views.iter().chain([&member.state.kv]);
+    let mut records = Vec::new();
+    for revision in revision + 1..=member.state.kv.revision() {
+        let mut found = views().map(|it| it.records(revision));
+        records.extend_from_slice(found.find(|it| !it.is_empty())?);
+    }
+    Some(records)
+}

@@ -1,0 +1,45 @@
+//! The file in which a member remembers its newest backup.
+//!
+//! It lies beside the WAL, because it must be rolled back whenever the WAL is, also with a separate `--wal-dir`.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use anyhow::{Context, Result};
+use metastore_core::backup::Bookmark;
+use metastore_disk::files::{Files, RealFiles, write_atomically};
+use prost::Message;
+
+const NAME: &str = "last-backup";
+
+pub(super) struct BookmarkFile(PathBuf);
+
+impl BookmarkFile {
+    pub(super) fn in_dir(wal_dir: &Path) -> Self {
+        Self(wal_dir.join(NAME))
+    }
+
+    /// A damaged file counts as none. The member then begins a new series, which is always safe.
+    pub(super) fn load(&self) -> Result<Option<Bookmark>> {
+        match fs::read(&self.0) {
+            Ok(bytes) if bytes.is_empty() => Ok(None),
+            Ok(bytes) => Ok(Bookmark::decode(&bytes[..]).ok()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", self.0.display())),
+        }
+    }
+
+    pub(super) fn store(&self, bookmark: &Bookmark) -> Result<()> {
+        write_atomically(&RealFiles, &self.0, &bookmark.encode_to_vec())
+            .with_context(|| format!("cannot write {}", self.0.display()))
+    }
+
+    pub(super) fn remove(&self) -> Result<()> {
+        match fs::remove_file(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed
+                .and_then(|()| RealFiles.sync_dir(&self.0.with_file_name("")))
+                .with_context(|| format!("cannot remove {}", self.0.display())),
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Backups stay trustworthy when a history forks or goes back, a clock is wrong, or a bucket damages files.
+//!
+//! The checker knows what the product cannot know: the events that led to each file, its true time, and whether it was
+//! verified.
+
+use std::collections::BTreeMap;
+
+use metastore_core::backup::{BackupFile, Catalog, RecoveryPoint, SelectError, Selected};
+
+use super::Failure;
+
+/// The events that led to a state, oldest first. One history continues another if it begins with the same events.
+pub type Lineage = Vec<String>;
+
+/// The truth about one file.
+#[derive(Clone, Debug)]
+pub struct Truth {
+    /// The history of its state.
+    pub lineage: Lineage,
+    /// When it was taken, in milliseconds since 1970.
+    pub time_ms: i64,
+    /// By how much the member's clock was ahead then. Negative if it was behind.
+    pub clock_error_ms: i64,
+}
+
+/// The files in a bucket that were verified, by the path of their folder.
+#[derive(Default)]
+pub struct BackupHistories {
+    folders: BTreeMap<String, BTreeMap<BackupFile, Truth>>,
+    /// How often the data directory was wiped, rolled back or forced into a new cluster.
+    forks: usize,
+}
+
+fn check(holds: bool, details: impl FnOnce() -> String) -> Result<(), Failure> {
+    match holds {
+        true => Ok(()),
+        false => Err(Failure::new("backup-histories", details())),
+    }
+}
+
+impl BackupHistories {
+    /// The history may have forked or gone back.
+    pub fn forked(&mut self) {
+        self.forks += 1;
+    }
+
+    fn files(&self, folder: &str) -> impl DoubleEndedIterator<Item = (&BackupFile, &Truth)> {
+        self.folders.get(folder).into_iter().flatten()
+    }
+
+    /// A file was read back intact and marked.
+    ///
+    /// # Errors
+    /// If it does not continue the file before it, or if there are more series than the forks explain.
+    pub fn verified(
+        &mut self,
+        folder: &str,
+        file: BackupFile,
+        truth: Truth,
+    ) -> Result<(), Failure> {
+        let continues = match self.files(folder).next_back() {
+            Some((_, before)) => truth.lineage.starts_with(&before.lineage),
+            None => file.is_snapshot(),
+        };
+        check(continues, || {
+            format!("{file:?} does not continue the backup before it")
+        })?;
+        self.folders
+            .entry(folder.into())
+            .or_default()
+            .insert(file, truth);
+        check(self.folders.len() <= self.forks + 1, || {
+            format!(
+                "there are {} series after {} forks",
+                self.folders.len(),
+                self.forks
+            )
+        })
+    }
+
+    /// A member with this history has deleted a file or its marker.
+    ///
+    /// # Errors
+    /// If its history does not continue the file, or if fewer than `retention` verified snapshots are left.
+    pub fn deleted(
+        &mut self,
+        folder: &str,
+        file: &BackupFile,
+        by: &Lineage,
+        retention: usize,
+    ) -> Result<(), Failure> {
+        let Some(truth) = self.folders.get_mut(folder).and_then(|it| it.remove(file)) else {
+            return Ok(());
+        };
+        check(by.starts_with(&truth.lineage), || {
+            format!("a member of another history deletes {file:?}")
+        })?;
+        check(self.snapshots(folder) >= retention, || {
+            format!("too few snapshots are left without {file:?}")
+        })
+    }
+
+    fn snapshots(&self, folder: &str) -> usize {
+        self.files(folder)
+            .filter(|(it, _)| it.is_snapshot())
+            .count()
+    }
+
+    /// A member has deleted all that it takes for expired.
+    ///
+    /// # Errors
+    /// If more than `retention` snapshots are left.
+    pub fn check_retention(&self, folder: &str, retention: usize) -> Result<(), Failure> {
+        let left = self.snapshots(folder);
+        check(left <= retention, || {
+            format!("{left} snapshots are kept, not {retention}")
+        })
+    }
+
+    /// A member says that it has a snapshot that is at most `age_ms` old at the true time `now_ms`.
+    ///
+    /// # Errors
+    /// If its folder has no such verified snapshot of its history.
+    pub fn check_age(
+        &self,
+        folder: &str,
+        by: &Lineage,
+        age_ms: i64,
+        now_ms: i64,
+    ) -> Result<(), Failure> {
+        let exists = self.files(folder).any(|(file, truth)| {
+            file.is_snapshot() && by.starts_with(&truth.lineage) && now_ms - truth.time_ms <= age_ms
+        });
+        check(exists, || {
+            format!(
+                "the member has no good snapshot of the last {age_ms} ms, but acts as if it had"
+            )
+        })
+    }
+
+    /// Restores from the whole bucket, and from each series by its name.
+    ///
+    /// # Errors
+    /// If a restore guesses between histories, asks although there was no fork, or selects the wrong files.
+    pub fn check_restores(&self, catalog: &Catalog, point: RecoveryPoint) -> Result<(), Failure> {
+        let lineages = || {
+            self.folders
+                .values()
+                .filter_map(|it| Some(&it.values().next_back()?.lineage))
+        };
+        let longest = lineages().max_by_key(|it| it.len());
+        let is_forked =
+            longest.is_some_and(|longest| lineages().any(|it| !longest.starts_with(it)));
+        match catalog.select(point, None) {
+            Err(SelectError::SeveralHistories) => {
+                check(self.forks > 0, || "a restore asks without a fork".into())
+            }
+            other => check(!is_forked, || {
+                format!(
+                    "a restore does not ask which history is meant: {:?}",
+                    other.map(|it| it.files)
+                )
+            }),
+        }?;
+        check(catalog.series().len() == self.folders.len(), || {
+            format!(
+                "a restore finds {} series, not {}",
+                catalog.series().len(),
+                self.folders.len()
+            )
+        })?;
+        catalog.series().iter().try_for_each(|series| {
+            let selected = catalog.select(point, Some(&series.name));
+            check(self.is_right(&series.path, point, &selected), || {
+                format!(
+                    "a restore to {point:?} selects {:?}",
+                    selected.map(|it| it.files)
+                )
+            })
+        })
+    }
+
+    fn is_right(
+        &self,
+        folder: &str,
+        point: RecoveryPoint,
+        selected: &Result<Selected<'_>, SelectError>,
+    ) -> bool {
+        let files = || self.files(folder);
+        let expected = match point {
+            RecoveryPoint::Newest => files().next_back(),
+            RecoveryPoint::Revision(revision) => files()
+                .rfind(|(it, _)| it.position.revision == revision)
+                .or_else(|| files().find(|(it, _)| it.position.revision > revision)),
+            RecoveryPoint::Time { time_ms, .. } => files().rfind(|(_, it)| it.time_ms <= time_ms),
+        };
+        let is_by_time = matches!(point, RecoveryPoint::Time { .. });
+        match selected {
+            Ok(selected) => {
+                // Nothing can show that a clock was behind, unless an earlier file has the right time.
+                let is_undetectable = files()
+                    .take_while(|(it, _)| *it <= selected.newest())
+                    .all(|(_, it)| it.clock_error_ms != 0)
+                    && files()
+                        .any(|(it, truth)| it == selected.newest() && truth.clock_error_ms < 0);
+                selected
+                    .files
+                    .iter()
+                    .all(|file| files().any(|(it, _)| it == file))
+                    && (expected.map(|(it, _)| it) == Some(selected.newest())
+                        || (is_by_time && is_undetectable))
+            }
+            Err(SelectError::NotReached) => expected.is_none(),
+            Err(SelectError::WrongClock { .. }) => {
+                is_by_time && files().any(|(_, it)| it.clock_error_ms != 0)
+            }
+            Err(_) => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_core::backend::Contents;
+    use metastore_core::backup::Position;
+
+    use super::*;
+
+    fn lineage(events: &str) -> Lineage {
+        events.chars().map(String::from).collect()
+    }
+
+    fn snapshot(number: u64) -> BackupFile {
+        BackupFile {
+            number,
+            time_ms: 0,
+            position: Position::default(),
+            contents: Contents::Snapshot,
+        }
+    }
+
+    /// One snapshot after each of these histories, all at the time 0.
+    fn with(histories: &[&str]) -> Result<BackupHistories, Failure> {
+        let mut checker = BackupHistories::default();
+        for (events, number) in histories.iter().zip(1..) {
+            let truth = Truth {
+                lineage: lineage(events),
+                time_ms: 0,
+                clock_error_ms: 0,
+            };
+            checker.verified("f", snapshot(number), truth)?;
+        }
+        Ok(checker)
+    }
+
+    #[test]
+    fn chaining_to_or_deleting_another_history_is_noticed() {
+        assert!(with(&["ab", "ac"]).is_err());
+        for (by, retention, is_right) in [("abc", 1, true), ("x", 1, false), ("abc", 2, false)] {
+            let mut checker = with(&["a", "ab"]).expect("one history");
+            let deleted = checker.deleted("f", &snapshot(1), &lineage(by), retention);
+            assert_eq!(deleted.is_ok(), is_right);
+        }
+    }
+
+    #[test]
+    fn too_many_snapshots_and_a_wrong_age_are_noticed() {
+        let checker = with(&["a", "ab"]).expect("one history");
+        assert!(
+            checker.check_retention("f", 2).is_ok() && checker.check_retention("f", 1).is_err()
+        );
+        let is_right = |by, age_ms| checker.check_age("f", &lineage(by), age_ms, 10).is_ok();
+        assert!(is_right("ab", 10) && !is_right("ab", 9) && !is_right("x", 10));
+    }
+}
