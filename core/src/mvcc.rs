@@ -30,6 +30,7 @@ mod selection;
 pub mod store;
 pub(crate) mod stored;
 pub mod txn;
+mod usage;
 mod validate;
 pub mod view;
 pub mod work;

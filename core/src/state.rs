@@ -19,7 +19,9 @@ use crate::mvcc::leases::Leases;
 use crate::mvcc::work::Work;
 use crate::mvcc::{Changes, CompactionProgress, NEVER_COMPACTED, Store, View};
 use crate::state::cluster::ClusterState;
+use crate::state::quota::Limits;
 
+mod charge;
 pub mod checkpoint;
 pub mod cluster;
 pub mod concurrency;
@@ -28,6 +30,8 @@ mod large_delete;
 pub mod prefix_quota;
 pub mod published;
 pub mod quota;
+mod reserve;
+mod space;
 
 pub use digest::Digest;
 pub(crate) use large_delete::LargeDelete;
@@ -42,6 +46,10 @@ pub struct State {
     cluster: ClusterState,
     quotas: Arc<Quotas>,
     members: BTreeMap<u64, MemberAttributes>,
+    /// The learners of the applied membership.
+    learners: BTreeSet<u64>,
+    /// It follows from `members` and `learners`.
+    limits: Limits,
     /// The ids of all removed members. Shared with the views.
     removed: Arc<BTreeSet<u64>>,
     digest: Digest,
@@ -107,6 +115,8 @@ impl State {
             cluster: ClusterState::default(),
             quotas: Arc::default(),
             members: BTreeMap::new(),
+            learners: BTreeSet::new(),
+            limits: Limits::default(),
             removed: Arc::default(),
             digest: Digest::default(),
             applied: None,
@@ -114,7 +124,7 @@ impl State {
         }
     }
 
-    /// Restores the state from a checkpoint.
+    /// Restores the state from a checkpoint. It has no limits until it is told the learners.
     ///
     /// # Errors
     /// A description, if the leases do not match the keys, or there are too many quotas.
@@ -137,11 +147,11 @@ impl State {
             removed: Arc::new(rest.removed.into_iter().collect()),
             digest: rest.digest,
             applied,
-            work: 0,
+            ..Self::new()
         })
     }
 
-    /// Restores the state from a snapshot in memory.
+    /// Restores the state from a snapshot in memory. It has no limits until it is told the learners.
     pub fn from_view(view: &StateView, applied: u64) -> Self {
         let mut kv = Store::from_view(view.kv.clone(), view.bytes_in_use);
         kv.leases = view.leases.clone();
@@ -155,12 +165,12 @@ impl State {
             removed: Arc::clone(&view.removed),
             digest: view.digest,
             applied: Some(applied),
-            work: 0,
+            ..Self::new()
         }
     }
 
     /// Applies the entry at `index`. An error is a replicated result too: every member gets the same one, and the entry
-    /// changes nothing.
+    /// changes nothing but, if the store is full, the NOSPACE alarm.
     ///
     /// # Panics
     /// If `index` does not follow the last applied index.
@@ -186,6 +196,7 @@ impl State {
         self.skip(index);
         let mut changes = Changes::default();
         let result = self.perform(index, command, &mut changes, with_response);
+        self.end_alarms();
         self.work += Work::WRITE * changes.len().max(1) as u64;
         self.digest.add_entry(&self.kv, &changes, &result);
         result
@@ -210,6 +221,7 @@ impl State {
         with_response: bool,
     ) -> Result<CommandResponse, ApplyError> {
         self.check_allowed(command)?;
+        self.check_space(command)?;
         match command.request() {
             Request::Put(put) => Ok(CommandResponse::Put(self.kv.put(put, changes)?)),
             Request::DeleteRange(delete) => Ok(CommandResponse::DeleteRange(
@@ -239,9 +251,7 @@ impl State {
                 })
             }
             Request::Publish(attributes) => Ok(self.publish(attributes)?),
-            Request::LeaseGrant(grant) => Ok(CommandResponse::LeaseGranted(
-                self.kv.grant_lease(index, grant)?,
-            )),
+            Request::LeaseGrant(grant) => self.grant_lease(index, grant, command.caller()),
             Request::LeaseRevoke(revoke) => Ok(CommandResponse::LeaseRevoked(
                 self.kv.revoke_lease(revoke.id, changes)?,
             )),
@@ -293,6 +303,7 @@ impl State {
         }
         self.members.insert(attributes.member_id, attributes);
         self.cluster.raise_version(&self.members);
+        self.update_limits();
         Ok(CommandResponse::MemberAnnounced)
     }
 

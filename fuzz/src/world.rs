@@ -256,6 +256,7 @@ impl World {
             granted_index: lease.granted_index,
             ttl_seconds: lease.ttl_seconds,
             remaining_seconds: lease.remaining_seconds,
+            owner: lease.owner,
         });
         terms.collect()
     }

@@ -25,7 +25,6 @@ mod maintenance;
 mod metadata;
 pub mod methods;
 mod pages;
-mod quota;
 mod range_chunks;
 mod rate_limits;
 mod request_body;

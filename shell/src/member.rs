@@ -10,4 +10,5 @@ mod log_stall;
 pub(crate) mod outbound_queue;
 pub(crate) mod pending_calls;
 pub(crate) mod queue;
+mod space_alarm;
 pub(crate) mod view_feed;

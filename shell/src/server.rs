@@ -336,7 +336,7 @@ impl Shared {
             member,
             ids: HeaderIds::new(&bootstrap.identity),
             limits: options::request_limits(config),
-            quota: Arc::default(),
+            space_report: Arc::default(),
             rate_limits: Arc::default(),
             joins_as_learner: bootstrap.joins_as_learner(),
             connectivity,

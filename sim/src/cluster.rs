@@ -43,6 +43,7 @@ pub(crate) mod lone_member;
 mod messages;
 pub(crate) mod network;
 pub(crate) mod nodes;
+mod operator;
 mod process;
 mod recording;
 mod requests;
@@ -97,6 +98,7 @@ pub(crate) struct Cluster {
     pub(crate) healed: Cell<Duration>,
     pub(crate) nodes: RefCell<Nodes>,
     pub(crate) coordination: MembershipCoordination,
+    operator: operator::Operator,
     start_rng: RefCell<Rng>,
     processes: RefCell<BTreeMap<u64, Rc<Process>>>,
     incarnations: RefCell<BTreeMap<u64, u32>>,
@@ -152,6 +154,7 @@ impl Cluster {
         Rc::new(Self {
             nodes: RefCell::new(Nodes::new(&world)),
             coordination: MembershipCoordination::default(),
+            operator: Default::default(),
             start_rng: RefCell::new(Rng::new(seed, "starts")),
             trace: Trace::new(telling),
             checkers: RefCell::default(),

@@ -7,6 +7,7 @@ mod costs;
 pub(crate) mod coverage;
 pub(crate) mod features;
 mod final_phase;
+mod full_store;
 pub(crate) mod hung_disk;
 pub(crate) mod majority;
 pub(crate) mod overload;

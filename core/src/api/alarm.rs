@@ -11,7 +11,7 @@ pub struct Alarm {
     /// NOSPACE stops what adds to the store. CORRUPT stops all writes of clients to keys and leases.
     #[prost(enumeration = "AlarmType", tag = "2")]
     pub kind: i32,
-    /// It ends when fewer bytes than these are in use. `None` for the alarm of an operator, which only one can end.
+    /// It ends when fewer bytes than these count against the quota. `None` for the alarm of an operator, which only one can end.
     #[prost(uint64, optional, tag = "3")]
     pub until_bytes: Option<u64>,
 }

@@ -214,8 +214,56 @@ impl fmt::Display for AuthError {
 
 impl std::error::Error for AuthError {}
 
-/// The error of an entry that changed nothing. It is the same on every member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The limit that leaves no space for a request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpaceError {
+    /// The store has reached the backend quota of a voter.
+    Backend,
+    /// The state would not fit into the memory of a voter.
+    Memory,
+    /// An operator has raised a NOSPACE alarm.
+    Alarm,
+    /// The leases of this user have used up their share of the quota.
+    Leases,
+    /// A prefix has reached its quota.
+    Prefix(Box<PrefixFull>),
+}
+
+/// A write would exceed the quota of a prefix.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrefixFull {
+    /// The prefix.
+    pub prefix: Vec<u8>,
+    /// Bytes under it.
+    pub used_bytes: u64,
+    /// Its quota, in bytes.
+    pub allowed_bytes: u64,
+    /// Bytes that the write may add.
+    pub charge: u64,
+}
+
+const SPACE_EXCEEDED: &str = "etcdserver: mvcc: database space exceeded";
+
+impl fmt::Display for SpaceError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self::Prefix(full) = self else {
+            return f.write_str(SPACE_EXCEEDED);
+        };
+        write!(
+            f,
+            "etcdserver: mvcc: quota of prefix \"{}\" exceeded: {} bytes used, {} allowed, {} more requested",
+            full.prefix.escape_ascii(),
+            full.used_bytes,
+            full.allowed_bytes,
+            full.charge
+        )
+    }
+}
+
+impl std::error::Error for SpaceError {}
+
+/// The error of an entry that changed nothing, except that it may have raised NOSPACE. It is the same on every member.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApplyError {
     /// An error of a key-value request.
     Kv(KvError),
@@ -227,6 +275,8 @@ pub enum ApplyError {
     Auth(AuthError),
     /// A CORRUPT alarm is raised.
     Corrupt,
+    /// There is no space for it.
+    NoSpace(SpaceError),
 }
 
 impl From<AuthError> for ApplyError {
@@ -261,6 +311,8 @@ impl fmt::Display for ApplyError {
             Self::Membership(error) => error.fmt(f),
             Self::Auth(error) => error.fmt(f),
             Self::Corrupt => RequestError::Corrupt.fmt(f),
+            // This text goes into the digest, so it must not change with the wording of the details.
+            Self::NoSpace(_) => f.write_str(SPACE_EXCEEDED),
         }
     }
 }
@@ -302,6 +354,9 @@ pub enum RequestError {
     DeadlineExceeded,
     /// The caller may not do this, or a change of users and roles is invalid. Nothing changed.
     Auth(AuthError),
+    /// There is no space for the command. Nothing changed. Each member finds this result in its own state machine, so it
+    /// is never sent to another one.
+    NoSpace(SpaceError),
 }
 
 impl From<ApplyError> for RequestError {
@@ -312,6 +367,7 @@ impl From<ApplyError> for RequestError {
             ApplyError::Membership(error) => Self::Membership(error),
             ApplyError::Auth(error) => Self::Auth(error),
             ApplyError::Corrupt => Self::Corrupt,
+            ApplyError::NoSpace(error) => Self::NoSpace(error),
         }
     }
 }
@@ -326,6 +382,7 @@ impl fmt::Display for RequestError {
             Self::Membership(error) => error.fmt(f),
             Self::Auth(error) => error.fmt(f),
             Self::Transfer(error) => error.fmt(f),
+            Self::NoSpace(error) => error.fmt(f),
             Self::Corrupt => f.write_str("etcdserver: corrupt cluster"),
             Self::NotLeader {
                 leader: Some(leader),

@@ -61,6 +61,9 @@ pub struct LeaseTerms {
     /// The last recorded remaining time. 0 if there is none.
     #[prost(int64, tag = "4")]
     pub remaining_seconds: i64,
+    /// Whose share of the quota it uses. `None` for nobody's, and below cluster version 3.
+    #[prost(fixed32, optional, tag = "5")]
+    pub owner: Option<u32>,
 }
 
 /// A request to the lessor, with the token for its response.

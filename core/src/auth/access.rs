@@ -66,6 +66,20 @@ impl AuthStore {
         .access(access)
     }
 
+    /// The number under which the leases of this caller are counted, since each owner has only a share of the quota.
+    /// `None` while auth is disabled, and for root: they have no limit. All callers who may write no key are one owner.
+    pub fn lease_owner(&self, caller: &Caller) -> Option<u32> {
+        let Caller::User(name, _) = caller else {
+            return None;
+        };
+        match self.users.get(&**name).map(|user| &user.rights) {
+            _ if !self.enabled => None,
+            Some(rights) if rights.is_root => None,
+            Some(rights) if !rights.write.is_empty() => Some(crc32c::crc32c(name.as_bytes())),
+            _ => Some(0),
+        }
+    }
+
     fn identify<'a>(
         &'a self,
         name: &'a str,

@@ -79,6 +79,10 @@ impl IntervalSet {
             })
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.intervals.is_empty()
+    }
+
     /// Whether the set has all these keys. It looks at one key per interval, however many there are.
     pub(super) fn covers_all(&self, keys: &Keys) -> bool {
         let mut next = keys.0.get_min();

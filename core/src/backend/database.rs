@@ -198,6 +198,7 @@ fn read_leases(reader: &mut Reader<'_>) -> io::Result<BTreeMap<i64, LeaseTerms>>
                 granted_index: 0,
                 ttl_seconds,
                 remaining_seconds,
+                owner: None,
             },
         );
         Ok(())

@@ -6,13 +6,12 @@ use metastore_proto::etcdserverpb::RangeRequest;
 
 use crate::api::auth::Caller;
 use crate::api::command::{Command, Request};
-use crate::api::error::{AuthError, KvError};
+use crate::api::error::{AuthError, KvError, SpaceError};
 use crate::api::key::KeyRange;
 use crate::api::validate::{self, TxnLimits};
 use crate::auth::Access;
 use crate::mvcc::txn;
 use crate::state::published::Published;
-use crate::state::quota::{self, QuotaError};
 
 /// What a client wants to do.
 #[derive(Debug, Clone, Copy)]
@@ -59,12 +58,10 @@ pub struct AdmissionLimits {
     pub request_bytes_max: u64,
     /// Limits on the shape of transactions.
     pub shape: TxnLimits,
-    /// Bytes of the store above which nothing may be added; `None` if only the memory limits it.
-    pub quota_bytes: Option<u64>,
 }
 
 /// Why a request is not admitted. Nothing has changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdmissionError {
     /// The request is wrong in any state.
     Invalid(KvError),
@@ -72,8 +69,8 @@ pub enum AdmissionError {
     TooLarge,
     /// Some members are too old for it.
     NotCapable,
-    /// The store has no room for it.
-    NoSpace(QuotaError),
+    /// There is no space for it in this view.
+    NoSpace(SpaceError),
     /// The caller lacks the right in this view. If the view may be behind, ask again after a read index.
     Denied(AuthError),
 }
@@ -89,7 +86,7 @@ pub enum Admission {
     Propose,
 }
 
-/// Decides what an operation needs. `pending_bytes` is the [`quota::charge`] of admitted commands without a response.
+/// Decides what an operation needs.
 ///
 /// # Errors
 /// The first of the reasons in [`AdmissionError`] that applies. As in etcd, an invalid token is the second.
@@ -97,7 +94,6 @@ pub fn admit(
     operation: Operation<'_>,
     published: &Published,
     limits: &AdmissionLimits,
-    pending_bytes: u64,
 ) -> Result<Admission, AdmissionError> {
     validate(operation, &limits.shape).map_err(AdmissionError::Invalid)?;
     let authorized = operation
@@ -117,11 +113,7 @@ pub fn admit(
             request if !published.cluster.supports(request) => {
                 return Err(AdmissionError::NotCapable);
             }
-            request => {
-                quota::check(published, request, limits.quota_bytes, pending_bytes)
-                    .map_err(AdmissionError::NoSpace)?;
-                return authorized.map(|()| Admission::Propose);
-            }
+            _ => return admit_write(command, published, authorized),
         },
     };
     authorized?;
@@ -129,6 +121,26 @@ pub fn admit(
         true => Admission::View,
         false => Admission::ReadIndex,
     })
+}
+
+/// Apply decides about space. This only spares the log a write that would be refused there without any effect.
+fn admit_write(
+    command: &Command,
+    published: &Published,
+    authorized: Result<(), AdmissionError>,
+) -> Result<Admission, AdmissionError> {
+    let space = published.space();
+    match space.check(command) {
+        // Only its entry raises the alarm, so a caller without the permission cannot.
+        Err(error) if space.alarm_after(&error).is_some() => authorized?,
+        // These tell something about a tenant. As in etcd, a full store is reported before a missing permission.
+        Err(error @ (SpaceError::Prefix(_) | SpaceError::Leases)) => {
+            return authorized.and(Err(AdmissionError::NoSpace(error)));
+        }
+        Err(error) => return Err(AdmissionError::NoSpace(error)),
+        Ok(()) => authorized?,
+    }
+    Ok(Admission::Propose)
 }
 
 fn validate(operation: Operation<'_>, limits: &TxnLimits) -> Result<(), KvError> {
@@ -168,13 +180,13 @@ mod tests {
 
     use super::*;
     use crate::mvcc::Store;
+    use crate::state::quota::Limit;
 
     const LIMITS: AdmissionLimits = AdmissionLimits {
         request_bytes_max: 2000,
         shape: TxnLimits {
             txn_operations_max: 1,
         },
-        quota_bytes: Some(1000),
     };
 
     fn put(key: &str, bytes: usize) -> PutRequest {
@@ -186,16 +198,20 @@ mod tests {
     }
 
     fn run(published: &Published, request: Request) -> Result<Admission, AdmissionError> {
-        admit(Operation::Command(&request.into()), published, &LIMITS, 0)
+        admit(Operation::Command(&request.into()), published, &LIMITS)
     }
 
     #[test]
     fn validity_comes_before_size_and_size_before_the_quota() {
-        let published = Published::at_start(Store::new().view(), 0);
+        let mut published = Published::at_start(Store::new().view(), 0);
+        published.limits.backend = Some(Limit {
+            member: 1,
+            bytes: 1000,
+        });
         for (key, bytes, expected) in [
             ("", 3000, Err(AdmissionError::Invalid(KvError::EmptyKey))),
             ("a", 3000, Err(AdmissionError::TooLarge)),
-            ("a", 1500, Err(AdmissionError::NoSpace(QuotaError::Quota))),
+            ("a", 1500, Err(AdmissionError::NoSpace(SpaceError::Backend))),
             ("a", 1, Ok(Admission::Propose)),
         ] {
             assert_eq!(run(&published, Request::Put(put(key, bytes))), expected);
@@ -228,10 +244,7 @@ mod tests {
         let read = Operation::Read {
             serializable: false,
         };
-        assert_eq!(
-            admit(read, &published, &LIMITS, 0),
-            Ok(Admission::ReadIndex)
-        );
+        assert_eq!(admit(read, &published, &LIMITS), Ok(Admission::ReadIndex));
         published.reads_need_no_quorum = true;
         let expected = [Admission::View, Admission::View, Admission::Propose];
         assert_eq!(needs(&published), expected);

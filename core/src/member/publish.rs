@@ -12,16 +12,14 @@ use crate::failpoint::Failpoint;
 use crate::member::Output;
 use crate::mvcc::Store;
 use crate::mvcc::leases::Leases;
-use crate::raft::membership::MembershipConfig;
+use crate::mvcc::store::LEASE_QUOTA_BYTES;
+use crate::raft::membership::{MembershipConfig, learners};
 use crate::raft::metrics::RaftStatus;
 use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::StoredMembership;
-use crate::state::StateView;
 use crate::state::published::Published;
-use crate::state::quota::MemoryQuota;
-
-/// Bytes per lease that count against the quota, so that it limits their number.
-pub(super) const LEASE_BYTES: u64 = 64;
+use crate::state::quota::{CHECKED_AT_APPLY_SINCE, Limit, Limits, Usage};
+use crate::state::{State, StateView};
 
 /// The published facts that do not come from the keys.
 #[derive(PartialEq, Eq)]
@@ -62,7 +60,7 @@ impl Member {
         let (kv, old) = (state_machine.state.kv(), &self.cx.published);
         let has_new_revision = kv.compact_revision() != old.view.compact_revision()
             || kv.revision() != old.view.revision();
-        // Background compaction lowers what counts against the quota.
+        // Background compaction lowers the size.
         let bytes_in_use = self.counted_bytes(kv);
         let has_compacted =
             !self.background_compaction.is_running() && bytes_in_use != old.bytes_in_use;
@@ -95,8 +93,8 @@ impl Member {
             prefix_sizes: kv.prefix_sizes().clone(),
             removed_bytes: kv.removed_bytes(),
             bytes_in_use,
-            memory_bytes: kv.memory_bytes(),
-            memory_quota: least_memory(raft.membership.membership(), &view.members),
+            usage: Usage::of(kv),
+            limits: self.limits(&state_machine.state),
             applied: status.applied,
             committed: status.committed,
             term: status.term,
@@ -139,9 +137,20 @@ impl Member {
         has_added
     }
 
-    /// The bytes that count against the quota.
+    /// Below cluster version 3 no member may publish its backend quota, so each admits requests by its own.
+    fn limits(&self, state: &State) -> Limits {
+        let mut limits = state.limits();
+        if state.cluster().version < CHECKED_AT_APPLY_SINCE {
+            let (member, own) = (self.cx.id, self.cx.config.attributes.as_ref());
+            let bytes = own.map_or(0, |it| it.backend_quota_bytes);
+            limits.backend = (bytes > 0).then_some(Limit { member, bytes });
+        }
+        limits
+    }
+
+    /// The size of the store on this member.
     fn counted_bytes(&self, kv: &Store) -> u64 {
-        let counted = kv.bytes_in_use() + LEASE_BYTES * kv.leases().len() as u64;
+        let counted = kv.bytes_in_use() + LEASE_QUOTA_BYTES * kv.leases().len() as u64;
         match self
             .cx
             .config
@@ -217,18 +226,6 @@ fn same_or_new(old: &Arc<[MemberInfo]>, new: Vec<MemberInfo>) -> Arc<[MemberInfo
     }
 }
 
-/// The smallest memory quota of any member, running or not: each must be able to start.
-fn least_memory(
-    membership: &MembershipConfig,
-    published: &BTreeMap<u64, MemberAttributes>,
-) -> Option<MemoryQuota> {
-    let quotas = membership.nodes().filter_map(|(id, _)| {
-        let bytes = published.get(id)?.memory_quota_bytes;
-        (bytes > 0).then_some(MemoryQuota { member: *id, bytes })
-    });
-    quotas.min_by_key(|quota| quota.bytes)
-}
-
 /// The members with the attributes that they have published, by id.
 pub(super) fn list_members(
     membership: &MembershipConfig,
@@ -245,7 +242,7 @@ pub(super) fn list_members(
                 client_urls: attributes
                     .map(|a| a.client_urls.clone())
                     .unwrap_or_default(),
-                is_learner: !peer.auto_promote && !membership.voter_ids().any(|voter| voter == *id),
+                is_learner: learners(membership).any(|learner| learner == *id),
             }
         })
         .collect()

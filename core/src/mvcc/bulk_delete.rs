@@ -75,7 +75,7 @@ impl Store {
             view: self.view.clone(),
             bytes_in_use: self.bytes_in_use,
             removed_bytes: self.removed_bytes,
-            prefix_sizes: self.prefix_sizes.clone(),
+            usage: self.usage.fork(),
             packer: RecordPacker::default(),
             cursor: self.cursor,
             leases: self.leases.clone(),
@@ -99,7 +99,9 @@ impl Store {
             "nothing else changes the store during a delete"
         );
         let deleted = range::key_count(delete.tombstones.len());
-        *self = delete.store;
+        let before = std::mem::replace(self, delete.store);
+        let fork = std::mem::replace(&mut self.usage, before.usage);
+        self.usage.join(fork);
         self.view.log.push(delete.tombstones);
         self.view.revision += 1;
         let header = header(self.view.revision);
@@ -151,7 +153,7 @@ impl BulkDelete {
             packer,
             leases,
             bytes_in_use,
-            prefix_sizes,
+            usage,
             ..
         } = &mut self.store;
         let (tombstones, prev_kvs) = (&mut self.tombstones, &mut self.prev_kvs);
@@ -164,7 +166,7 @@ impl BulkDelete {
             let sub = sub.expect("a command changes fewer than 2^32 keys");
             let tombstone = packer.tombstone(newest.key(), (revision, sub));
             *bytes_in_use += tombstone.size();
-            prefix_sizes.add(&tombstone);
+            usage.add(&tombstone, Some(newest));
             if let DeleteTarget::Range(request) = target {
                 leases.move_key(newest.key(), newest.lease(), 0);
                 if request.prev_kv {

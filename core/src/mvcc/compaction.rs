@@ -69,13 +69,10 @@ impl Store {
                 None => {
                     self.cursor.revision += 1;
                     self.cursor.index = 0;
-                    // A block of the log can go once it is below both this pass and the compact revision.
-                    self.view
-                        .log
-                        .drop_block_below(self.cursor.revision.min(compact));
                 }
             }
         }
+        self.view.log.drop_below(self.cursor.revision.min(compact));
         if self.cursor.revision <= compact {
             return CompactionProgress::More;
         }
@@ -103,6 +100,5 @@ impl Store {
         let freed = freed.expect("the history was just found");
         self.bytes_in_use -= freed;
         self.removed_bytes += freed;
-        self.prefix_sizes.remove(key, freed);
     }
 }

@@ -12,13 +12,15 @@ use crate::sizes::Size;
 ///
 /// Revisions are contiguous and each wrote at least one record, so the index of a revision is computed. The records are
 /// shared with the histories. Full blocks are in a persistent map and the newest block is beside it, so an append
-/// touches only one block. Old revisions are dropped in whole blocks.
+/// touches only one block.
 #[derive(Clone, Debug)]
 pub struct EventLog {
     full: OrdMap<i64, Arc<[RevisionRecords]>>,
     tail: Arc<Vec<RevisionRecords>>,
     /// The revision of the first entry of block 0, even if that block was dropped.
     origin: i64,
+    /// The oldest revision that is not dropped. The entries before it in its block are empty.
+    first: i64,
     /// The revision of the next append.
     next: i64,
 }
@@ -30,7 +32,7 @@ enum RevisionRecords {
     Many(Arc<ManyRecords>),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ManyRecords {
     records: Vec<Record>,
     is_sorted_delete: bool,
@@ -51,6 +53,7 @@ impl EventLog {
             full: OrdMap::new(),
             tail: Arc::default(),
             origin,
+            first: origin,
             next: origin,
         }
     }
@@ -62,11 +65,7 @@ impl EventLog {
 
     /// The oldest revision in the log, or [`EventLog::next_revision`] if the log is empty.
     pub fn first_revision(&self) -> i64 {
-        let block = self
-            .full
-            .get_min()
-            .map_or(self.block_of(self.next), |&(block, _)| block);
-        self.origin + block * block_revisions()
+        self.first
     }
 
     /// The records written by `revision`, in order. Empty if the revision is not in the log.
@@ -75,7 +74,7 @@ impl EventLog {
     }
 
     fn get(&self, revision: i64) -> Option<&RevisionRecords> {
-        if !(self.origin..self.next).contains(&revision) {
+        if !(self.first..self.next).contains(&revision) {
             return None;
         }
         let block = self.block_of(revision);
@@ -134,15 +133,22 @@ impl EventLog {
         self.append(RevisionRecords::One(record));
     }
 
-    /// Drops one block whose revisions are all below `revision`. Returns whether there was one.
-    pub fn drop_block_below(&mut self, revision: i64) -> bool {
-        match self.full.get_min() {
-            Some(&(block, _)) if self.origin + (block + 1) * block_revisions() <= revision => {
-                self.full.remove(&block);
-                true
-            }
-            _ => false,
+    /// Drops the revisions below `revision`, which must not be above the newest. Their records are released also where
+    /// the rest of their block stays: nothing counts them any more, and each may be large.
+    pub fn drop_below(&mut self, revision: i64) {
+        if revision <= self.first {
+            return;
         }
+        let (block, count) = (self.block_of(revision), self.index_in_block(revision));
+        for dropped in self.block_of(self.first)..block {
+            self.full.remove(&dropped);
+        }
+        self.first = revision;
+        let entries = match self.full.get_mut(&block) {
+            Some(full) => Arc::make_mut(full),
+            None => Arc::make_mut(&mut self.tail).as_mut_slice(),
+        };
+        entries[..count].fill(RevisionRecords::Many(Arc::default()));
     }
 
     fn append(&mut self, written: RevisionRecords) {
@@ -206,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn every_revision_is_found_until_its_block_is_dropped() {
+    fn every_revision_is_found_until_it_is_dropped() {
         let mut log = EventLog::starting_at(2);
         let mut early = log.clone();
         for revision in 2..500 {
@@ -215,8 +221,8 @@ mod tests {
                 early = log.clone();
             }
         }
-        while log.drop_block_below(300) {}
-        assert_eq!(log.first_revision(), 2 + 4 * block_revisions());
+        log.drop_below(300);
+        assert_eq!(log.first_revision(), 300);
         for revision in 0..600 {
             let expected = if (log.first_revision()..500).contains(&revision) {
                 1 + usize::from(revision % 7 == 0)
@@ -237,5 +243,22 @@ mod tests {
         );
         assert_eq!(early.records(100).len(), 1);
         assert!(early.records(101).is_empty());
+    }
+
+    #[test]
+    fn a_dropped_record_is_freed_although_its_block_stays() {
+        let mut log = EventLog::starting_at(2);
+        let many: Vec<_> = (2..100)
+            .map(|revision| {
+                log.push(records(revision, 2));
+                Arc::downgrade(&log.share(revision))
+            })
+            .collect();
+        // In a full block, and in the tail.
+        for below in [10, 90] {
+            log.drop_below(below);
+            let freed = many.iter().filter(|it| it.upgrade().is_none()).count();
+            assert_eq!(freed as i64, below - 2);
+        }
     }
 }

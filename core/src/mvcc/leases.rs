@@ -10,7 +10,11 @@ use crate::api::lease::{LeaseExpiry, LeaseTerms, RemainingTime, TTL_SECONDS_MAX}
 
 /// All leases, by id. Cloning is O(1) and shares everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leases(OrdMap<i64, Lease>);
+pub struct Leases {
+    by_id: OrdMap<i64, Lease>,
+    /// How many leases each owner has. Never 0.
+    counts: OrdMap<u32, u64>,
+}
 
 /// A lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,6 +25,8 @@ pub struct Lease {
     pub ttl_seconds: i64,
     /// The last recorded remaining time. 0 means the full TTL.
     pub remaining_seconds: i64,
+    /// Whose share of the quota it uses, see [`crate::auth::AuthStore::lease_owner`].
+    pub owner: Option<u32>,
     /// The attached keys.
     pub keys: Keys,
 }
@@ -28,27 +34,27 @@ pub struct Lease {
 impl Leases {
     /// The lease with this id.
     pub fn get(&self, id: i64) -> Option<&Lease> {
-        self.0.get(&id)
+        self.by_id.get(&id)
     }
 
     /// Whether a lease with this id exists.
     pub fn contains(&self, id: i64) -> bool {
-        self.0.contains_key(&id)
+        self.by_id.contains_key(&id)
     }
 
     /// Number of leases.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.by_id.len()
     }
 
     /// Whether there are no leases.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_id.is_empty()
     }
 
     /// All leases, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = (i64, &Lease)> {
-        self.0.iter().map(|(id, lease)| (*id, lease))
+        self.by_id.iter().map(|(id, lease)| (*id, lease))
     }
 
     /// All leases without their keys, ordered by id.
@@ -58,7 +64,20 @@ impl Leases {
             granted_index: lease.granted_index,
             ttl_seconds: lease.ttl_seconds,
             remaining_seconds: lease.remaining_seconds,
+            owner: lease.owner,
         })
+    }
+
+    /// Number of leases of an owner.
+    pub(crate) fn count_of(&self, owner: u32) -> u64 {
+        self.counts.get(&owner).copied().unwrap_or(0)
+    }
+
+    /// Gives a lease that was just granted its owner.
+    pub(crate) fn set_owner(&mut self, id: i64, owner: u32) {
+        let lease = self.by_id.get_mut(&id).expect("the lease was just granted");
+        lease.owner = Some(owner);
+        *self.counts.entry(owner).or_default() += 1;
     }
 
     /// Grants a lease. Returns its actual TTL in seconds.
@@ -83,7 +102,7 @@ impl Leases {
             ttl_seconds,
             ..Lease::default()
         };
-        self.0.insert(id, lease);
+        self.by_id.insert(id, lease);
         Ok(ttl_seconds)
     }
 
@@ -93,7 +112,14 @@ impl Leases {
         if !self.contains(id) {
             return Err(LeaseError::NotFound);
         }
-        self.0.remove(&id).ok_or(LeaseError::NotFound)
+        let lease = self.by_id.remove(&id).ok_or(LeaseError::NotFound)?;
+        if let Some(owner) = lease.owner {
+            match self.count_of(owner) {
+                1 => self.counts.remove(&owner),
+                count => self.counts.insert(owner, count - 1),
+            };
+        }
+        Ok(lease)
     }
 
     /// Whether the lease still exists and was not replaced by one with the same id.
@@ -111,7 +137,7 @@ impl Leases {
             let seconds = time.seconds.clamp(0, lease.ttl_seconds);
             if lease.granted_index == time.granted_index
                 && lease.remaining_seconds != seconds
-                && let Some(lease) = self.0.get_mut(&time.id)
+                && let Some(lease) = self.by_id.get_mut(&time.id)
             {
                 lease.remaining_seconds = seconds;
             }
@@ -125,7 +151,7 @@ impl Leases {
         }
         // If the old lease is missing, it is being revoked, and all its keys are being deleted.
         if self.get(from).is_some_and(|lease| lease.keys.contains(key))
-            && let Some(lease) = self.0.get_mut(&from)
+            && let Some(lease) = self.by_id.get_mut(&from)
         {
             lease.keys.0.remove(key);
         }
@@ -138,7 +164,7 @@ impl Leases {
     /// Attaches a key of a restored record. The TTL of the lease is added later.
     pub(crate) fn attach_restored(&mut self, id: i64, key: &[u8]) {
         if !self.contains(id) {
-            self.0.insert(id, Lease::default());
+            self.by_id.insert(id, Lease::default());
         }
         self.attach(id, key);
     }
@@ -160,9 +186,12 @@ impl Leases {
                 granted_index: terms.granted_index,
                 ttl_seconds: terms.ttl_seconds,
                 remaining_seconds: terms.remaining_seconds,
-                keys: lease.keys,
+                ..lease
             };
-            self.0.insert(terms.id, lease);
+            self.by_id.insert(terms.id, lease);
+            if let Some(owner) = terms.owner {
+                self.set_owner(terms.id, owner);
+            }
         }
         // Every lease in `all` has a TTL now. Any other lease has only keys.
         if self.len() != all.len() {
@@ -172,7 +201,7 @@ impl Leases {
     }
 
     fn attach(&mut self, id: i64, key: &[u8]) {
-        if let Some(lease) = self.0.get_mut(&id)
+        if let Some(lease) = self.by_id.get_mut(&id)
             && !lease.keys.contains(key)
         {
             lease.keys.0.insert(Key::from(key));

@@ -1,12 +1,11 @@
-//! The sizes of some prefixes. The store keeps them up to date with every record that it adds or removes.
+//! The sizes of some prefixes, and which of them a key begins with.
 
 use std::sync::Arc;
 
-use super::{Record, View};
-use crate::api::key::{Key, KeyRange};
+use crate::api::key::Key;
 
-/// The bytes under each of some prefixes, counted as [`super::Store::bytes_in_use`] counts them. So members can differ.
-/// Prefixes may be nested. Cloning is O(1).
+/// The bytes under each of some prefixes, counted as [`super::Store::retained_bytes`] counts them. Prefixes may be nested.
+/// Cloning is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrefixSizes(Option<Table>);
 
@@ -18,19 +17,15 @@ struct Table {
 }
 
 impl PrefixSizes {
-    /// The sizes of these prefixes, which ascend. It reads all records under those that `self` does not have.
-    pub(crate) fn with_prefixes<'a>(
-        &self,
-        view: &View,
-        wanted: impl Iterator<Item = &'a [u8]>,
-    ) -> Self {
+    /// These prefixes, which ascend, with their bytes.
+    pub(super) fn new<'a>(sizes: impl Iterator<Item = (&'a [u8], u64)>) -> Self {
         let (mut prefixes, mut bytes) = (Vec::<(Key, Option<usize>)>::new(), Vec::new());
-        for prefix in wanted {
+        for (prefix, size) in sizes {
             let last = prefixes.last().map(|(it, _)| it.as_bytes());
             assert!(last < Some(prefix), "the prefixes ascend");
             let parent = enclosing(&prefixes, prefix).next();
             prefixes.push((Key::from(prefix), parent));
-            bytes.push(self.get(prefix).unwrap_or_else(|| count(view, prefix)));
+            bytes.push(size);
         }
         Self((!prefixes.is_empty()).then(|| Table {
             prefixes: prefixes.into(),
@@ -62,43 +57,32 @@ impl PrefixSizes {
         enclosing(self.0.as_ref().map_or(&[], |it| &it.prefixes), key)
     }
 
-    #[inline]
-    pub(super) fn add(&mut self, record: &Record) {
+    /// The position of exactly this prefix.
+    pub fn position(&self, prefix: &[u8]) -> Option<usize> {
+        let longest = self.of_key(prefix).next()?;
+        (self.at(longest).0.as_bytes() == prefix).then_some(longest)
+    }
+
+    /// Calls `change` with the position and the bytes of each prefix of a key.
+    pub(super) fn update(&mut self, key: &[u8], mut change: impl FnMut(usize, &mut u64)) {
         if let Some(table) = &mut self.0 {
-            table.update(record.key(), |bytes| bytes + record.size());
+            for index in enclosing(&table.prefixes, key) {
+                change(index, &mut Arc::make_mut(&mut table.bytes)[index]);
+            }
         }
     }
 
-    pub(super) fn remove(&mut self, key: &[u8], freed: u64) {
-        if let Some(table) = &mut self.0 {
-            table.update(key, |bytes| bytes - freed);
-        }
-    }
-
-    /// Panics if a size is not that of the records.
-    pub(super) fn validate(&self, view: &View) {
-        for (prefix, bytes) in self.iter() {
-            let counted = count(view, prefix.as_bytes());
-            assert_eq!(bytes, counted, "the size of the prefix {prefix:?}");
-        }
-    }
-
-    fn get(&self, prefix: &[u8]) -> Option<u64> {
-        let (longest, bytes) = self.at(self.of_key(prefix).next()?);
-        (longest.as_bytes() == prefix).then_some(bytes)
+    /// The bytes of all prefixes, by position.
+    pub(super) fn bytes_mut(&mut self) -> &mut [u64] {
+        self.0
+            .as_mut()
+            .map_or(&mut [], |it| Arc::make_mut(&mut it.bytes))
     }
 }
 
 impl Table {
     fn entry(&self, index: usize) -> (&Key, u64) {
         (&self.prefixes[index].0, self.bytes[index])
-    }
-
-    fn update(&mut self, key: &[u8], change: impl Fn(u64) -> u64) {
-        for index in enclosing(&self.prefixes, key) {
-            let bytes = &mut Arc::make_mut(&mut self.bytes)[index];
-            *bytes = change(*bytes);
-        }
     }
 }
 
@@ -110,10 +94,4 @@ fn enclosing<'a>(
     let after = prefixes.partition_point(|(prefix, _)| prefix.as_bytes() <= key);
     std::iter::successors(after.checked_sub(1), |index| prefixes[*index].1)
         .filter(|index| key.starts_with(prefixes[*index].0.as_bytes()))
-}
-
-fn count(view: &View, prefix: &[u8]) -> u64 {
-    let histories = view.histories(KeyRange::From(prefix));
-    let histories = histories.take_while(|it| it.key().starts_with(prefix));
-    histories.flat_map(|it| it.iter()).map(Record::size).sum()
 }

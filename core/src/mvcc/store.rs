@@ -11,7 +11,8 @@ use super::compaction::CompactionCursor;
 use super::hash::Compaction;
 use super::keyspace::Keyspace;
 use super::record::RecordPacker;
-use super::view::NEVER_COMPACTED;
+use super::usage::Usage;
+use super::view::{FIRST_REVISION, NEVER_COMPACTED};
 use super::write::Write;
 use super::{Changes, PrefixSizes, View, header};
 use crate::api::error::{KvError, LeaseError};
@@ -27,7 +28,7 @@ pub struct Store {
     pub(crate) view: View,
     pub(crate) bytes_in_use: u64,
     pub(super) removed_bytes: u64,
-    pub(super) prefix_sizes: PrefixSizes,
+    pub(super) usage: Usage,
     pub(crate) packer: RecordPacker,
     pub(super) cursor: CompactionCursor,
     pub(crate) leases: Leases,
@@ -42,7 +43,6 @@ pub const COMPACTIONS_MAX: usize = 10;
 pub(crate) struct Savepoint {
     keyspace: Keyspace,
     bytes_in_use: u64,
-    prefix_sizes: PrefixSizes,
     leases: Leases,
 }
 
@@ -61,13 +61,14 @@ impl Store {
         Store::from_view(View::empty(), 0)
     }
 
+    /// It reads all records, to count their usage.
     pub(crate) fn from_view(view: View, bytes_in_use: u64) -> Self {
         let cursor = CompactionCursor::finished_at(view.compact_revision);
         Store {
+            usage: Usage::of(&view),
             view,
             bytes_in_use,
             removed_bytes: 0,
-            prefix_sizes: PrefixSizes::default(),
             packer: RecordPacker::default(),
             cursor,
             leases: Leases::default(),
@@ -100,6 +101,11 @@ impl Store {
         self.bytes_in_use
     }
 
+    /// Bytes of the records that are not compacted. They are equal on all members.
+    pub fn retained_bytes(&self) -> u64 {
+        self.usage.total.record_bytes
+    }
+
     /// Bytes of compacted records that were removed since this store was created.
     pub fn removed_bytes(&self) -> u64 {
         self.removed_bytes
@@ -107,7 +113,7 @@ impl Store {
 
     /// The sizes of the prefixes of [`Store::count_prefixes`].
     pub fn prefix_sizes(&self) -> &PrefixSizes {
-        &self.prefix_sizes
+        &self.usage.prefix_sizes
     }
 
     /// Keeps the sizes of these prefixes from now on. It reads all records under those that are new.
@@ -115,16 +121,17 @@ impl Store {
     /// # Panics
     /// If they do not ascend.
     pub fn count_prefixes<'a>(&mut self, prefixes: impl Iterator<Item = &'a [u8]>) {
-        self.prefix_sizes = self.prefix_sizes.with_prefixes(&self.view, prefixes);
+        self.usage.set_prefixes(&self.view, prefixes);
     }
 
-    /// Approximate memory use in bytes: the records and the indexes by key, revision and lease.
+    /// An estimate of the memory of the records that are not compacted, of their indexes and of the leases, in bytes. It
+    /// is equal on all members.
     pub fn memory_bytes(&self) -> u64 {
-        let revisions = self.view.log.next_revision() - self.view.log.first_revision();
-        let index_bytes = KEY_BYTES * self.view.keyspace.len() as u64
+        let revisions = self.view.revision - self.view.compact_revision.max(FIRST_REVISION);
+        self.retained_bytes()
+            + self.usage.total.index_bytes
             + REVISION_BYTES * revisions.unsigned_abs()
-            + LEASE_BYTES * self.leases.len() as u64;
-        self.bytes_in_use + index_bytes
+            + LEASE_MEMORY_BYTES * self.leases.len() as u64
     }
 
     /// All leases and the keys attached to them.
@@ -212,7 +219,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Sets the compact revision, in O(1). [`Store::remove_compacted`] then removes the compacted records.
+    /// Sets the compact revision, without reading a record. [`Store::remove_compacted`] then removes the compacted ones.
     pub fn compact(&mut self, request: &CompactionRequest) -> Result<CompactionResponse, KvError> {
         if request.revision > self.view.revision {
             return Err(KvError::FutureRevision);
@@ -232,6 +239,7 @@ impl Store {
         let kept = &self.compactions[count.saturating_sub(COMPACTIONS_MAX - 1)..];
         self.compactions = kept.iter().copied().chain([compaction]).collect();
         self.view.compact_revision = request.revision;
+        self.usage.compact(request.revision);
         Ok(CompactionResponse {
             header: header(self.view.revision),
         })
@@ -242,7 +250,6 @@ impl Store {
         Savepoint {
             keyspace: self.view.keyspace.clone(),
             bytes_in_use: self.bytes_in_use,
-            prefix_sizes: self.prefix_sizes.clone(),
             leases: self.leases.clone(),
         }
     }
@@ -251,7 +258,6 @@ impl Store {
     pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         self.view.keyspace = savepoint.keyspace;
         self.bytes_in_use = savepoint.bytes_in_use;
-        self.prefix_sizes = savepoint.prefix_sizes;
         self.leases = savepoint.leases;
     }
 
@@ -275,14 +281,14 @@ impl Store {
     }
 }
 
-/// Memory per key beside its records, in bytes. It includes the tombstone of a later delete, which is never rejected.
-const KEY_BYTES: u64 = 192;
-
 /// Memory per revision beside its records, in bytes.
 const REVISION_BYTES: u64 = 64;
 
 /// Memory per lease, in bytes.
-const LEASE_BYTES: u64 = 256;
+pub(crate) const LEASE_MEMORY_BYTES: u64 = 256;
+
+/// What a lease counts against the backend quota, in bytes.
+pub(crate) const LEASE_QUOTA_BYTES: u64 = 64;
 
 impl Default for Store {
     fn default() -> Self {

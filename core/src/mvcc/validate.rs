@@ -24,7 +24,7 @@ impl Store {
         self.validate_histories();
         self.validate_log();
         self.validate_leases();
-        self.prefix_sizes.validate(view);
+        self.usage.validate(view);
     }
 
     fn validate_leases(&self) {
@@ -112,6 +112,17 @@ impl Store {
             view.log.first_revision() <= first_complete,
             "the log reaches back to the compact revision"
         );
+        if self.is_compaction_finished() {
+            assert_eq!(
+                self.bytes_in_use,
+                self.retained_bytes(),
+                "no compacted record is left"
+            );
+            assert!(
+                view.log.records(view.compact_revision - 1).is_empty(),
+                "the log keeps no compacted record in memory"
+            );
+        }
         for revision in view.compact_revision.max(view.log.first_revision())..=view.revision {
             let records = view.log.records(revision);
             assert!(!records.is_empty(), "revision {revision} changed something");

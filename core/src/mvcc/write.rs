@@ -122,6 +122,11 @@ impl<'a> Write<'a> {
     /// Makes the changes a new revision, if there are any.
     pub(crate) fn commit(self) {
         let changes = &self.changes.as_slice()[self.first..];
+        for change in changes {
+            self.store
+                .usage
+                .add(&change.record, change.previous.as_ref());
+        }
         match changes {
             [] => return,
             [only] => self.store.view.log.push_one(only.record.clone()),
@@ -161,7 +166,6 @@ impl<'a> Write<'a> {
     /// Updates size, leases and changes for a record that is already in the keyspace.
     fn record_change(&mut self, record: Record, previous: Option<Record>) {
         self.store.bytes_in_use += record.size();
-        self.store.prefix_sizes.add(&record);
         let from = previous.as_ref().map_or(0, Record::lease);
         self.store
             .leases

@@ -12,6 +12,13 @@ use crate::api::membership::MembershipChange;
 /// All members as openraft stores them.
 pub(crate) type MembershipConfig = Membership<u64, Peer>;
 
+/// The members that clients see as learners. A voter that is still catching up is not among them.
+pub(crate) fn learners(membership: &MembershipConfig) -> impl Iterator<Item = u64> {
+    let votes = |id| membership.voter_ids().any(|voter| voter == id);
+    let nodes = membership.nodes();
+    nodes.filter_map(move |(id, peer)| (!peer.auto_promote && !votes(*id)).then_some(*id))
+}
+
 /// A membership change for openraft.
 pub(crate) struct MembershipStep(ChangeMembers<u64, Peer>);
 

@@ -105,11 +105,9 @@ impl StateMachineData {
 
     /// A copy that shares the keys.
     pub(crate) fn copy(&self) -> Self {
-        let mut copy = Self::new();
-        if let Some(applied) = self.applied() {
-            copy.state = State::from_view(&self.state.view(), applied);
-            (copy.last_applied, copy.membership) = (self.last_applied, self.membership.clone());
+        match self.applied() {
+            Some(applied) => Self::at(State::from_view(&self.state.view(), applied), self.meta()),
+            None => Self::new(),
         }
-        copy
     }
 }

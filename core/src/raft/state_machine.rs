@@ -13,7 +13,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::membership::MembershipConfig;
+use super::membership::{self, MembershipConfig};
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::api::auth::{Caller, Login};
@@ -103,12 +103,18 @@ impl StateMachineData {
         };
         let state = State::restore(store, applied, metadata)
             .map_err(|reason| BadMetadata(reason.into()))?;
-        Ok(Self {
+        Ok(Self::at(state, meta))
+    }
+
+    /// The data of a restored state and its position.
+    pub(super) fn at(mut state: State, meta: SnapshotMeta) -> Self {
+        state.set_learners(membership::learners(meta.last_membership.membership()).collect());
+        Self {
             state,
             last_applied: meta.last_log_id,
             membership: meta.last_membership,
             ..Self::new()
-        })
+        }
     }
 
     /// The same if there is a checkpoint, and else the data of a new member.
@@ -131,6 +137,9 @@ impl StateMachineData {
         self.state.remove_members(log_id.index(), &left);
         self.state
             .readmit_members(membership.nodes().map(|(id, _)| *id));
+        self.state
+            .set_learners(membership::learners(membership).collect());
+        self.state.end_alarms();
         self.membership = StoredMembership::new(Some(log_id), membership.clone());
     }
 
@@ -206,7 +215,7 @@ impl StateMachineData {
         remembered.chain(now).filter(wanted).collect()
     }
 
-    fn meta(&self) -> SnapshotMeta {
+    pub(super) fn meta(&self) -> SnapshotMeta {
         SnapshotMeta {
             last_log_id: self.last_applied,
             last_membership: self.membership.clone(),
@@ -275,6 +284,8 @@ pub struct StateMachine {
     /// Whether the next entry is the first one after a checkpoint or a snapshot.
     is_restored: bool,
     limits: MemberLimits,
+    /// The memory that this member has for the state, in bytes.
+    memory_bytes_max: u64,
     /// The work of the entries in this batch since the last pause.
     work: u64,
 }
@@ -309,6 +320,12 @@ impl StateMachine {
             failpoints: config.failpoints(),
             is_restored: has_snapshot,
             limits: config.limits,
+            memory_bytes_max: config
+                .attributes
+                .as_ref()
+                .map(|it| it.memory_quota_bytes)
+                .filter(|bytes| *bytes > 0)
+                .unwrap_or(u64::MAX),
             work: 0,
         }
     }
@@ -342,23 +359,33 @@ impl StateMachine {
         Some(delete)
     }
 
-    /// Waits for background compaction if a transaction would have to skip the compacted records many times. They do
-    /// not count as work, since other members may have removed them already.
-    async fn await_compaction(&mut self, entry: &Entry) {
-        let EntryPayload::Normal(command) = &entry.payload else {
-            return;
+    /// Whether an entry has to wait until more compacted records are removed. No result depends on this.
+    ///
+    /// Those records count against no quota, so a write waits while they leave it no memory. They do not count as work
+    /// either, so a transaction waits that would have to skip them many times.
+    fn waits_for_compaction(&self, entry: &Entry) -> bool {
+        let data = self.data.borrow();
+        let (kv, EntryPayload::Normal(command)) = (data.state.kv(), &entry.payload) else {
+            return false;
         };
-        let Request::Txn(txn) = command.request() else {
-            return;
-        };
-        let is_compaction_finished =
-            |data: &RefCell<StateMachineData>| data.borrow().state.kv().is_compaction_finished();
-        let is_large =
-            || Size::RangesBeforeCompaction.is_exceeded(txn::ranges(txn), RANGES_BEFORE_COMPACTION);
-        if is_compaction_finished(&self.data) || !is_large() {
-            return;
+        if kv.is_compaction_finished() {
+            return false;
         }
-        while !is_compaction_finished(&self.data) {
+        let compacted_bytes = kv.bytes_in_use().saturating_sub(kv.retained_bytes());
+        let lacks_memory = kv.memory_bytes() + compacted_bytes > self.memory_bytes_max;
+        match command.request() {
+            Request::Put(_) => lacks_memory,
+            Request::Txn(txn) => {
+                lacks_memory
+                    || Size::RangesBeforeCompaction
+                        .is_exceeded(txn::ranges(txn), RANGES_BEFORE_COMPACTION)
+            }
+            _ => false,
+        }
+    }
+
+    async fn await_compaction(&mut self, entry: &Entry) {
+        while self.waits_for_compaction(entry) {
             if self.data.borrow().is_started {
                 self.pause().await;
             } else {
@@ -503,13 +530,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .map(|id| id.index())
             .ok_or_else(|| io::Error::other("the snapshot is empty"))?;
         *self.data.borrow_mut() = StateMachineData {
-            state: State::from_view(&data.view, index),
-            last_applied: meta.last_log_id,
-            membership: meta.last_membership.clone(),
             replaced_by_snapshot: true,
             installed: Some(index),
             is_started: true,
-            ..StateMachineData::new()
+            ..StateMachineData::at(State::from_view(&data.view, index), meta.clone())
         };
         self.has_snapshot.set(true);
         self.is_restored = true;

@@ -63,6 +63,7 @@ impl State {
             BulkDeleteResponse::Range(response) => CommandResponse::DeleteRange(response),
             BulkDeleteResponse::Lease(response) => CommandResponse::LeaseRevoked(response),
         });
+        self.end_alarms();
         self.digest = large.digest;
         self.digest.add_result(&self.kv, &result);
         result

@@ -13,7 +13,7 @@ use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
 use crate::mvcc::{Compaction, PrefixSizes, View};
 use crate::state::cluster::ClusterState;
-use crate::state::quota::MemoryQuota;
+use crate::state::quota::{Limits, Space, Usage};
 
 /// The state that readers see: the keys at one index and the status of the member. Published as one value.
 #[derive(Clone)]
@@ -28,17 +28,18 @@ pub struct Published {
     pub quotas: Arc<Quotas>,
     /// The sizes of those prefixes, in the same order.
     pub prefix_sizes: PrefixSizes,
-    /// The leases with their keys, for checks of rights. Empty while auth is disabled: a change of a shared map has to
+    /// The leases with their keys, for checks of permissions and of shares. Empty while auth is disabled: a change of a shared map has to
     /// copy a part of it.
     pub leases: Leases,
-    /// Approximate size of the keys, their history and the leases, in bytes.
+    /// Approximate size of the keys, their history and the leases on this member, in bytes. It includes compacted records
+    /// until they are removed.
     pub bytes_in_use: u64,
     /// Bytes that compactions have freed since this member started or installed a snapshot.
     pub removed_bytes: u64,
-    /// Approximate memory use in bytes: the same data and its indexes.
-    pub memory_bytes: u64,
-    /// The smallest memory quota of all members. `None` if no member has a limit.
-    pub memory_quota: Option<MemoryQuota>,
+    /// What counts against the limits.
+    pub usage: Usage,
+    /// The limits of the store. Below cluster version 3, the backend quota is that of this member.
+    pub limits: Limits,
     /// The index of the last applied entry. 0 if there is none.
     pub applied: u64,
     /// The index of the last entry known to be committed.
@@ -76,12 +77,24 @@ impl Published {
         self.auth.authorize(caller, access, &self.leases)
     }
 
-    /// The alarms that count: without those that have ended and are about to be disarmed.
+    /// The alarms that count. Below cluster version 3, the state may still hold a NOSPACE alarm that has ended.
     pub fn alarms(&self) -> impl Iterator<Item = &Alarm> {
-        self.cluster.alarms.iter().filter(|it| {
-            it.until_bytes
-                .is_none_or(|bytes| self.bytes_in_use >= bytes)
-        })
+        let alarms = self.cluster.alarms.iter();
+        alarms.filter(|it| !self.space().has_ended(it))
+    }
+
+    /// What decides whether a request has space at this index.
+    pub fn space(&self) -> Space<'_> {
+        Space {
+            view: &self.view,
+            leases: &self.leases,
+            auth: &self.auth,
+            cluster: &self.cluster,
+            quotas: &self.quotas,
+            prefix_sizes: &self.prefix_sizes,
+            usage: self.usage,
+            limits: self.limits,
+        }
     }
 
     /// A hash of keys, history, users and roles, which is equal on all members at one index. It reads the whole store.
@@ -101,8 +114,8 @@ impl Published {
             removed_bytes: 0,
             leases: Leases::default(),
             bytes_in_use,
-            memory_bytes: bytes_in_use,
-            memory_quota: None,
+            usage: Usage::default(),
+            limits: Limits::default(),
             applied: 0,
             committed: 0,
             term: 0,

@@ -1,127 +1,208 @@
 //! Quota: how much a request may add to the store, and whether there is space for it.
 //!
-//! There are two limits. The backend quota of this member limits the size of the records. The memory quota limits
-//! everything that the state needs in memory. Each member publishes its own memory quota when it starts, and the
-//! smallest one applies to all. A member that cannot hold the state could not even restart.
+//! There are two limits. The backend quota limits the size of the records, and the memory quota limits everything that
+//! the state needs in memory. Each member publishes its own, and the smallest of any voter applies to all: a member that
+//! cannot hold the state could not even restart.
+//!
+//! From cluster version 3 on, apply decides. [`Space::check`] reads only the replicated state, so every member refuses the
+//! same entries, and raises and ends the NOSPACE alarm at the same entries. Admission runs the same check on the
+//! published state, to spare the log what would be refused anyway.
 
 use std::collections::BTreeMap;
 
-use metastore_proto::etcdserverpb::request_op::Request as Op;
-use metastore_proto::etcdserverpb::{AlarmType, PutRequest, RequestOp, TxnRequest};
+use metastore_proto::etcdserverpb::AlarmType;
+use metastore_proto::metastorepb::Quotas;
 
-use crate::api::command::Request;
+use super::charge;
+use super::cluster::ClusterState;
+use super::{prefix_quota, reserve};
+use crate::api::alarm::Alarm;
+use crate::api::command::{Command, MemberAttributes, Request};
+use crate::api::error::SpaceError;
 use crate::api::key::KeyRange;
-use crate::mvcc::{Record, View};
-use crate::state::published::Published;
+use crate::auth::AuthStore;
+use crate::mvcc::leases::Leases;
+use crate::mvcc::store::{LEASE_MEMORY_BYTES, LEASE_QUOTA_BYTES};
+use crate::mvcc::{PrefixSizes, Record, Store, View};
 
-/// The memory that a member has for the state.
+/// The first cluster version in which apply checks the space.
+pub const CHECKED_AT_APPLY_SINCE: u32 = 3;
+
+/// The leases of one owner may take this part of each quota.
+const LEASE_SHARE_DIVISOR: u64 = 8;
+
+/// The limit of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MemoryQuota {
+pub struct Limit {
     /// The member id.
     pub member: u64,
     /// Bytes. Never 0.
     pub bytes: u64,
 }
 
-/// The limit that rejects a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QuotaError {
-    /// The store has reached the backend quota.
-    Quota,
-    /// The state would not fit into the memory of this member.
-    Memory(MemoryQuota),
-    /// An operator has raised a NOSPACE alarm.
-    Alarm,
+/// The smallest limits of the voters, running or not. `None` where none of them has one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// Of [`Usage::bytes`].
+    pub backend: Option<Limit>,
+    /// Of [`Usage::memory_bytes`].
+    pub memory: Option<Limit>,
 }
 
-/// Charged for a put in addition to its key and value, in bytes.
-const PUT_OVERHEAD_BYTES: u64 = 256;
-
-/// Charged for granting a lease, in bytes.
-const GRANT_BYTES: u64 = 64;
-
-/// The key that Kubernetes API servers use to agree on which one compacts. They write it before each compaction. If the
-/// write fails, they do not compact.
-const COMPACTION_KEY: &[u8] = b"compact_rev_key";
-
-/// The write before a compaction may use this many times the quota. Deletes are never rejected, and their tombstones
-/// can double the size of a full store until it is compacted.
-pub(super) const QUOTAS_FOR_COMPACTION: u64 = 2;
-
-/// Small overwrites may exceed a quota by this part of it, so that leaders of clients can still renew their keys.
-const RESERVE_DIVISOR: u64 = 20;
-/// The largest charge of such a request, in bytes.
-const SMALL_BYTES_MAX: u64 = 2048;
-
-/// The bytes that a request may add to the store. 0 if it adds nothing; such requests are never rejected.
-pub fn charge(request: &Request) -> u64 {
-    match request {
-        Request::Put(put) => charge_put(put),
-        Request::Txn(txn) => charge_txn(txn),
-        Request::LeaseGrant(_) => GRANT_BYTES,
-        Request::DeleteRange(_)
-        | Request::Compact(_)
-        | Request::Publish(_)
-        | Request::Auth(_)
-        | Request::Login(_)
-        | Request::Alarm(_)
-        | Request::Quotas(_)
-        | Request::LeaseRevoke(_)
-        | Request::LeaseExpire(_)
-        | Request::LeaseRemaining(_) => 0,
+impl Limits {
+    /// Among equal limits, that of the first member is named.
+    pub(super) fn smallest<'a>(voters: impl Iterator<Item = &'a MemberAttributes> + Clone) -> Self {
+        let smallest = |bytes: fn(&MemberAttributes) -> u64| {
+            let limits = voters.clone().map(|it| Limit {
+                member: it.member_id,
+                bytes: bytes(it),
+            });
+            limits.filter(|it| it.bytes > 0).min_by_key(|it| it.bytes)
+        };
+        Self {
+            backend: smallest(|it| it.backend_quota_bytes),
+            memory: smallest(|it| it.memory_quota_bytes),
+        }
     }
 }
 
-/// Checks whether there is space for a request in the published state.
-///
-/// `quota_bytes` is the backend quota of this member, `None` for no limit. `pending_bytes` is the charge of other
-/// requests that are not finished. It counts only against the memory quota, because those requests already use memory.
-///
-/// # Errors
-/// The limit that the request would exceed.
-pub fn check(
-    published: &Published,
-    request: &Request,
-    quota_bytes: Option<u64>,
-    pending_bytes: u64,
-) -> Result<(), QuotaError> {
-    let charge = charge(request);
-    if charge == 0 {
-        return Ok(());
+/// What counts against the limits. It is equal on all members at one index, because compacted records do not count even
+/// while they are still in memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The size of the keys, their history and the leases.
+    pub bytes: u64,
+    /// An estimate of the memory that the same data and their indexes take.
+    pub memory_bytes: u64,
+}
+
+impl Usage {
+    /// The usage of a store.
+    pub fn of(store: &Store) -> Self {
+        Self {
+            bytes: store.retained_bytes() + LEASE_QUOTA_BYTES * store.leases().len() as u64,
+            memory_bytes: store.memory_bytes(),
+        }
     }
-    let mut alarms = published
-        .alarms()
-        .filter(|it| it.kind() == AlarmType::Nospace)
-        .peekable();
-    let is_alarmed = alarms.peek().is_some();
-    if alarms.any(|it| it.until_bytes.is_none()) {
-        return Err(QuotaError::Alarm);
-    }
-    let fits = |bytes: u64, quota: u64| {
-        let after = bytes.saturating_add(charge);
-        after < quota && !(is_alarmed && is_near(bytes, quota))
-            || after < quota.saturating_add(quota / RESERVE_DIVISOR)
-                && charge <= SMALL_BYTES_MAX
-                && only_overwrites(&published.view, request)
-            || after < quota.saturating_mul(QUOTAS_FOR_COMPACTION) && announces_compaction(request)
-    };
-    if quota_bytes.is_some_and(|quota| !fits(published.bytes_in_use, quota)) {
-        return Err(QuotaError::Quota);
-    }
-    let taken = published.memory_bytes.saturating_add(pending_bytes);
-    match published.memory_quota {
-        Some(quota) if !fits(taken, quota.bytes) => Err(QuotaError::Memory(quota)),
-        _ => Ok(()),
+
+    /// The value of [`Usage::bytes`] at which the store is full, if new data are like the existing data.
+    pub fn bytes_max(self, limits: Limits) -> Option<u64> {
+        let by_memory = limits.memory.map(|limit| {
+            let free = limit.bytes.saturating_sub(self.memory_bytes);
+            self.bytes.saturating_add(free)
+        });
+        by_memory
+            .into_iter()
+            .chain(limits.backend.map(|it| it.bytes))
+            .min()
     }
 }
 
-/// The first limit that is at least 90% used.
-pub fn nearly_full(published: &Published, quota_bytes: Option<u64>) -> Option<QuotaError> {
-    if quota_bytes.is_some_and(|quota| is_near(published.bytes_in_use, quota)) {
-        return Some(QuotaError::Quota);
+/// The parts of one state that decide whether a request has space.
+#[derive(Clone, Copy)]
+pub struct Space<'a> {
+    pub(super) view: &'a View,
+    pub(super) leases: &'a Leases,
+    pub(super) auth: &'a AuthStore,
+    pub(super) cluster: &'a ClusterState,
+    pub(super) quotas: &'a Quotas,
+    pub(super) prefix_sizes: &'a PrefixSizes,
+    pub(super) usage: Usage,
+    pub(super) limits: Limits,
+}
+
+impl Space<'_> {
+    /// Checks whether there is space for a command. Only puts and lease grants need any.
+    ///
+    /// # Errors
+    /// The first limit that it would exceed. Those of the whole store come first.
+    pub fn check(&self, command: &Command) -> Result<(), SpaceError> {
+        let request = command.request();
+        let charge = charge::of(request, self.view);
+        if charge == 0 {
+            return Ok(());
+        }
+        if self.nospace_alarms().any(|it| it.until_bytes.is_none()) {
+            return Err(SpaceError::Alarm);
+        }
+        let is_alarmed = self.nospace_alarms().next().is_some();
+        for (used, limit, error) in self.measures() {
+            let Some(Limit { bytes: quota, .. }) = limit else {
+                continue;
+            };
+            let after = used.saturating_add(charge);
+            let fits = after < quota && !(is_alarmed && is_near(used, quota));
+            if !fits && !reserve::admits(self, request, after, quota) {
+                return Err(error);
+            }
+        }
+        match request {
+            Request::LeaseGrant(_) => self.check_lease_share(command),
+            _ => prefix_quota::check(self, request),
+        }
     }
-    let least = published.memory_quota?;
-    is_near(published.memory_bytes, least.bytes).then_some(QuotaError::Memory(least))
+
+    /// Leases belong to no prefix, and any user may grant them. So one user could fill the store for all others.
+    fn check_lease_share(&self, command: &Command) -> Result<(), SpaceError> {
+        let Some(owner) = self.auth.lease_owner(command.caller()) else {
+            return Ok(());
+        };
+        let leases = self.leases.count_of(owner) + 1;
+        let exceeds = |limit: Option<Limit>, lease_bytes: u64| {
+            limit.is_some_and(|it| leases * lease_bytes > it.bytes / LEASE_SHARE_DIVISOR)
+        };
+        match exceeds(self.limits.backend, LEASE_QUOTA_BYTES)
+            || exceeds(self.limits.memory, LEASE_MEMORY_BYTES)
+        {
+            true => Err(SpaceError::Leases),
+            false => Ok(()),
+        }
+    }
+
+    /// The alarm that apply raises when it refuses an entry with this error. A single request that is too large for a
+    /// store with much free space raises none.
+    pub fn alarm_after(&self, error: &SpaceError) -> Option<Alarm> {
+        let is_of_store = matches!(error, SpaceError::Backend | SpaceError::Memory);
+        if !is_of_store
+            || self.cluster.version < CHECKED_AT_APPLY_SINCE
+            || self.nospace_alarms().next().is_some()
+        {
+            return None;
+        }
+        let backend = self.limits.backend.map_or(u64::MAX, |it| it.bytes);
+        let full = self.usage.bytes.min(backend);
+        Some(Alarm {
+            member_id: self.nearly_full()?.member,
+            kind: AlarmType::Nospace.into(),
+            until_bytes: Some(full - full / 20),
+        })
+    }
+
+    /// Whether an alarm that the cluster raised by itself has ended: 5% are freed, or the limits have risen.
+    pub(super) fn has_ended(&self, alarm: &Alarm) -> bool {
+        alarm
+            .until_bytes
+            .is_some_and(|bytes| self.usage.bytes < bytes || self.nearly_full().is_none())
+    }
+
+    fn nospace_alarms(&self) -> impl Iterator<Item = &Alarm> {
+        let alarms = self.cluster.alarms.iter();
+        alarms.filter(|it| it.kind() == AlarmType::Nospace && !self.has_ended(it))
+    }
+
+    /// The first limit that is at least 90% used.
+    fn nearly_full(&self) -> Option<Limit> {
+        let mut measures = self.measures().into_iter();
+        measures.find_map(|(used, limit, _)| limit.filter(|it| is_near(used, it.bytes)))
+    }
+
+    fn measures(&self) -> [(u64, Option<Limit>, SpaceError); 2] {
+        let (usage, limits) = (self.usage, self.limits);
+        [
+            (usage.bytes, limits.backend, SpaceError::Backend),
+            (usage.memory_bytes, limits.memory, SpaceError::Memory),
+        ]
+    }
 }
 
 fn is_near(bytes: u64, quota: u64) -> bool {
@@ -150,185 +231,5 @@ pub fn largest_prefixes(view: &View, count: usize) -> Vec<(u64, &[u8])> {
     sizes.into_iter().rev().take(count).collect()
 }
 
-/// Whether all keys that a request may put exist.
-fn only_overwrites(view: &View, request: &Request) -> bool {
-    let exists = |put: &PutRequest| {
-        view.keyspace
-            .get(&put.key)
-            .is_some_and(|it| !it.newest().is_tombstone())
-    };
-    match request {
-        Request::Put(put) => exists(put),
-        Request::Txn(txn) => txn
-            .success
-            .iter()
-            .chain(&txn.failure)
-            .all(|op| match &op.request {
-                Some(Op::RequestPut(put)) => exists(put),
-                other => !matches!(other, Some(Op::RequestTxn(_))),
-            }),
-        _ => false,
-    }
-}
-
-/// The value of `bytes_in_use` at which the memory is full, if new data is like the existing data.
-pub fn size_max(published: &Published) -> u64 {
-    published.memory_quota.map_or(u64::MAX, |quota| {
-        let room = quota.bytes.saturating_sub(published.memory_bytes);
-        published.bytes_in_use.saturating_add(room)
-    })
-}
-
-/// Whether a request writes only the revision that is about to be compacted. The key may have a prefix, because some
-/// clients get a prefix for all their keys.
-pub(super) fn announces_compaction(request: &Request) -> bool {
-    let Request::Txn(txn) = request else {
-        return false;
-    };
-    let announces = |op: &RequestOp| match &op.request {
-        Some(Op::RequestPut(put)) => {
-            put.key.ends_with(COMPACTION_KEY)
-                && std::str::from_utf8(&put.value).is_ok_and(is_revision)
-        }
-        Some(Op::RequestRange(_)) => true,
-        _ => false,
-    };
-    txn.success.iter().chain(&txn.failure).all(announces)
-}
-
-fn is_revision(text: &str) -> bool {
-    text.parse::<i64>().is_ok()
-}
-
-pub(super) fn charge_put(put: &PutRequest) -> u64 {
-    PUT_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
-}
-
-/// The charge of the more expensive branch.
-fn charge_txn(txn: &TxnRequest) -> u64 {
-    let branch = |ops: &[RequestOp]| -> u64 {
-        ops.iter()
-            .map(|op| match &op.request {
-                Some(Op::RequestPut(put)) => charge_put(put),
-                Some(Op::RequestTxn(nested)) => charge_txn(nested),
-                _ => 0,
-            })
-            .sum()
-    };
-    branch(&txn.success).max(branch(&txn.failure))
-}
-
 #[cfg(test)]
-mod tests {
-    use metastore_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
-
-    use super::*;
-    use crate::mvcc::Store;
-
-    fn op(request: Op) -> RequestOp {
-        RequestOp {
-            request: Some(request),
-        }
-    }
-
-    fn put_to(key: &[u8], value: &[u8]) -> RequestOp {
-        op(Op::RequestPut(PutRequest {
-            key: key.to_vec(),
-            value: value.to_vec(),
-            ..PutRequest::default()
-        }))
-    }
-
-    fn put(value: usize) -> RequestOp {
-        put_to(b"a", &vec![0; value])
-    }
-
-    fn published(bytes_in_use: u64, memory_bytes: u64, least: Option<u64>) -> Published {
-        Published {
-            memory_bytes,
-            memory_quota: least.map(|bytes| MemoryQuota { member: 7, bytes }),
-            ..Published::at_start(Store::new().view(), bytes_in_use)
-        }
-    }
-
-    #[test]
-    fn a_transaction_is_charged_for_its_more_expensive_branch() {
-        let nested = op(Op::RequestTxn(TxnRequest {
-            success: vec![put(10)],
-            ..TxnRequest::default()
-        }));
-        let txn = TxnRequest {
-            success: vec![put(1)],
-            failure: vec![
-                put(100),
-                nested,
-                op(Op::RequestRange(RangeRequest::default())),
-            ],
-            ..TxnRequest::default()
-        };
-        assert_eq!(charge_txn(&txn), (256 + 1 + 100) + (256 + 1 + 10));
-    }
-
-    #[test]
-    fn requests_that_add_nothing_are_never_rejected() {
-        let delete = Request::DeleteRange(DeleteRangeRequest::default());
-        let full = published(u64::MAX, u64::MAX, Some(1));
-        assert_eq!(check(&full, &delete, Some(1), u64::MAX), Ok(()));
-        let put = |value: usize| {
-            Request::Put(PutRequest {
-                value: vec![0; value],
-                ..PutRequest::default()
-            })
-        };
-        let quota = |in_use, request| check(&published(in_use, 0, None), &request, Some(1000), 0);
-        assert_eq!(quota(99, put(900 - 256)), Ok(()));
-        assert_eq!(quota(100, put(900 - 256)), Err(QuotaError::Quota));
-        assert_eq!(quota(u64::MAX, put(0)), Err(QuotaError::Quota));
-        assert_eq!(
-            check(&full, &put(0), None, 0),
-            Err(QuotaError::Memory(MemoryQuota {
-                member: 7,
-                bytes: 1
-            }))
-        );
-    }
-
-    #[test]
-    fn pending_bytes_count_only_against_the_memory_quota() {
-        let state = published(0, 100, Some(1000));
-        let put = Request::Put(PutRequest::default());
-        for (pending_bytes, fits) in [(0, true), (643, true), (644, false), (u64::MAX, false)] {
-            let found = check(&state, &put, Some(500), pending_bytes);
-            assert_eq!(found.is_ok(), fits, "{pending_bytes}: {found:?}");
-        }
-    }
-
-    #[test]
-    fn the_write_before_a_compaction_is_accepted_by_a_full_store() {
-        let announce = |key: &[u8], value: &[u8]| {
-            Request::Txn(TxnRequest {
-                success: vec![put_to(key, value)],
-                failure: vec![op(Op::RequestRange(RangeRequest::default()))],
-                ..TxnRequest::default()
-            })
-        };
-        let full = published(8000, 8000, Some(8000));
-        for (request, is_accepted) in [
-            (announce(b"compact_rev_key", b"0"), true),
-            (announce(b"/tenant/compact_rev_key", b"123456789"), true),
-            (announce(b"compact_rev_key", &[b'1'; 400]), false),
-            (announce(b"compact_rev_key", b"a value"), false),
-            (announce(b"another", b"0"), false),
-            (Request::Put(PutRequest::default()), false),
-        ] {
-            assert_eq!(check(&full, &request, Some(8000), 0).is_ok(), is_accepted);
-            assert_eq!(check(&full, &request, None, 0).is_ok(), is_accepted);
-        }
-        // The exception is limited too.
-        let request = announce(b"compact_rev_key", b"1");
-        assert_eq!(
-            check(&published(16_000, 0, None), &request, Some(8000), 0),
-            Err(QuotaError::Quota)
-        );
-    }
-}
+pub(super) mod tests;

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use http::HeaderMap;
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
-use metastore_core::member::admission::{Admission, AdmissionError, Operation};
+use metastore_core::member::admission::{Admission, AdmissionError, Operation, admit};
 use metastore_core::state::prefix_quota::rate_limit;
-use metastore_core::state::quota::QuotaError;
 use metastore_proto::etcdserverpb::TxnRequest;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::context::Context;
 use super::methods::Method;
-use super::quota::{QuotaReservation, Rejection};
 use super::{metadata, require_leader, status};
 use crate::auth::ConnectionAuth;
 use crate::metrics;
@@ -101,45 +99,33 @@ impl Context {
         Ok(())
     }
 
-    /// Decides what an operation needs. Keep the reservation until its proposal has ended.
-    pub(super) async fn admit(
-        &self,
-        operation: Operation<'_>,
-    ) -> Result<(Admission, QuotaReservation<'_>), Status> {
+    /// Decides what an operation needs. A rejection that may be due to a stale view is checked again in a current one.
+    pub(super) async fn admit(&self, operation: Operation<'_>) -> Result<Admission, Status> {
+        use AdmissionError::{Denied, NoSpace, NotCapable};
         let limits = &self.limits.admission;
-        let mut admitted = self.quota.admit(operation, &self.published(), limits);
-        if let Err(
-            Rejection::Prefix(_)
-            | Rejection::Admission(
-                AdmissionError::Denied(_)
-                | AdmissionError::NotCapable
-                | AdmissionError::NoSpace(QuotaError::Alarm),
-            ),
-        ) = admitted
-        {
+        let mut admitted = admit(operation, &self.published(), limits);
+        if let Err(Denied(_) | NotCapable | NoSpace(_)) = admitted {
             self.catch_up().await?;
-            admitted = self.quota.admit(operation, &self.published(), limits);
+            admitted = admit(operation, &self.published(), limits);
         }
-        admitted.map_err(|rejection| self.reject(operation, rejection))
+        admitted.map_err(|error| self.reject(operation, error))
     }
 
-    fn reject(&self, operation: Operation<'_>, rejection: Rejection) -> Status {
-        let status = match rejection {
-            Rejection::Admission(AdmissionError::Invalid(error)) => status::from_kv(&error),
-            Rejection::Admission(AdmissionError::Denied(error)) => status::from_auth(error),
-            Rejection::Admission(AdmissionError::TooLarge) => status::request_too_large(),
-            Rejection::Admission(AdmissionError::NoSpace(_)) => self.no_space(),
-            Rejection::Admission(AdmissionError::NotCapable) => {
-                Status::failed_precondition("etcdserver: not capable")
-            }
-            Rejection::Prefix(full) => {
-                metrics::OVER_QUOTA.with_label_values(&["prefix"]).inc();
-                Status::resource_exhausted(full.to_string())
-            }
+    fn reject(&self, operation: Operation<'_>, error: AdmissionError) -> Status {
+        let command = match operation {
+            Operation::Command(command) | Operation::Batch(command) => Some(command),
+            _ => None,
         };
-        if let Operation::Command(command) | Operation::Batch(command) = operation
-            && let Some(mut access) = self.access_log.command(command)
-        {
+        let status = match error {
+            AdmissionError::Invalid(error) => status::from_kv(&error),
+            AdmissionError::Denied(error) => status::from_auth(error),
+            AdmissionError::TooLarge => status::request_too_large(),
+            AdmissionError::NoSpace(error) => {
+                self.no_space(&error, command.map_or(&Caller::Anonymous, Command::caller))
+            }
+            AdmissionError::NotCapable => Status::failed_precondition("etcdserver: not capable"),
+        };
+        if let Some(mut access) = command.and_then(|it| self.access_log.command(it)) {
             access.end_with(status.code());
         }
         status
@@ -152,7 +138,7 @@ impl Context {
         {
             return Err(status::not_supported_for_learner());
         }
-        let (admission, _) = self.admit(operation).await?;
+        let admission = self.admit(operation).await?;
         self.prepare_read(admission).await
     }
 

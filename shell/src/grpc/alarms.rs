@@ -1,38 +1,96 @@
-//! The alarms that a member shows, and the task that raises NOSPACE and disarms it.
+//! The alarms that a member shows, and its response to a write for which there is no space.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use metastore_core::api::alarm::{Alarm, AlarmChange};
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
-use metastore_core::api::error::RequestError;
+use metastore_core::api::error::{RequestError, SpaceError};
 use metastore_core::api::key::KeyRange;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::auth::Access;
 use metastore_core::state::published::Published;
-use metastore_core::state::quota::{self, QuotaError};
+use metastore_core::state::quota;
 use metastore_proto::etcdserverpb::{AlarmMember, AlarmType};
+use tokio::time::Instant;
 use tonic::Status;
 
-use super::authorization::caller;
 use super::{Context, status};
+use crate::logging::rate_limit::LogRateLimit;
+use crate::metrics;
 
-const INTERVAL: Duration = Duration::from_millis(200);
+/// What this member has found out about the writes that it refused for want of space.
+#[derive(Default)]
+pub(crate) struct SpaceReport(Mutex<Reported>);
+
+#[derive(Default)]
+struct Reported {
+    /// The alarm and the compact revision for which `largest_prefixes` is, or is being, computed. That reads the whole
+    /// store, and the result changes little until the next compaction.
+    subject: Option<(Alarm, i64)>,
+    largest_prefixes: Option<String>,
+    log_limit: LogRateLimit,
+}
+
+impl SpaceReport {
+    fn lock(&self) -> MutexGuard<'_, Reported> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What has filled the store. `None` without a NOSPACE alarm, and until another thread has found it out.
+    fn largest_prefixes(self: &Arc<Self>, published: &Arc<Published>) -> Option<String> {
+        let alarm = published.alarms().find(|it| it.until_bytes.is_some())?;
+        let subject = Some((*alarm, published.view.compact_revision()));
+        let mut reported = self.lock();
+        if reported.subject != subject {
+            (reported.subject, reported.largest_prefixes) = (subject, None);
+            let (this, published) = (Arc::clone(self), Arc::clone(published));
+            tokio::task::spawn_blocking(move || {
+                let usage = report(&published);
+                tracing::warn!(
+                    usage,
+                    "NOSPACE is raised until deletes and a compaction have freed 5%"
+                );
+                let mut reported = this.lock();
+                if reported.subject == subject {
+                    reported.largest_prefixes = Some(usage);
+                }
+            });
+        }
+        reported.largest_prefixes.clone()
+    }
+
+    /// Says why a write was refused, where neither an alarm nor the text of the error does.
+    fn log(&self, error: &SpaceError, caller: &Caller, published: &Published) {
+        let may_log = |what| self.lock().log_limit.allows(what, Instant::now());
+        match (error, caller) {
+            (SpaceError::Leases, Caller::User(user, _)) if may_log("leases") => tracing::warn!(
+                user = &**user,
+                "refused a lease, because the leases of this user take an eighth of the quota. Revoke those that it \
+                 does not need, or raise --quota-backend-bytes or the memory limit"
+            ),
+            (SpaceError::Backend | SpaceError::Memory, _)
+                if published.alarms().next().is_none() && may_log("store") =>
+            {
+                tracing::warn!(
+                    in_use = published.usage.bytes,
+                    quota = published.usage.bytes_max(published.limits),
+                    "refused a write that does not fit into the store. Delete keys and compact, or raise \
+                     --quota-backend-bytes or the memory limit"
+                );
+            }
+            _ => {}
+        }
+    }
+}
 
 impl Context {
-    /// The replicated alarms, and what only this member knows so far.
+    /// The replicated alarms, and the corruption that only this member knows of.
     pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
         let published = self.published();
-        let replicated = published
-            .alarms()
-            .filter(|it| !self.has_room_for(it))
-            .copied();
-        let mut all: BTreeSet<_> = replicated
-            .chain(self.unraised())
-            .map(|it| (it.kind, it.member_id))
-            .collect();
+        let replicated = published.alarms().map(|it| (it.kind, it.member_id));
+        let mut all: BTreeSet<_> = replicated.collect();
         if published.rejection == Some(RequestError::Corrupt) {
             all.insert((AlarmType::Corrupt.into(), self.ids.member_id));
         }
@@ -60,98 +118,24 @@ impl Context {
         }
     }
 
-    /// The error of a full store. Clients compare its text, so what filled the store is in its metadata.
-    pub(super) fn no_space(&self) -> Status {
-        let mut status = status::space_exceeded();
-        let may_see_keys = self
-            .published()
-            .authorize(&caller(), Access::Read(KeyRange::From(&[0])))
-            .is_ok();
-        if may_see_keys
-            && let Some(report) = self
-                .quota
-                .report
-                .load()
-                .as_ref()
-                .and_then(|it| it.parse().ok())
+    /// The status of a write without space, whether admission or apply has refused it. Clients compare its text, so what
+    /// has filled the store is in its metadata.
+    pub(super) fn no_space(&self, error: &SpaceError, caller: &Caller) -> Status {
+        let mut status = status::from_space(error);
+        if let SpaceError::Prefix(_) = error {
+            metrics::OVER_QUOTA.with_label_values(&["prefix"]).inc();
+            return status;
+        }
+        let published = self.published();
+        self.space_report.log(error, caller, &published);
+        let report = self.space_report.largest_prefixes(&published);
+        let all_keys = Access::Read(KeyRange::From(&[0]));
+        if published.authorize(caller, all_keys).is_ok()
+            && let Some(report) = report.and_then(|it| it.parse().ok())
         {
             status.metadata_mut().insert("metastore-space", report);
         }
         status
-    }
-
-    /// Runs until the server stops. A proposal that fails is made again in the next round.
-    pub(crate) async fn maintain_alarms(self) {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if let Some(alarm) = self.unraised() {
-                self.raise(alarm).await;
-            }
-            let raised = self.published().cluster.alarms.clone();
-            for alarm in raised {
-                let has_ended =
-                    self.has_room_for(&alarm) || self.published().alarms().all(|it| *it != alarm);
-                if has_ended
-                    && alarm.until_bytes.is_some()
-                    && self.set_alarm(alarm, false, Caller::Server).await.is_ok()
-                {
-                    tracing::info!("the store has room again");
-                }
-            }
-            if self.alarms().is_empty() {
-                self.quota.report.store(None);
-            }
-        }
-    }
-
-    async fn raise(&self, alarm: Alarm) {
-        let is_raised = self
-            .published()
-            .alarms()
-            .any(|it| (it.kind, it.member_id) == (alarm.kind, alarm.member_id));
-        if is_raised || self.set_alarm(alarm, true, Caller::Server).await.is_ok() {
-            self.quota.forget_rejections();
-        }
-        let published = Arc::clone(&self.published());
-        if self.quota.report.load().is_none()
-            && let Ok(report) = tokio::task::spawn_blocking(move || report(&published)).await
-        {
-            tracing::warn!(
-                usage = report,
-                "NOSPACE is raised until deletes and a compaction have freed 5%"
-            );
-            self.quota.report.store(Some(Arc::new(report)));
-        }
-    }
-
-    /// The alarm for a request that was just rejected.
-    fn unraised(&self) -> Option<Alarm> {
-        let published = self.published();
-        let member_id = match self
-            .quota
-            .exceeded(&published, self.limits.admission.quota_bytes)?
-        {
-            QuotaError::Memory(least) => least.member,
-            QuotaError::Quota | QuotaError::Alarm => self.ids.member_id,
-        };
-        let full = published
-            .bytes_in_use
-            .min(self.limits.admission.quota_bytes.unwrap_or(u64::MAX));
-        Some(Alarm {
-            member_id,
-            kind: AlarmType::Nospace.into(),
-            until_bytes: Some(full - full / 20),
-        })
-    }
-
-    /// Whether the alarm is about this member or a former one, and the limits are no longer near.
-    fn has_room_for(&self, alarm: &Alarm) -> bool {
-        let published = self.published();
-        let is_of_another = alarm.member_id != self.ids.member_id
-            && published.members.iter().any(|it| it.id == alarm.member_id);
-        alarm.until_bytes.is_some()
-            && !is_of_another
-            && quota::nearly_full(&published, self.limits.admission.quota_bytes).is_none()
     }
 }
 

@@ -50,7 +50,7 @@ impl BatchService {
             caller(),
         );
         Call::current().request_decoded(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
-        let _reservation = self.context.admit(Operation::Batch(&command)).await?;
+        self.context.admit(Operation::Batch(&command)).await?;
         self.context.wait_for_write_turn(&command).await?;
         let CommandResponse::Txn(mut done) = self.context.propose_admitted(command.clone()).await?
         else {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::Guard;
+use metastore_core::api::auth::Caller;
 use metastore_core::api::command::Command;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::{CommandResponse, MemberInfo};
@@ -14,8 +15,8 @@ use metastore_proto::etcdserverpb::ResponseHeader;
 use tonic::Status;
 
 use super::admin::AdminState;
+use super::alarms::SpaceReport;
 use super::key_cleanup::KeyCleanup;
-use super::quota::QuotaUsage;
 use super::rate_limits::RateLimits;
 use super::status;
 use crate::access_log::{AccessLog, Entry};
@@ -32,7 +33,7 @@ pub(crate) struct Context {
     pub(crate) auth: Arc<Authenticator>,
     pub(crate) ids: HeaderIds,
     pub(crate) limits: RequestLimits,
-    pub(crate) quota: Arc<QuotaUsage>,
+    pub(crate) space_report: Arc<SpaceReport>,
     pub(crate) rate_limits: Arc<RateLimits>,
     /// Whether this member was added as a learner. It counts only until the member knows the members of its cluster.
     pub(crate) joins_as_learner: bool,
@@ -111,17 +112,18 @@ impl Context {
 
     /// Proposes a command, if it is admitted.
     pub(crate) async fn propose(&self, command: Command) -> Result<CommandResponse, Status> {
-        let _reservation = self.admit(Operation::Command(&command)).await?;
+        self.admit(Operation::Command(&command)).await?;
         self.propose_admitted(command).await
     }
 
-    /// Proposes a command whose reservation the caller holds.
+    /// Proposes a command that was admitted.
     pub(crate) async fn propose_admitted(
         &self,
         command: Command,
     ) -> Result<CommandResponse, Status> {
         let access = self.access_log.command(&command);
-        end_proposal(access, self.member.propose(command).await)
+        let caller = command.caller().clone();
+        self.end_proposal(access, &caller, self.member.propose(command).await)
     }
 
     /// Like [`Context::propose`], but waits until the outcome is known, however long that takes.
@@ -129,9 +131,28 @@ impl Context {
         &self,
         command: Command,
     ) -> Result<CommandResponse, Status> {
-        let _reservation = self.admit(Operation::Command(&command)).await?;
+        self.admit(Operation::Command(&command)).await?;
         let access = self.access_log.command(&command);
-        end_proposal(access, self.member.propose_without_timeout(command).await)
+        let caller = command.caller().clone();
+        let result = self.member.propose_without_timeout(command).await;
+        self.end_proposal(access, &caller, result)
+    }
+
+    #[inline]
+    fn end_proposal(
+        &self,
+        access: Option<Box<Entry<'_>>>,
+        caller: &Caller,
+        result: Result<CommandResponse, RequestError>,
+    ) -> Result<CommandResponse, Status> {
+        let result = result.map_err(|error| match error {
+            RequestError::NoSpace(error) => self.no_space(&error, caller),
+            error => status::from_write_error(&error),
+        });
+        if let Some(mut access) = access {
+            access.end_command(&result);
+        }
+        result
     }
 
     /// Whether this member has applied the entry with its own name, and so everything before its first start.
@@ -150,18 +171,6 @@ impl Context {
             .or_else(|| listed(&published.members))
             .unwrap_or(self.joins_as_learner)
     }
-}
-
-#[inline]
-fn end_proposal(
-    access: Option<Box<Entry<'_>>>,
-    result: Result<CommandResponse, RequestError>,
-) -> Result<CommandResponse, Status> {
-    let result = result.map_err(|error| status::from_write_error(&error));
-    if let Some(mut access) = access {
-        access.end_command(&result);
-    }
-    result
 }
 
 #[cfg(test)]
@@ -187,7 +196,6 @@ impl Context {
                 admission: AdmissionLimits {
                     request_bytes_max: 1024,
                     shape: Default::default(),
-                    quota_bytes: None,
                 },
                 page_bytes_max: None,
                 lease_ttl_seconds_min: 1,
@@ -196,7 +204,7 @@ impl Context {
                 request_timeout: Duration::from_secs(7),
                 election_timeout: Duration::from_secs(1),
             },
-            quota: Arc::default(),
+            space_report: Arc::default(),
             joins_as_learner: false,
             connectivity: PeerConnectivity::default(),
             compaction_hashes: CompactionHashes::default(),

@@ -111,7 +111,7 @@ impl KvService {
         compressed: bool,
     ) -> Result<Reply<TxnResponse>, Status> {
         let command = Command::new(ReplicatedRequest::Txn(request), caller);
-        let (admission, _reservation) = self.context.admit(Operation::Command(&command)).await?;
+        let admission = self.context.admit(Operation::Command(&command)).await?;
         Call::current().request_decoded(command.encoded_len() + decoded_bytes(txn_of(&command)))?;
         if admission != Admission::Propose {
             return self.read_txn(command, admission, compressed).await;
@@ -129,7 +129,7 @@ impl KvService {
     }
 
     async fn write(&self, command: Command) -> Result<CommandResponse, Status> {
-        let _reservation = self.context.admit(Operation::Command(&command)).await?;
+        self.context.admit(Operation::Command(&command)).await?;
         Call::current().request_decoded(command.encoded_len())?;
         self.context.wait_for_write_turn(&command).await?;
         self.context.propose_admitted(command).await

@@ -7,7 +7,6 @@ use metastore_core::api::alarm::Alarm;
 use metastore_core::auth::Access;
 use metastore_core::backend::LeaseTime;
 use metastore_core::state::published::Published;
-use metastore_core::state::quota;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use metastore_proto::etcdserverpb::maintenance_server::Maintenance;
@@ -54,9 +53,10 @@ fn alarm_text(alarm: &AlarmMember) -> String {
 impl Context {
     /// The size at which the store is full, in bytes.
     pub(crate) fn quota_in_force(&self) -> i64 {
-        self.limits.admission.quota_bytes.map_or(NO_QUOTA, |quota| {
-            i64::try_from(quota.min(quota::size_max(&self.published()))).unwrap_or(i64::MAX)
-        })
+        let published = self.published();
+        let limits = published.limits;
+        let bytes = limits.backend.and(published.usage.bytes_max(limits));
+        bytes.map_or(NO_QUOTA, |it| i64::try_from(it).unwrap_or(i64::MAX))
     }
 }
 
@@ -125,7 +125,6 @@ impl Maintenance for MaintenanceService {
             Ok(AlarmAction::Deactivate) => {
                 let was_shown = self.context.alarms().contains(&named);
                 let was_active = self.context.set_alarm(alarm, false, caller()).await?;
-                self.context.quota.forget_rejections();
                 (was_shown || was_active)
                     .then_some(named)
                     .into_iter()

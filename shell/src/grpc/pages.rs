@@ -62,11 +62,8 @@ impl Context {
         while let Some(views) = &self.compacted_views {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
             let published = self.published();
-            let memory = published.memory_quota.map(|it| it.bytes);
-            let quota = memory
-                .into_iter()
-                .chain(self.limits.admission.quota_bytes)
-                .min();
+            let limits = [published.limits.backend, published.limits.memory];
+            let quota = limits.into_iter().flatten().map(|it| it.bytes).min();
             if let Some(expired) = views.expire(&published, quota.unwrap_or(u64::MAX) / 2) {
                 drop(tokio::task::spawn_blocking(move || drop(expired)));
             }

@@ -1,7 +1,7 @@
 //! Errors as etcd's statuses, with the exact code and text. Clients recognise an error by its text.
 
 use metastore_core::api::error::{
-    AuthError, KvError, LeaseError, MembershipError, RequestError, TransferError,
+    AuthError, KvError, LeaseError, MembershipError, RequestError, SpaceError, TransferError,
 };
 use tonic::{Code, Status};
 
@@ -41,9 +41,9 @@ pub(crate) fn response_too_large() -> Status {
     )
 }
 
-/// The space quota is used up.
-pub(crate) fn space_exceeded() -> Status {
-    Status::resource_exhausted("etcdserver: mvcc: database space exceeded")
+/// A quota is used up.
+pub(crate) fn from_space(error: &SpaceError) -> Status {
+    Status::resource_exhausted(error.to_string())
 }
 
 /// A user is beyond its rate limit.
@@ -228,6 +228,7 @@ pub(crate) fn from_request_error(error: &RequestError) -> Status {
         RequestError::Membership(error) => from_membership(*error),
         RequestError::Transfer(error) => from_transfer(*error),
         RequestError::Auth(error) => from_auth(*error),
+        RequestError::NoSpace(error) => from_space(error),
         RequestError::Corrupt => Status::data_loss("etcdserver: corrupt cluster"),
         RequestError::NotLeader { .. } => no_leader(),
         RequestError::LeaderChanged => Status::unavailable("etcdserver: leader changed"),
@@ -392,7 +393,12 @@ mod tests {
     ];
 
     /// Without `LeaderChanged`, whose status depends on the request.
-    const MEMBER_ERRORS: [(RequestError, Code, &str); 9] = [
+    const MEMBER_ERRORS: [(RequestError, Code, &str); 10] = [
+        (
+            RequestError::NoSpace(SpaceError::Backend),
+            Code::ResourceExhausted,
+            "etcdserver: mvcc: database space exceeded",
+        ),
         (
             RequestError::DeadlineExceeded,
             Code::DeadlineExceeded,
@@ -462,7 +468,7 @@ mod tests {
                 "etcdserver: request is too large",
             ),
             (
-                space_exceeded(),
+                from_space(&SpaceError::Memory),
                 Code::ResourceExhausted,
                 "etcdserver: mvcc: database space exceeded",
             ),

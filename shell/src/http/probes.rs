@@ -188,10 +188,9 @@ mod tests {
     use arc_swap::ArcSwap;
     use futures_util::FutureExt;
     use hyper::body::Body as _;
+    use metastore_core::api::alarm::Alarm;
     use metastore_core::mvcc::Store;
     use metastore_core::state::published::Published;
-    use metastore_core::state::quota::MemoryQuota;
-    use metastore_proto::etcdserverpb::PutRequest;
 
     use http::{Method, header};
     use metastore_core::api::response::MemberInfo;
@@ -277,20 +276,14 @@ mod tests {
 
     #[test]
     fn a_full_store_is_unhealthy_unless_that_is_excluded() {
-        let (context, _receiver) = member_with(Published {
-            leader: Some(1),
-            memory_quota: Some(MemoryQuota {
-                member: 1,
-                bytes: 10,
-            }),
-            ..Published::at_start(Store::new().view(), 10)
+        let mut published = Published::at_start(Store::new().view(), 0);
+        published.leader = Some(1);
+        published.cluster.alarms.push(Alarm {
+            member_id: 1,
+            kind: AlarmType::Nospace.into(),
+            until_bytes: None,
         });
-        let put = metastore_core::api::command::Request::Put(PutRequest {
-            key: b"k".to_vec(),
-            ..PutRequest::default()
-        });
-        let proposed = context.propose(put.into()).now_or_never();
-        assert!(matches!(proposed, Some(Err(_))), "there is no room");
+        let (context, _receiver) = member_with(published);
         let response = read(serve(&context, &request(Method::GET, "/health")));
         let reason = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n";
         assert_eq!(response, plain(503, reason));

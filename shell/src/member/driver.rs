@@ -25,6 +25,7 @@ use super::log_stall;
 use super::outbound_queue::{OutboundMessage, OutboundQueue};
 use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
+use super::space_alarm;
 use super::view_feed::ViewFeed;
 use crate::auth::Tokens;
 use crate::flight_recorder::FlightRecorder;
@@ -238,6 +239,7 @@ impl Driver {
         }
         self.log_leader_change(&published);
         log_stall::report(&self.published.load(), &published);
+        space_alarm::report(&self.published.load(), &published);
         self.compaction_hasher
             .record(&self.published.load(), &published);
         if let Some(views) = &self.compacted_views {

@@ -200,7 +200,6 @@ impl ConnectionThread {
         tokio::spawn(watch_streams::report(self.index));
         self.context.admin.add_this_thread();
         if self.index == 0 {
-            tokio::spawn(self.context.clone().maintain_alarms());
             tokio::spawn(self.context.clone().expire_compacted_views());
             admin::spawn_tasks(&self.context);
         }

@@ -123,7 +123,6 @@ pub(super) fn request_limits(config: &Config) -> RequestLimits {
             shape: TxnLimits {
                 txn_operations_max: config.max_txn_ops as usize,
             },
-            quota_bytes: config.quota_backend_bytes,
         },
         page_bytes_max: config.pages.bytes_max,
         lease_ttl_seconds_min: lease_ttl_seconds_min(
@@ -273,7 +272,8 @@ mod tests {
         let limits = request_limits(&config);
         assert_eq!(limits.admission.shape.txn_operations_max, 7);
         assert_eq!(limits.admission.request_bytes_max, 1_000_000);
-        assert_eq!(limits.admission.quota_bytes, Some(12_345));
+        let attributes = settings.attributes.expect("attributes");
+        assert_eq!(attributes.backend_quota_bytes, 12_345);
         assert_eq!(limits.election_timeout, time(250));
         assert!(limits.auto_promote_learners);
 

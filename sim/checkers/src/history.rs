@@ -63,7 +63,7 @@ pub enum Ending {
     Listed(Arc<[MemberInfo]>),
     /// Leadership was transferred.
     Transferred,
-    /// Rejected before it was proposed, because the quota is exhausted.
+    /// Rejected by admission or at apply, because the store has no space.
     NoSpace,
     /// Rejected with this error.
     Refused(RequestError),
@@ -110,6 +110,7 @@ impl Ending {
                         | RequestError::Auth(_)
                         | RequestError::NotLeader { .. }
                         | RequestError::Corrupt
+                        | RequestError::NoSpace(_)
                         | RequestError::TooManyRequests
                         | RequestError::DeadlineExceeded
                 )

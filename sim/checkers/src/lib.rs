@@ -34,6 +34,7 @@ pub mod quorums;
 pub mod quota;
 pub mod registers;
 pub mod revision_history;
+pub mod space;
 pub mod state_hashes;
 pub mod stream_order;
 pub mod waste;
@@ -44,6 +45,7 @@ use memberships::Memberships;
 use monotonic::LastPublished;
 use quorums::Quorums;
 use revision_history::RevisionHistory;
+use space::Space;
 use state_hashes::StateHashes;
 
 /// A failed check.
@@ -77,6 +79,7 @@ pub struct ViewCheckers {
     /// Hashes of the states, by entry.
     pub states: StateHashes,
     leaders: Leaders,
+    space: Space,
 }
 
 impl ViewCheckers {
@@ -110,6 +113,7 @@ impl ViewCheckers {
         }
         self.revision_history
             .learn(before.revision + 1, published, now)?;
+        self.space.observe(published)?;
         self.states.compare(&before, published)
     }
 }

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use metastore_core::api::error::PrefixFull;
 use metastore_core::api::key::KeyRange;
 use metastore_core::mvcc::{Record, View};
-use metastore_core::state::prefix_quota::PrefixFull;
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{RequestOp, TxnRequest};
 use metastore_proto::metastorepb::{PrefixQuota, Quotas};
 
 use crate::Failure;
+use crate::space::reserve_bytes;
 
 /// What one operator has set, one change after the other. A quota of 0 bytes is none.
 #[derive(Debug, Default)]
@@ -56,21 +57,21 @@ impl Settings {
     }
 }
 
-/// Checks the verdict on a transaction. Writes in progress may add `pending_bytes` under each prefix.
+/// Checks the verdict on a transaction. Its values must be small.
 ///
 /// # Errors
 /// If it is admitted and does not fit, or if the rejection does not name a full prefix with its true numbers.
 pub fn check_admission(
     (view, quotas): (&View, &Quotas),
     txn: &TxnRequest,
-    pending_bytes: u64,
     rejection: Option<&PrefixFull>,
 ) -> Result<(), Failure> {
     let exceeded = |quota: &PrefixQuota| {
         let charge = Some(charge(txn, &quota.prefix)).filter(|it| *it > 0)?;
-        let used_bytes = stored(view, &quota.prefix) + pending_bytes;
-        (used_bytes + charge > quota.bytes).then(|| PrefixFull {
-            prefix: quota.prefix.as_slice().into(),
+        let used_bytes = stored(view, &quota.prefix);
+        let reserve = reserve_bytes(quota.bytes) * u64::from(only_overwrites(view, txn));
+        (used_bytes + charge > quota.bytes + reserve).then(|| PrefixFull {
+            prefix: quota.prefix.clone(),
             used_bytes,
             allowed_bytes: quota.bytes,
             charge,
@@ -85,11 +86,27 @@ pub fn check_admission(
     }
 }
 
-/// The bytes under a prefix, history included.
+/// The bytes under a prefix, with the history that is not compacted.
 pub fn stored(view: &View, prefix: &[u8]) -> u64 {
     let histories = view.histories(KeyRange::From(prefix));
     let histories = histories.take_while(|it| it.key().starts_with(prefix));
-    histories.flat_map(|it| it.iter()).map(Record::size).sum()
+    let records = histories.flat_map(|it| it.retained(view.compact_revision()));
+    records.map(Record::size).sum()
+}
+
+fn only_overwrites(view: &View, txn: &TxnRequest) -> bool {
+    let exists = |key| {
+        view.history(key)
+            .is_some_and(|it| !it.newest().is_tombstone())
+    };
+    txn.success
+        .iter()
+        .chain(&txn.failure)
+        .all(|operation| match &operation.request {
+            Some(Op::RequestPut(put)) => exists(&put.key),
+            Some(Op::RequestTxn(nested)) => only_overwrites(view, nested),
+            _ => true,
+        })
 }
 
 /// A transaction is charged its dearer branch.
@@ -158,7 +175,7 @@ mod tests {
                 charge: 258,
             };
             let (quotas, rejection) = (quotas(full.allowed_bytes), is_rejected.then_some(&full));
-            check_admission((&view, &quotas), &txn, 0, rejection).is_ok()
+            check_admission((&view, &quotas), &txn, rejection).is_ok()
         };
         assert!(passes(258, false) && passes(257, true));
         assert!(!passes(258, true) && !passes(257, false));

@@ -8,7 +8,7 @@ use super::revision_history::RevisionHistory;
 use crate::history::{Ending, Record};
 use crate::model::Op;
 
-/// Checks all such errors in a world with this quota, in bytes.
+/// Checks all such errors in a world whose smallest quota is this, in bytes.
 ///
 /// # Errors
 /// If one has no reason.
@@ -34,8 +34,10 @@ pub fn check(
         let leases = granted.partition_point(|begun| *begun <= ended.time);
         let most =
             shown.checked_sub(1).map_or(0, |last| written[last].1) + LEASE_BYTES * leases as u64;
+        // Another request may have raised the alarm, but only if the store was nearly full.
+        let has_room = most + quota_cost < quota_bytes && most < quota_bytes - quota_bytes / 10;
         // Forgotten revisions may still take space.
-        if revision_history.base() == 1 && most + quota_cost < quota_bytes {
+        if revision_history.base() == 1 && has_room {
             let why = format!(
                 "it needs {quota_cost} bytes, all that was ever written takes {most}, and there are {quota_bytes}"
             );

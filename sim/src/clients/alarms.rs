@@ -66,7 +66,11 @@ async fn raise_and_disarm(client: &mut Client) -> Result<(), String> {
     cluster.alarms.borrow_mut().push(alarm);
     let raised = change(client, &alarm, true).await;
     let raised_at = now();
-    if raised == Some(true) {
+    // A full store raises an alarm about one of its members by itself.
+    let may_exist = cluster.world.quota_bytes.is_some()
+        && alarm.kind == AlarmType::Nospace
+        && alarm.member < FIRST_UNUSED_ID;
+    if raised == Some(true) && !may_exist {
         return Err(format!(
             "{alarm:?} is new, and is said to have been raised before"
         ));

@@ -2,6 +2,7 @@
 //! The new cluster must have all that its disk has, take a write, and keep both through a power loss.
 
 use metastore_core::api::command::Request;
+use metastore_core::api::error::RequestError;
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::View;
 use metastore_core::raft::{self, RESTORED_INDEX};
@@ -115,7 +116,9 @@ fn serve(
             ..PutRequest::default()
         };
         let response = lone.propose(Request::Put(put))?;
-        if let (Err(error), None) = (response, published.alarms().next()) {
+        let is_full = matches!(response, Err(RequestError::NoSpace(_)))
+            && cluster.world.quota_bytes.is_some();
+        if let (Err(error), None, false) = (response, published.alarms().next(), is_full) {
             return Err(format!("it rejects a write: {error:?}"));
         }
         lone.member.validate();

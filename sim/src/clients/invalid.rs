@@ -50,14 +50,12 @@ fn check_admission(client: &mut Client, process: &Process) -> Result<(), String>
         shape: TxnLimits {
             txn_operations_max: OPERATIONS_MAX,
         },
-        quota_bytes: None,
     };
     let command = Command::from(Request::Txn(txn.clone()));
     let found = match admission::admit(
         Operation::Command(&command),
         &process.published.borrow(),
         &limits,
-        0,
     ) {
         Err(AdmissionError::Invalid(error)) => Err(Error::of(error)),
         _ => Ok(()),

@@ -16,7 +16,6 @@ use crate::clients::client::Client;
 use crate::cluster::Cluster;
 use crate::cluster::nodes::NodeState;
 use crate::runner::sometimes::Situation;
-use crate::runner::trace::now;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 

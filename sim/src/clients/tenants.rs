@@ -8,18 +8,17 @@ use metastore_checkers::Failure;
 use metastore_checkers::model::Op;
 use metastore_checkers::prefix_quota::{self, Settings};
 use metastore_core::api::command::Request;
-use metastore_core::state::prefix_quota::PrefixCharges;
+use metastore_core::api::error::SpaceError;
 use metastore_proto::etcdserverpb::request_op::Request as Operation;
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use metastore_proto::metastorepb::{PrefixQuota, Quotas};
 
 use crate::clients::client::Client;
 use crate::cluster::Process;
-use crate::faults::injected::InjectedFault;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 
-/// Nested ones, one beside them, and one that other clients write, delete and compact under. Those are never rejected.
+/// Nested ones, one beside them, and one that other clients write, delete and compact under. Its quota is never reached.
 const PREFIXES: [&str; 5] = ["q", "q/a", "q/a/", "q/b", "k0"];
 /// The tenant writes all but the last.
 const KEYS: [&str; 6] = ["q/a", "q/ab", "q/a/1", "q/b1", "q/c", "k01"];
@@ -46,6 +45,7 @@ async fn set_quota(client: &mut Client, process: &Process, settings: &mut Settin
     let stored = prefix_quota::stored(&process.published.borrow().view, &prefix);
     let bytes = match client.rng.permille(200) {
         true => 0,
+        false if prefix == PREFIXES[PREFIXES.len() - 1].as_bytes() => 1 << 40,
         false => stored + client.rng.between(1, 2000),
     };
     let quota = PrefixQuota { prefix, bytes };
@@ -58,33 +58,26 @@ async fn set_quota(client: &mut Client, process: &Process, settings: &mut Settin
     settings.changed(&quota, result.and_then(Result::ok).map(|_| applied));
 }
 
-/// Asks the admission about a transaction, which is not sent, and about a put, which is sent if it fits.
+/// Asks the admission about a transaction, which is not sent, and about a put, which is sent.
 async fn write(client: &mut Client, process: &Process, settings: &Settings) -> Result<(), Failure> {
     {
         let published = process.published.borrow();
         settings.check(&published.quotas, published.applied)?;
     }
-    let (txn, pending_bytes) = (txn(&mut client.rng, 1), client.rng.between(0, 300));
-    fits(client, process, &txn, pending_bytes)?;
+    let txn = txn(&mut client.rng, 1);
+    check_verdict(client, process, &txn)?;
     let key: Vec<u8> = KEYS[client.rng.index(KEYS.len() - 1)].into();
     let value = client.unique_word();
     let txn = TxnRequest {
         success: vec![put(key.clone(), value.clone())],
         ..TxnRequest::default()
     };
-    if fits(client, process, &txn, 0)? {
-        client.perform(Op::put(key, value)).await;
-    }
+    check_verdict(client, process, &txn)?;
+    client.perform(Op::put(key, value)).await;
     Ok(())
 }
 
-/// The verdict of the core, which is checked.
-fn fits(
-    client: &Client,
-    process: &Process,
-    txn: &TxnRequest,
-    pending_bytes: u64,
-) -> Result<bool, Failure> {
+fn check_verdict(client: &Client, process: &Process, txn: &TxnRequest) -> Result<(), Failure> {
     let request = match (txn.success.as_slice(), txn.failure.is_empty()) {
         ([only], true) if let Some(Operation::RequestPut(put)) = &only.request => {
             Request::Put(put.clone())
@@ -92,17 +85,15 @@ fn fits(
         _ => Request::Txn(txn.clone()),
     };
     let (cluster, published) = (&client.cluster, process.published.borrow());
-    let counted = match cluster.world.injected_fault {
-        Some(InjectedFault::IgnoresPendingWrites) => 0,
-        _ => pending_bytes,
+    let rejection = match published.space().check(&request.into()) {
+        Ok(()) => None,
+        Err(SpaceError::Prefix(full)) => Some(*full),
+        Err(_) => return Ok(()),
     };
-    let charges = PrefixCharges::of(&published, &request, &|_| 0);
-    let rejection = charges.and_then(|it| it.check(|_| counted).err());
-    let state = (&published.view, &*published.quotas);
-    prefix_quota::check_admission(state, txn, pending_bytes, rejection.as_ref())?;
     let some = &cluster.sometimes;
     some.saw_if(rejection.is_some(), Situation::PrefixFull);
-    Ok(rejection.is_none())
+    let state = (&published.view, &*published.quotas);
+    prefix_quota::check_admission(state, txn, rejection.as_ref())
 }
 
 fn txn(rng: &mut Rng, depth: u64) -> TxnRequest {

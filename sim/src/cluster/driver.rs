@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::Request;
-use metastore_core::api::error::RequestError;
+use metastore_core::api::error::{RequestError, SpaceError};
 use metastore_core::api::lease::LeaseResponse;
 use metastore_core::api::response::{ClientResponse, CommandResponse};
 use metastore_core::member::Input;
@@ -15,10 +15,11 @@ use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::raft::{MessageKind, PeerMessage};
 use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
+use metastore_core::state::quota::CHECKED_AT_APPLY_SINCE;
 use metastore_core::storage::wal::Record;
 
 use crate::cluster::channel::Channel;
-use crate::cluster::requests::{inputs, read};
+use crate::cluster::requests::{inputs, no_space, read};
 use crate::cluster::storage::{LogOp, vote};
 use crate::cluster::{Cluster, PendingRequest, Process};
 use crate::faults::coincidences::{self, Trigger};
@@ -69,7 +70,7 @@ pub(crate) struct StateSummary {
     pub(crate) applied: u64,
     pub(crate) revision: i64,
     pub(crate) state_hash: u64,
-    /// What counts against the quota.
+    /// The size of the store, with what background compaction has not removed.
     pub(crate) bytes_in_use: u64,
     pub(crate) leader: Option<u64>,
 }
@@ -95,7 +96,8 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
     sentences::recovered(&cluster.trace, process.id, revision);
     observe_membership(&cluster, &process, &member);
     let mut removed = perform(&cluster, &process, &mut member);
-    loop {
+    // It ends within `perform` if its release is too old.
+    while process.alive.get() {
         if removed {
             return cluster.leave(&process);
         }
@@ -130,6 +132,9 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             process.is_deleting.set(member.is_deleting());
             observe_membership(&cluster, &process, &member);
             removed |= perform(&cluster, &process, &mut member);
+            if !process.alive.get() {
+                return;
+            }
             cluster.check_state_hash(&process, &member);
         }
         let load = Load {
@@ -163,6 +168,9 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
                     .detail(format_args!("m{} to m{to}: {message:?}", process.id));
                 coverage::sends(cluster, (process.id, to), &message);
                 cluster.send(process, to, message);
+            }
+            Output::Publish(published) if !cluster.knows_version(process, &published) => {
+                return false;
             }
             Output::Publish(published) => publish(cluster, process, member, published),
             Output::Response { token, result } => respond(cluster, process, token, result),
@@ -361,6 +369,20 @@ fn altered(cluster: &Cluster, mut ending: Ending) -> Ending {
     ending
 }
 
+/// An older release would have executed the entry.
+fn refused_at_apply(cluster: &Cluster, process: &Process, error: SpaceError) -> Ending {
+    cluster.sometimes.saw(Situation::RefusedAtApply);
+    let version = process.published.borrow().cluster.version;
+    if version < CHECKED_AT_APPLY_SINCE {
+        let details = format!(
+            "m{} refuses an entry for space at version {version}",
+            process.id
+        );
+        cluster.fail(Failure::new("releases", details));
+    }
+    no_space(cluster, error)
+}
+
 fn respond(
     cluster: &Cluster,
     process: &Process,
@@ -378,7 +400,11 @@ fn respond(
         return;
     }
     let result = result.map(|response| ending(process, &pending, response));
-    let ending = altered(cluster, result.unwrap_or_else(Ending::Refused));
+    let ending = result.unwrap_or_else(|error| match error {
+        RequestError::NoSpace(error) => refused_at_apply(cluster, process, error),
+        error => Ending::Refused(error),
+    });
+    let ending = altered(cluster, ending);
     let ending = {
         let published = process.published.borrow();
         corrupt_response(

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use metastore_core::api::auth::Caller;
-use metastore_core::api::command::MemberAttributes;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
@@ -48,6 +47,8 @@ pub(crate) struct Process {
     pub(crate) id: u64,
     /// Counts the processes of the member, from 1.
     pub(crate) incarnation: u32,
+    /// The highest cluster version that its release knows.
+    pub(crate) version: u32,
     pub(crate) clock: Clock,
     pub(crate) inbox: Channel<Call>,
     pub(crate) alive: Cell<bool>,
@@ -129,9 +130,12 @@ impl Cluster {
             clock.suspend(now());
         }
         let bootstraps = id <= self.world.members && is_blank(&recovered);
+        // In quiescence the state must not change.
+        let attributes = (!self.quiescent.get()).then(|| self.draw_attributes(id, incarnation));
+        let version = attributes.as_ref().map_or(VERSION, |it| it.version);
         let settings = MemberConfig {
-            // In quiescence the state must not change.
-            attributes: (!self.quiescent.get()).then(|| self.attributes(id)),
+            version,
+            attributes,
             ..self.settings(id, incarnation, seed, bootstraps)
         };
         let compacted = recovered.checkpoint.as_ref();
@@ -149,6 +153,7 @@ impl Cluster {
         let process = Rc::new(Process {
             id,
             incarnation,
+            version,
             clock,
             inbox: Channel::new(),
             alive: Cell::new(true),
@@ -209,16 +214,6 @@ impl Cluster {
             recording.begin_segment(Base::at_start(settings, recovered, now));
         }
         recording
-    }
-
-    fn attributes(&self, id: u64) -> MemberAttributes {
-        MemberAttributes {
-            member_id: id,
-            name: format!("m{id}"),
-            version: VERSION,
-            directory_id: self.disk(id).borrow().directory_id(),
-            ..MemberAttributes::default()
-        }
     }
 
     pub(super) fn settings(

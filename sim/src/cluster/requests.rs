@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
-use metastore_core::api::error::{KvError, RequestError};
+use metastore_core::api::error::{KvError, RequestError, SpaceError};
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::api::validate::TxnLimits;
@@ -15,7 +15,6 @@ use metastore_core::member::admission::{
 use metastore_core::member::{Input, InputBatch, Member};
 use metastore_core::mvcc::View;
 use metastore_core::mvcc::work::Work;
-use metastore_core::state::quota::QuotaError;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
 
@@ -125,15 +124,9 @@ fn enqueue(
 ) {
     let op = &pending.op;
     if let Some(request) = op.request() {
-        if admit(
-            cluster,
-            process,
-            Operation::Command(&Command::new(request.clone(), Caller::Server)),
-        )
-        .is_none()
-        {
-            bump(&cluster.counts.full);
-            return pending.answer.push(Ending::NoSpace);
+        let command = Command::new(request.clone(), Caller::Server);
+        if let Err(ending) = admit(cluster, process, Operation::Command(&command)) {
+            return pending.answer.push(ending);
         }
         let command = Command::new(
             with_injected_fault(cluster, process, request),
@@ -169,29 +162,35 @@ fn enqueue(
     process.pending.borrow_mut().insert(token, pending);
 }
 
-/// What an operation needs; `None` if the quota leaves no space for it. Rights are not checked here, as if this member
-/// were far behind: the later checks have to be enough.
-fn admit(cluster: &Cluster, process: &Process, operation: Operation<'_>) -> Option<Admission> {
-    let injected = cluster.world.injected_fault == Some(InjectedFault::QuotaHalved);
-    let quota_bytes = cluster.world.quota_bytes.map(|bytes| match injected {
-        true => bytes / 2,
-        false => bytes,
-    });
+/// What an operation needs, or how it ends for want of space. Rights are not checked here, as if this member were far
+/// behind: the later checks have to be enough.
+fn admit(
+    cluster: &Cluster,
+    process: &Process,
+    operation: Operation<'_>,
+) -> Result<Admission, Ending> {
     let limits = AdmissionLimits {
         request_bytes_max: u64::MAX,
         shape: TxnLimits::default(),
-        quota_bytes,
     };
-    match admission::admit(operation, &process.published.borrow(), &limits, 0) {
-        Ok(admission) => Some(admission),
-        Err(AdmissionError::NoSpace(QuotaError::Alarm)) => {
-            cluster.alarm_rejections.borrow_mut().push(now());
-            cluster.sometimes.saw(Situation::StoppedByNoSpace);
-            let is_ignored = cluster.world.injected_fault == Some(InjectedFault::IgnoresAlarms);
-            is_ignored.then_some(Admission::Propose)
-        }
-        Err(AdmissionError::NoSpace(_)) => None,
-        Err(error) => panic!("a valid request is rejected: {operation:?}: {error:?}"),
+    let admitted = admission::admit(operation, &process.published.borrow(), &limits);
+    admitted.map_err(|error| match error {
+        AdmissionError::NoSpace(error) => no_space(cluster, error),
+        error => panic!("a valid request is rejected: {operation:?}: {error:?}"),
+    })
+}
+
+/// How a request ends that admission or apply has refused.
+pub(super) fn no_space(cluster: &Cluster, error: SpaceError) -> Ending {
+    bump(&cluster.counts.full);
+    if error == SpaceError::Alarm {
+        cluster.alarm_rejections.borrow_mut().push(now());
+        cluster.sometimes.saw(Situation::StoppedByNoSpace);
+    }
+    match error {
+        // The tenant checks these itself.
+        SpaceError::Prefix(_) => Ending::Refused(RequestError::NoSpace(error)),
+        _ => Ending::NoSpace,
     }
 }
 
@@ -226,7 +225,7 @@ fn skips_read_index(cluster: &Cluster, process: &Process, op: &Op) -> bool {
         (_, Some(range)) => Operation::Range(range, &Caller::Server),
         _ => Operation::Read { serializable },
     };
-    injected || admit(cluster, process, operation) == Some(Admission::View)
+    injected || matches!(admit(cluster, process, operation), Ok(Admission::View))
 }
 
 /// An injected fault: responds to a change before it is made. The real response is dropped.

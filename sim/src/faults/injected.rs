@@ -57,12 +57,8 @@ pub(crate) enum InjectedFault {
     StopsWithoutFlush,
     /// A truncated log file is read as if its end had never been written.
     AcceptsTruncatedFiles,
-    /// A NOSPACE alarm stops no write.
-    IgnoresAlarms,
     /// A backup of changes lacks its last record.
     BackupLosesRecord,
-    /// Writes in progress do not count against the quota of a prefix.
-    IgnoresPendingWrites,
 }
 
 /// An injected fault, and who must find it.
@@ -472,22 +468,10 @@ impl InjectedFault {
             &["once"],
         ),
         Mutant::new(
-            InjectedFault::IgnoresAlarms,
-            "ignores-alarms",
-            100,
-            &["alarms"],
-        ),
-        Mutant::new(
             InjectedFault::BackupLosesRecord,
             "backup-loses-record",
             100,
             &["backups"],
-        ),
-        Mutant::new(
-            InjectedFault::IgnoresPendingWrites,
-            "ignores-pending-writes",
-            100,
-            &["prefix-quota"],
         ),
     ];
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use metastore_checkers::Failure;
 
 use super::run::agreement;
-use super::{constants, corruption, costs};
+use super::{constants, corruption, costs, full_store};
 use crate::cluster::Cluster;
 
 /// Runs the steps that the world has.
@@ -19,9 +19,16 @@ pub(super) async fn run(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 
 async fn steps(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     constants::check_collections()?;
+    let has_quota = cluster.world.quota_bytes.is_some();
+    if has_quota {
+        full_store::empty(cluster).await;
+    }
     // The command line may have made the links slower than they were drawn.
     if cluster.world.measures_costs > 0 && cluster.world.message_ms_max == 1 {
         costs::are_bounded(cluster).await?;
+    }
+    if has_quota && cluster.world.message_ms_max == 1 {
+        full_store::stays_within_quotas(cluster).await?;
     }
     if cluster.world.corrupt_members > 0 {
         agreement(cluster).await?;

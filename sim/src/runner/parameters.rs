@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 49] = [
+pub(crate) const ALL: [Parameter; 51] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -70,6 +70,8 @@ pub(crate) const ALL: [Parameter; 49] = [
     number!(flight_recorder, Some(0)),
     number!(invalid_clients, Some(0)),
     number!(tenant_clients, Some(0)),
+    number!(other_quota_permille, Some(0)),
+    number!(older_release_permille, Some(0)),
     number!(measures_costs, Some(0)),
     number!(corrupt_members, Some(0)),
     number!(clock_rate_ppm_max, Some(0)),

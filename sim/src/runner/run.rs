@@ -11,7 +11,6 @@ use std::time::Duration;
 use madsim::Config;
 use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
-use metastore_core::state::cluster::VERSION;
 
 use super::{constants, final_phase, hung_disk, majority, overload, rounds};
 use crate::clients::client::Client;
@@ -322,6 +321,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     for id in cluster.serving() {
         cluster.start(id);
     }
+    cluster.finish_upgrade().await;
     if cluster.world.membership_changes() {
         let repaired = repair_membership(cluster).await;
         repaired.map_err(|failure| first_failure_or(cluster, failure))?;
@@ -354,8 +354,9 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         let told = check_removed_are_told(cluster).await;
         told.map_err(|failure| first_failure_or(cluster, failure))?;
     }
+    let published = cluster.check_published_attributes().await;
+    published.map_err(|failure| first_failure_or(cluster, failure))?;
     agreement(cluster).await?;
-    check_version(cluster)?;
     cluster.quiescent.set(true);
     sleep(SETTLE).await;
     let before = agreement_without_leftovers(cluster).await?;
@@ -380,19 +381,6 @@ async fn serves_under_stress(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     hung_disk::others_serve(cluster).await?;
     super::truncated_write::run(cluster).await;
     majority::serves(cluster).await
-}
-
-/// Members that publish their attributes raise the cluster version to theirs.
-fn check_version(cluster: &Cluster) -> Result<(), Failure> {
-    let leader = cluster.leader().and_then(|id| cluster.process(id));
-    match leader.map(|it| it.published.borrow().cluster.version) {
-        Some(version) if version != VERSION => {
-            let details =
-                format!("all members have version {VERSION}, and the cluster has {version}");
-            Err(Failure::new("liveness", details))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Frees space: a full store accepts deletions and compactions, and then everything else again.

@@ -39,6 +39,10 @@ pub(crate) struct World {
     pub(crate) auth_clients: u64,
     /// The quota of the store. None for no quota.
     pub(crate) quota_bytes: Option<u64>,
+    /// Odds that a member starts with other, higher limits on space, in thousandths.
+    pub(crate) other_quota_permille: u64,
+    /// Odds that a member starts with the previous release, in thousandths. Unless this is 0, the cluster begins with it.
+    pub(crate) older_release_permille: u64,
     /// Leases that each client of a storm grants and lets expire together.
     pub(crate) lease_storm_size: u64,
     /// Odds of a transaction that reads a past revision and writes, or that changes a key twice, before each other
@@ -296,6 +300,9 @@ impl World {
         self.flight_recorder = operators.permille(100).into();
         self.invalid_clients = operators.permille(200).into();
         self.tenant_clients = Rng::new(self.seed, "tenants").permille(150).into();
+        let mut starts = Rng::new(self.seed, "flags and releases");
+        self.other_quota_permille = [0, 300, 800][starts.index(3)];
+        self.older_release_permille = [0, 0, 0, 0, 0, 0, 200, 500][starts.index(8)];
         self.mixed_txn_permille = 30;
         self.read_txn_permille = 40;
     }
@@ -526,7 +533,7 @@ mod tests {
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_log_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients
-            tenant_clients measures_costs corrupt_members;
+            other_quota_permille older_release_permille tenant_clients measures_costs corrupt_members;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

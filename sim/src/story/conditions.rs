@@ -16,6 +16,7 @@ pub(super) fn of(world: &World) -> Vec<String> {
     let random = random.filter(|(permille, _)| *permille > 0);
     lines.extend(random.map(|(permille, what)| format!("{what}, with odds of {permille} in 1000")));
     lines.extend(world.quota_bytes.map(|it| format!("a quota of {it} bytes")));
+    lines.extend((world.older_release_permille > 0).then(|| "members of two releases".to_owned()));
     lines.extend((world.size_seed > 0).then(|| "small limits".to_owned()));
     lines.extend((world.constants_seed > 0).then(|| "lowered constants".to_owned()));
     lines.extend((world.connections > 0).then(|| "the server's connections".to_owned()));

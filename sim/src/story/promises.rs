@@ -39,6 +39,8 @@ const PROMISES: &[(&str, &str)] = &[
     ("prefix-quota", "The quota of a prefix counts on all members, and rejects exactly the writes that do not fit."),
     ("quorum", "An entry is applied only when it is on the disks of a quorum."),
     ("quota", "A write is rejected for lack of space only if the store is full."),
+    ("releases", "Members of two releases work together: nothing new is used until all are upgraded."),
+    ("space", "No write takes the store or a prefix beyond its quota, and a full store can always be emptied."),
     ("recording", "The flight recorder replays what a member did."),
     ("records", "Each version of a key follows from the one before."),
     ("connections", "Messages to a member arrive in order and without gaps, or are returned to their sender."),

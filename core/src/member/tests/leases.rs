@@ -8,7 +8,7 @@ use super::*;
 use crate::api::alarm::{Alarm, AlarmChange};
 use crate::api::error::LeaseError;
 use crate::api::lease::{LeaseRequest, LeaseRequestKind};
-use crate::member::publish::LEASE_BYTES;
+use crate::mvcc::store::LEASE_QUOTA_BYTES;
 
 impl Cluster {
     fn propose(&mut self, at: u64, token: u64, request: Request) {
@@ -106,7 +106,10 @@ fn an_id_in_use_a_long_time_and_an_unknown_lease_are_refused() {
     cluster.propose(1, 4, Request::LeaseRevoke(LeaseRevokeRequest { id: 9 }));
     let rejection = |token| cluster.answers.get(&token).cloned();
     let in_use = cluster.members[&1].published().bytes_in_use;
-    assert_eq!(in_use, LEASE_BYTES, "one lease counts against the quota");
+    assert_eq!(
+        in_use, LEASE_QUOTA_BYTES,
+        "one lease counts against the quota"
+    );
     assert_eq!(
         rejection(2),
         Some(Err(RequestError::Lease(LeaseError::Exists)))

@@ -4,7 +4,7 @@ use super::membership::three;
 use super::*;
 use crate::api::command::MemberAttributes;
 use crate::api::membership::MembershipChange;
-use crate::state::quota::MemoryQuota;
+use crate::state::quota::Limit;
 
 impl Cluster {
     fn publish_memory_quota(&mut self, token: u64, member: u64, bytes: u64) {
@@ -21,8 +21,8 @@ impl Cluster {
     }
 
     /// The quota that all members apply.
-    fn least_memory(&self) -> Option<MemoryQuota> {
-        let mut known = self.members.values().map(|it| it.published().memory_quota);
+    fn least_memory(&self) -> Option<Limit> {
+        let mut known = self.members.values().map(|it| it.published().limits.memory);
         let least = known.next().expect("a member");
         assert!(known.all(|it| it == least), "all go by the same");
         least
@@ -35,7 +35,7 @@ fn the_smallest_memory_quota_of_the_members_applies() {
     assert_eq!(cluster.least_memory(), None, "nobody knows of a limit");
     let leader = cluster.leader().expect("a leader");
     let small = (1..=3).find(|id| *id != leader).expect("a follower");
-    let quota = |member, bytes| Some(MemoryQuota { member, bytes });
+    let quota = |member, bytes| Some(Limit { member, bytes });
     cluster.publish_memory_quota(1, leader, 5000);
     cluster.publish_memory_quota(2, small, 1000);
     assert_eq!(cluster.least_memory(), quota(small, 1000));
@@ -43,7 +43,7 @@ fn the_smallest_memory_quota_of_the_members_applies() {
     cluster.pass(Duration::from_secs(5));
     let others = cluster.members.iter().filter(|(id, _)| **id != small);
     for (_, member) in others {
-        let least = member.published().memory_quota;
+        let least = member.published().limits.memory;
         assert_eq!(least, quota(small, 1000), "it has to be able to come back");
     }
     cluster.cut_off.clear();

@@ -1,5 +1,3 @@
-use std::sync::Arc;
-
 use metastore_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 use proptest::prelude::*;
 
@@ -8,31 +6,13 @@ use crate::api::command::Command;
 use crate::api::response::CommandResponse;
 use crate::mvcc::{CompactionProgress, generate};
 use crate::state::State;
+use crate::state::quota::tests::{keep_value, put, txn};
 
 fn quota(prefix: &[u8], bytes: u64) -> Request {
     let prefix = prefix.to_vec();
     Request::Quotas(Quotas {
         prefixes: vec![PrefixQuota { prefix, bytes }],
         users: Vec::new(),
-    })
-}
-
-fn put(key: &str, bytes: usize) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: vec![b'1'; bytes],
-        ..PutRequest::default()
-    }
-}
-
-fn txn(success: &[PutRequest], failure: &[PutRequest]) -> Request {
-    let operation = |put: &PutRequest| RequestOp {
-        request: Some(Op::RequestPut(put.clone())),
-    };
-    Request::Txn(TxnRequest {
-        compare: Vec::new(),
-        success: success.iter().map(operation).collect(),
-        failure: failure.iter().map(operation).collect(),
     })
 }
 
@@ -44,67 +24,64 @@ fn apply(state: &mut State, request: Request) -> Option<CommandResponse> {
     state.apply(next_index(state), &request.into()).ok()
 }
 
-/// The prefix that has no room for a request.
-fn full(state: &State, request: &Request, pending_bytes: u64) -> Option<String> {
-    let published = Published {
-        quotas: Arc::clone(&state.view().quotas),
-        prefix_sizes: state.kv().prefix_sizes().clone(),
-        ..Published::at_start(state.kv().view(), 0)
-    };
-    let checked =
-        PrefixCharges::of(&published, request, &|_| pending_bytes)?.check(|_| pending_bytes);
-    Some(String::from_utf8_lossy(checked.err()?.prefix.as_bytes()).into())
+/// The prefix that has no room for a request. The request is applied if there is none.
+fn full(state: &mut State, request: Request) -> Option<String> {
+    match state.refusal(request)? {
+        SpaceError::Prefix(full) => String::from_utf8(full.prefix).ok(),
+        other => panic!("{other:?}"),
+    }
 }
 
 #[test]
 fn history_counts_until_it_is_compacted_and_other_prefixes_go_on() {
-    let mut state = State::new();
+    let mut state = State::with_quota(0);
     apply(&mut state, quota(b"/a/", 10_000));
     let overwrite = Request::Put(put("/a/key", 3000));
-    for _ in 0..3 {
-        assert_eq!(full(&state, &overwrite, 0), None);
-        apply(&mut state, overwrite.clone());
+    for _ in 0..4 {
+        assert_eq!(full(&mut state, overwrite.clone()), None);
     }
-    assert_eq!(full(&state, &overwrite, 0).as_deref(), Some("/a/"));
-    let again = PutRequest {
-        ignore_value: true,
-        ..put("/a/key", 0)
-    };
-    assert!(full(&state, &Request::Put(again), 0).is_some());
-    assert_eq!(full(&state, &Request::Put(put("/b/key", 99_000)), 0), None);
+    assert_eq!(full(&mut state, overwrite.clone()).as_deref(), Some("/a/"));
+    assert_eq!(full(&mut state, Request::Put(put("/b/key", 99_000))), None);
     let announcement = txn(&[put("/a/compact_rev_key", 4)], &[]);
-    assert_eq!(full(&state, &announcement, 5000), None);
+    assert_eq!(full(&mut state, announcement), None);
+    state.compact_all();
+    assert_eq!(full(&mut state, overwrite), None);
+}
 
-    let (revision, physical) = (state.kv().revision(), true);
-    apply(
-        &mut state,
-        Request::Compact(CompactionRequest { revision, physical }),
-    );
-    while state.remove_compacted(1) == CompactionProgress::More {}
-    assert_eq!(full(&state, &overwrite, 0), None);
-    assert!(full(&state, &overwrite, 4000).is_some());
-    let of_pending = PutRequest {
-        ignore_value: true,
-        ..put("/a/new", 0)
-    };
-    assert!(full(&state, &Request::Put(of_pending), 4000).is_some());
+#[test]
+fn a_value_that_has_grown_since_the_admission_is_charged_as_it_is() {
+    let mut state = State::with_quota(0);
+    apply(&mut state, quota(b"/a/", 3_000_000));
+    apply(&mut state, Request::Put(put("/a/key", 500_000)));
+    let again = txn(&[keep_value("/a/key")], &[]);
+    let passed = (0..20).filter(|_| full(&mut state, again.clone()).is_none());
+    assert_eq!(passed.count(), 5);
+}
+
+#[test]
+fn an_object_under_a_full_prefix_can_be_updated_before_its_delete() {
+    let mut state = State::with_quota(0);
+    apply(&mut state, quota(b"/pods/", 1_000_000));
+    apply(&mut state, Request::Put(put("/pods/a", 20_000)));
+    state.fill("/pods/");
+    assert_eq!(full(&mut state, txn(&[put("/pods/a", 20_500)], &[])), None);
 }
 
 #[test]
 fn a_key_counts_for_all_its_prefixes_and_a_transaction_for_its_dearer_branch() {
-    let mut state = State::new();
+    let mut state = State::with_quota(0);
     for (prefix, bytes) in [("/a/", 5000), ("/a/b/", 2000), ("/a/b/c", 9000)] {
         apply(&mut state, quota(prefix.as_bytes(), bytes));
     }
     for (request, expected) in [
         (txn(&[put("/a/b/c", 3000)], &[]), Some("/a/b/")),
-        (txn(&[put("/a/c", 3000)], &[put("/a/d", 3000)]), None),
         (
             txn(&[], &[put("/a/c", 4000), put("/a/b/1", 1000)]),
             Some("/a/"),
         ),
+        (txn(&[put("/a/c", 3000)], &[put("/a/d", 3000)]), None),
     ] {
-        assert_eq!(full(&state, &request, 0).as_deref(), expected);
+        assert_eq!(full(&mut state, request).as_deref(), expected);
     }
 }
 
@@ -134,7 +111,8 @@ fn a_change_that_makes_too_many_quotas_changes_nothing() {
 enum Step {
     Apply(Request),
     DeleteInSteps(DeleteRangeRequest),
-    Compact,
+    /// So many revisions back.
+    Compact(i64),
     Remove(usize),
     Restore,
 }
@@ -148,14 +126,14 @@ fn step() -> impl Strategy<Value = Step> {
             Step::Apply(quota(&put.key[..length.min(put.key.len())], bytes))
         }),
         1 => generate::delete_range().prop_map(Step::DeleteInSteps),
-        1 => Just(Step::Compact),
+        1 => (0..4i64).prop_map(Step::Compact),
         2 => (1..9usize).prop_map(Step::Remove),
         1 => Just(Step::Restore),
     ]
 }
 
 proptest! {
-    /// `validate` counts the records again.
+    /// `validate` counts the records again, and what each later compaction would free.
     #[test]
     fn the_sizes_of_prefixes_are_those_of_their_records(steps in prop::collection::vec(step(), 1..60)) {
         let mut state = State::new();
@@ -170,8 +148,8 @@ proptest! {
                         state.finish_large_delete(next_index(&state), large).unwrap();
                     }
                 }
-                Step::Compact => {
-                    let (revision, physical) = (state.kv().revision(), false);
+                Step::Compact(back) => {
+                    let (revision, physical) = (state.kv().revision() - back, false);
                     apply(&mut state, Request::Compact(CompactionRequest { revision, physical }));
                 }
                 Step::Remove(keys) => drop(state.remove_compacted(keys)),

@@ -30,8 +30,8 @@ async fn a_tenant_cannot_fill_the_store_for_the_others() {
     // All at once, and always the same key: only its history grows.
     let replies = join_all((0..200).map(|_| put(&first, "/greedy/key"))).await;
     let written = replies.iter().flatten().count();
-    assert!((9..=19).contains(&written), "{written}");
-    while put(&first, "/greedy/key").await.is_ok() {}
+    // 24 versions fit into the quota and its reserve for overwrites.
+    assert_eq!(written, 23);
     put(&second, "/modest/key").await.unwrap();
 
     cluster.members[1].kill();
@@ -43,7 +43,7 @@ async fn a_tenant_cannot_fill_the_store_for_the_others() {
         &[
             "ResourceExhausted",
             "prefix \"/greedy/\"",
-            ": 19",
+            ": 24",
             " bytes used, 200000 allowed",
         ],
     );
@@ -53,7 +53,7 @@ async fn a_tenant_cannot_fill_the_store_for_the_others() {
     let metrics = get(cluster.members[1].client_address(), "/metrics").await.1;
     expect_line(
         &metrics,
-        &["metastore_prefix_used_bytes{prefix=\"/greedy/\"} 19"],
+        &["metastore_prefix_used_bytes{prefix=\"/greedy/\"} 24"],
     );
 
     let revision = second.ok("DeleteRange", key("/greedy/key")).await["header"]["revision"].take();
@@ -63,7 +63,7 @@ async fn a_tenant_cannot_fill_the_store_for_the_others() {
     while put(&second, "/greedy/key").await.is_ok() {}
     assert_eq!(
         second.ok("Range", key("/greedy/key")).await["kvs"][0]["version"],
-        "19"
+        "24"
     );
     expect_line(
         &error(&cluster.members[0], "quota remove /greedy").await,

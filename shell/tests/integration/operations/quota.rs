@@ -88,3 +88,25 @@ async fn check_hashes(first: JsonClient, other: JsonClient) {
     first.add_user("alice").await;
     assert_ne!(before, hash(&other).await);
 }
+
+#[tokio::test]
+async fn the_smallest_quota_of_the_members_applies_on_all_until_that_member_gets_a_larger_one() {
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.members[2].set_extra_flags(&["--quota-backend-bytes=100000"]);
+    cluster.start();
+    let client = JsonClient::new(&cluster.members[0].client_url());
+    let put = async |number: u32| {
+        let put = json!({"key": bytes(&number.to_string()), "value": bytes(&"v".repeat(10_000))});
+        client.call("Put", put).await
+    };
+    for number in 0..10 {
+        assert_eq!(put(number).await.is_ok(), number < 9);
+    }
+    let alarms = client.ok("Alarm", json!({})).await;
+    assert_eq!(alarms["alarms"][0]["alarm"], "NOSPACE");
+    cluster.members[2].stop();
+    cluster.members[2].set_extra_flags(&["--quota-backend-bytes=200000"]);
+    cluster.members[2].start();
+    put(9).await.unwrap();
+    assert!(client.ok("Alarm", json!({})).await["alarms"].is_null());
+}

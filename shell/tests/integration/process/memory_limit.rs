@@ -155,7 +155,7 @@ fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
             server.kill();
             start_full(&mut server);
             connection = server.connect().await;
-            let rejected = connection.kv.put(put(0)).await.map_err(status_text);
+            let rejected = connection.kv.put(put(stored)).await.map_err(status_text);
             assert_eq!(rejected.map(|_| ()), Err(FULL.to_owned()));
         }
         let revision = delete_all(&mut connection).await;
@@ -253,8 +253,8 @@ fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
         let smallest = status(&cluster.members[1]).await.expect("a status");
         let smallest = smallest.header.expect("a header").member_id;
         let mut connection = cluster.members[0].connect().await;
-        fill(&mut connection).await;
-        let rejected = connection.kv.put(put(0)).await.map_err(status_text);
+        let stored = fill(&mut connection).await;
+        let rejected = connection.kv.put(put(stored)).await.map_err(status_text);
         assert_eq!(rejected.map(|_| ()), Err(FULL.to_owned()));
         let reported = cluster.members[0].stderr();
         assert!(
@@ -273,4 +273,68 @@ fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
         assert_eq!(read_all(&mut back).await, stored);
         assert!(cluster.members[1].is_running());
     });
+}
+
+/// A transaction of a few hundred bytes that writes all values again.
+fn write_again(keys: usize) -> TxnRequest {
+    let again = |number| PutRequest {
+        value: Vec::new(),
+        ignore_value: true,
+        ..put(number)
+    };
+    TxnRequest {
+        success: (0..keys)
+            .map(again)
+            .map(Request::RequestPut)
+            .map(op)
+            .collect(),
+        ..TxnRequest::default()
+    }
+}
+
+#[test]
+fn small_requests_that_write_large_values_again_exhaust_the_memory_neither_at_once_nor_at_a_restart()
+ {
+    let mut server = ServerProcess::metastore(&["--quota-backend-bytes=-1"]);
+    server.limit_memory(LIMIT);
+    server.start();
+    single_threaded_runtime().block_on(async {
+        let mut connection = server.connect().await;
+        for number in 0..100 {
+            connection.kv.put(put(number)).await.expect("room");
+        }
+        // 900 MB if all were executed.
+        let writes = (0..90).map(|_| {
+            let mut kv = connection.kv.clone();
+            async move { kv.txn(write_again(100)).await.map_err(status_text) }
+        });
+        let results = futures_util::future::join_all(writes).await;
+        let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+        assert!(
+            errors.len() >= 80 && errors.iter().all(|it| it == FULL),
+            "{errors:?}"
+        );
+        // 600 MB again, of which a compaction frees each part. A replay of the log has to free them as it goes.
+        let mut revision = connection
+            .kv
+            .range(RangeRequest {
+                count_only: true,
+                ..all_keys()
+            })
+            .await
+            .expect("a count")
+            .into_inner()
+            .header
+            .expect("a header")
+            .revision;
+        for _ in 0..60 {
+            compact(&mut connection, revision).await;
+            connection.kv.txn(write_again(100)).await.expect("room");
+            revision += 1;
+        }
+        server.kill();
+        start_full(&mut server);
+        assert_eq!(read_all(&mut server.connect().await).await, 100);
+    });
+    server.stop();
 }

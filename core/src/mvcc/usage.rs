@@ -1,0 +1,253 @@
+//! Usage: the space that the retained records take, in all and under the prefixes with a quota.
+//!
+//! Apply refuses entries by these numbers, so they must be equal on all members. They therefore drop at the entry of a
+//! compaction, however long its records stay in memory afterwards. To make that cheap, each write notes in a ledger
+//! which compaction will free the record that it replaces.
+
+use std::collections::VecDeque;
+
+use super::{PrefixSizes, Record, View};
+use crate::api::key::KeyRange;
+
+/// Memory per record beside its bytes: its places in a history and in the event log, and the allocator's rounding.
+const RECORD_INDEX_BYTES: u64 = 48;
+
+/// Memory per key beside its records, in bytes. It includes the tombstone of a later delete, which is never refused.
+/// The tombstone takes this charge over, and frees it when it is compacted.
+const KEY_INDEX_BYTES: u64 = 144;
+
+/// The space of some records, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Amount {
+    /// The sum of their [`Record::size`]s.
+    pub(super) record_bytes: u64,
+    /// The memory of the indexes that find them.
+    pub(super) index_bytes: u64,
+}
+
+/// The usage of a store. It follows from the retained records alone.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Usage {
+    pub(super) total: Amount,
+    ledger: Ledger,
+    pub(super) prefix_sizes: PrefixSizes,
+    /// One for each prefix, in the same order.
+    prefix_ledgers: Vec<Ledger>,
+}
+
+/// What future compactions will free, in the order of their revisions.
+#[derive(Clone, Debug, Default)]
+struct Ledger(VecDeque<Release>);
+
+/// A compaction at this revision or a later one frees so many bytes. There is one for most overwrites, so it is small.
+#[derive(Clone, Copy, Debug)]
+struct Release {
+    revision: i64,
+    record_bytes: u32,
+    index_bytes: u32,
+}
+
+impl Usage {
+    /// Counts a whole store, without any prefix.
+    pub(super) fn of(view: &View) -> Self {
+        let (total, ledger) = count(view, b"");
+        Self {
+            total,
+            ledger,
+            ..Self::default()
+        }
+    }
+
+    /// Counts these prefixes from now on, and no others. They must ascend. It reads all records under the new ones.
+    pub(super) fn set_prefixes<'a>(
+        &mut self,
+        view: &View,
+        prefixes: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let mut old_ledgers = std::mem::take(&mut self.prefix_ledgers);
+        let sizes = prefixes.map(|prefix| {
+            let (bytes, ledger) = match self.prefix_sizes.position(prefix) {
+                Some(at) => (
+                    self.prefix_sizes.at(at).1,
+                    std::mem::take(&mut old_ledgers[at]),
+                ),
+                None => {
+                    let (amount, ledger) = count(view, prefix);
+                    (amount.record_bytes, ledger)
+                }
+            };
+            self.prefix_ledgers.push(ledger);
+            (prefix, bytes)
+        });
+        self.prefix_sizes = PrefixSizes::new(sizes);
+    }
+
+    /// Counts a new record. `previous` is the live record of its key that it replaces.
+    #[inline]
+    pub(super) fn add(&mut self, record: &Record, previous: Option<&Record>) {
+        self.total.record_bytes += record.size();
+        self.total.index_bytes += RECORD_INDEX_BYTES;
+        if previous.is_none() {
+            self.total.index_bytes += KEY_INDEX_BYTES;
+        }
+        self.ledger.add_change(record, previous);
+        if !self.prefix_ledgers.is_empty() {
+            self.prefix_sizes.update(record.key(), |at, bytes| {
+                *bytes += record.size();
+                self.prefix_ledgers[at].add_change(record, previous);
+            });
+        }
+    }
+
+    /// Stops counting what a compaction at this revision frees.
+    pub(super) fn compact(&mut self, revision: i64) {
+        let freed = self.ledger.take_until(revision);
+        self.total.record_bytes -= freed.record_bytes;
+        self.total.index_bytes -= freed.index_bytes;
+        let sizes = self.prefix_sizes.bytes_mut().iter_mut();
+        for (bytes, ledger) in sizes.zip(&mut self.prefix_ledgers) {
+            *bytes -= ledger.take_until(revision).record_bytes;
+        }
+    }
+
+    /// A copy for further changes, without the cost of copying the ledgers. [`Usage::join`] takes it back.
+    pub(super) fn fork(&self) -> Self {
+        Self {
+            total: self.total,
+            ledger: Ledger::default(),
+            prefix_sizes: self.prefix_sizes.clone(),
+            prefix_ledgers: vec![Ledger::default(); self.prefix_ledgers.len()],
+        }
+    }
+
+    /// Adds the changes of a fork. This usage must not have changed since.
+    pub(super) fn join(&mut self, fork: Self) {
+        (self.total, self.prefix_sizes) = (fork.total, fork.prefix_sizes);
+        let ledgers = self.prefix_ledgers.iter_mut().zip(fork.prefix_ledgers);
+        for (ledger, later) in ledgers.chain([(&mut self.ledger, fork.ledger)]) {
+            later.0.into_iter().for_each(|it| ledger.add(it));
+        }
+    }
+
+    /// Panics if a number is not that of the records, now or after any compaction.
+    pub(super) fn validate(&self, view: &View) {
+        let (total, ledger) = count(view, b"");
+        assert_eq!(self.total, total, "the usage is that of the records");
+        assert!(self.ledger.sums() == ledger.sums(), "the ledger is right");
+        for ((prefix, bytes), kept) in self.prefix_sizes.iter().zip(&self.prefix_ledgers) {
+            let (amount, ledger) = count(view, prefix.as_bytes());
+            assert_eq!(bytes, amount.record_bytes, "the size of {prefix:?}");
+            assert!(kept.sums() == ledger.sums(), "the ledger of {prefix:?}");
+        }
+    }
+}
+
+impl Release {
+    /// A compaction keeps all records of its own revision, because a watcher may start there.
+    fn of_replaced(put: &Record, next: &Record) -> Self {
+        let revision = next.mod_revision().max(put.mod_revision() + 1);
+        Self::new(revision, put, RECORD_INDEX_BYTES)
+    }
+
+    fn of_tombstone(tombstone: &Record) -> Self {
+        let index_bytes = RECORD_INDEX_BYTES + KEY_INDEX_BYTES;
+        Self::new(tombstone.mod_revision() + 1, tombstone, index_bytes)
+    }
+
+    fn new(revision: i64, record: &Record, index_bytes: u64) -> Self {
+        let narrow = |bytes| u32::try_from(bytes).expect("a record is smaller than 4 GiB");
+        Self {
+            revision,
+            record_bytes: narrow(record.size()),
+            index_bytes: narrow(index_bytes),
+        }
+    }
+
+    /// Both as one, if they have the same revision and the sums fit.
+    fn merged(self, other: Self) -> Option<Self> {
+        (self.revision == other.revision).then_some(())?;
+        Some(Self {
+            revision: self.revision,
+            record_bytes: self.record_bytes.checked_add(other.record_bytes)?,
+            index_bytes: self.index_bytes.checked_add(other.index_bytes)?,
+        })
+    }
+}
+
+impl Amount {
+    fn add(&mut self, release: Release) {
+        self.record_bytes += u64::from(release.record_bytes);
+        self.index_bytes += u64::from(release.index_bytes);
+    }
+}
+
+impl Ledger {
+    #[inline]
+    fn add_change(&mut self, record: &Record, previous: Option<&Record>) {
+        if let Some(previous) = previous {
+            self.add(Release::of_replaced(previous, record));
+        }
+        if record.is_tombstone() {
+            self.add(Release::of_tombstone(record));
+        }
+    }
+
+    /// The releases of a write have its revision or the next, so their place is near the end.
+    fn add(&mut self, release: Release) {
+        let mut at = self.0.len();
+        while at > 0 && self.0[at - 1].revision > release.revision {
+            at -= 1;
+        }
+        match at.checked_sub(1).and_then(|it| self.0[it].merged(release)) {
+            Some(merged) => self.0[at - 1] = merged,
+            None => self.0.insert(at, release),
+        }
+    }
+
+    fn take_until(&mut self, revision: i64) -> Amount {
+        let count = self.0.partition_point(|it| it.revision <= revision);
+        let mut freed = Amount::default();
+        self.0.drain(..count).for_each(|it| freed.add(it));
+        if self.0.len() < self.0.capacity() / 4 {
+            self.0.shrink_to(2 * self.0.len());
+        }
+        freed
+    }
+
+    /// One amount for each revision.
+    fn sums(&self) -> Vec<(i64, Amount)> {
+        let mut sums = Vec::<(i64, Amount)>::new();
+        for release in &self.0 {
+            if sums.last().is_none_or(|it| it.0 != release.revision) {
+                sums.push((release.revision, Amount::default()));
+            }
+            sums.last_mut().expect("one was pushed").1.add(*release);
+        }
+        sums
+    }
+}
+
+/// Reads the retained records under a prefix.
+fn count(view: &View, prefix: &[u8]) -> (Amount, Ledger) {
+    let (mut amount, mut releases) = (Amount::default(), Vec::new());
+    let histories = view.histories(KeyRange::From(prefix));
+    for history in histories.take_while(|it| it.key().starts_with(prefix)) {
+        let mut live = None;
+        for record in history.retained(view.compact_revision) {
+            amount.record_bytes += record.size();
+            amount.index_bytes += RECORD_INDEX_BYTES;
+            match live.take() {
+                Some(previous) => releases.push(Release::of_replaced(previous, record)),
+                None => amount.index_bytes += KEY_INDEX_BYTES,
+            }
+            match record.is_tombstone() {
+                true => releases.push(Release::of_tombstone(record)),
+                false => live = Some(record),
+            }
+        }
+    }
+    releases.sort_unstable_by_key(|it| it.revision);
+    releases.dedup_by(|later, first| first.merged(*later).map(|sum| *first = sum).is_some());
+    releases.shrink_to_fit();
+    (amount, Ledger(releases.into()))
+}

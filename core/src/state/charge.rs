@@ -1,0 +1,57 @@
+//! The charge of a request: the most bytes that it may add to the store.
+//!
+//! The rules are etcd's: 256 bytes beside the key and the value of a put, 64 for a lease, and for a transaction its more
+//! expensive branch. Unlike in etcd, a put with `ignore_value` is charged for the value that it writes again.
+
+use metastore_proto::etcdserverpb::request_op::Request as Op;
+use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+
+use crate::api::command::Request;
+use crate::mvcc::store::LEASE_QUOTA_BYTES;
+use crate::mvcc::{Record, View};
+
+/// Charged for a put in addition to its key and value, in bytes.
+const PUT_OVERHEAD_BYTES: u64 = 256;
+
+/// The bytes that a request may add to this view. 0 if it needs no space: such a request is never refused.
+pub(super) fn of(request: &Request, view: &View) -> u64 {
+    match request {
+        Request::Put(put) => of_put(put, view),
+        Request::Txn(txn) => of_txn(txn, view),
+        Request::LeaseGrant(_) => LEASE_QUOTA_BYTES,
+        Request::DeleteRange(_)
+        | Request::Compact(_)
+        | Request::Publish(_)
+        | Request::Auth(_)
+        | Request::Login(_)
+        | Request::Alarm(_)
+        | Request::Quotas(_)
+        | Request::LeaseRevoke(_)
+        | Request::LeaseExpire(_)
+        | Request::LeaseRemaining(_) => 0,
+    }
+}
+
+/// A transaction cannot put a key twice, so the value that `ignore_value` keeps is always that of the view.
+pub(super) fn of_put(put: &PutRequest, view: &View) -> u64 {
+    let value = match put.ignore_value {
+        true => live(view, &put.key).map_or(&[][..], Record::value),
+        false => &put.value,
+    };
+    PUT_OVERHEAD_BYTES + (put.key.len() + value.len()) as u64
+}
+
+fn of_txn(txn: &TxnRequest, view: &View) -> u64 {
+    let of_operation = |operation: &RequestOp| match &operation.request {
+        Some(Op::RequestPut(put)) => of_put(put, view),
+        Some(Op::RequestTxn(nested)) => of_txn(nested, view),
+        _ => 0,
+    };
+    let of_branch = |branch: &[RequestOp]| branch.iter().map(of_operation).sum::<u64>();
+    of_branch(&txn.success).max(of_branch(&txn.failure))
+}
+
+/// The record with the current value of a key.
+pub(super) fn live<'a>(view: &'a View, key: &[u8]) -> Option<&'a Record> {
+    view.history(key)?.live_at(i64::MAX)
+}

@@ -1,0 +1,82 @@
+//! How apply keeps the state within its limits: it refuses entries, and raises and ends the NOSPACE alarm.
+
+use std::collections::BTreeSet;
+
+use metastore_proto::etcdserverpb::LeaseGrantRequest;
+
+use super::State;
+use super::quota::{CHECKED_AT_APPLY_SINCE, Limits, Space, Usage};
+use crate::api::auth::Caller;
+use crate::api::command::Command;
+use crate::api::error::ApplyError;
+use crate::api::response::CommandResponse;
+
+impl State {
+    /// The smallest limits that the voters have published.
+    pub fn limits(&self) -> Limits {
+        self.limits
+    }
+
+    /// Tells the state which members are learners. Their limits do not count until they are promoted.
+    pub(crate) fn set_learners(&mut self, learners: BTreeSet<u64>) {
+        self.learners = learners;
+        self.update_limits();
+    }
+
+    pub(super) fn update_limits(&mut self) {
+        let members = self.members.values();
+        self.limits = Limits::smallest(members.filter(|it| !self.learners.contains(&it.member_id)));
+    }
+
+    /// Refuses a command for which there is no space.
+    pub(super) fn check_space(&mut self, command: &Command) -> Result<(), ApplyError> {
+        let Some(space) = self.enforced_space() else {
+            return Ok(());
+        };
+        let Err(error) = space.check(command) else {
+            return Ok(());
+        };
+        let alarm = space.alarm_after(&error);
+        self.cluster.alarms.extend(alarm);
+        Err(ApplyError::NoSpace(error))
+    }
+
+    /// Removes the NOSPACE alarms that have ended. Call it after each entry that may free space or raise a limit.
+    pub(crate) fn end_alarms(&mut self) {
+        if !self.cluster.alarms.is_empty()
+            && let Some(space) = self.enforced_space()
+        {
+            let alarms = self.cluster.alarms.iter().copied();
+            self.cluster.alarms = alarms.filter(|it| !space.has_ended(it)).collect();
+        }
+    }
+
+    pub(super) fn grant_lease(
+        &mut self,
+        index: u64,
+        grant: &LeaseGrantRequest,
+        caller: &Caller,
+    ) -> Result<CommandResponse, ApplyError> {
+        let response = self.kv.grant_lease(index, grant)?;
+        if self.cluster.version >= CHECKED_AT_APPLY_SINCE
+            && let Some(owner) = self.auth.lease_owner(caller)
+        {
+            self.kv.leases.set_owner(grant.id, owner);
+        }
+        Ok(CommandResponse::LeaseGranted(response))
+    }
+
+    /// `None` while members of older releases may apply the same entries. They check nothing.
+    fn enforced_space(&self) -> Option<Space<'_>> {
+        (self.cluster.version >= CHECKED_AT_APPLY_SINCE).then(|| Space {
+            view: &self.kv.view,
+            leases: self.kv.leases(),
+            auth: &self.auth,
+            cluster: &self.cluster,
+            quotas: &self.quotas,
+            prefix_sizes: self.kv.prefix_sizes(),
+            usage: Usage::of(&self.kv),
+            limits: self.limits,
+        })
+    }
+}

@@ -1,0 +1,163 @@
+//! What an operator may change when a member starts: its release, and its limits on space.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use madsim::time::sleep;
+use metastore_checkers::Failure;
+use metastore_core::api::command::MemberAttributes;
+use metastore_core::state::cluster::VERSION;
+use metastore_core::state::published::Published;
+
+use super::{Cluster, Process};
+use crate::faults::injected::InjectedFault;
+use crate::runner::rng::Rng;
+use crate::runner::sometimes::Situation;
+
+/// What the operator has started.
+#[derive(Default)]
+pub(crate) struct Operator {
+    /// The attributes of the last process of each member that had some.
+    attributes: RefCell<BTreeMap<u64, MemberAttributes>>,
+    /// The members that have ever run the current release.
+    upgraded: RefCell<BTreeSet<u64>>,
+    /// Whether any member has seen the current cluster version. From then on there is no way back.
+    has_current_version: Cell<bool>,
+}
+
+impl Cluster {
+    /// Draws the release and the limits of a process. No limit is below the quota of the world.
+    pub(super) fn draw_attributes(&self, id: u64, incarnation: u32) -> MemberAttributes {
+        let (world, operator) = (&self.world, &self.operator);
+        let mut rng = Rng::new(world.seed, &format!("operator {id} {incarnation}"));
+        // A cluster is bootstrapped with one release.
+        let is_first = incarnation == 1 && id <= world.members && world.older_release_permille > 0;
+        let is_older = (is_first || rng.permille(world.older_release_permille))
+            && self.faults_enabled.get()
+            && !operator.has_current_version.get();
+        let mut upgraded = operator.upgraded.borrow_mut();
+        let is_rolled_back = is_older && upgraded.contains(&id);
+        self.sometimes.saw_if(is_rolled_back, Situation::RolledBack);
+        upgraded.extend((!is_older).then_some(id));
+        let quota = world.quota_bytes.unwrap_or(0);
+        // The memory of a record is less than five times its size.
+        let changed = [
+            (quota * 3 / 2, 0),
+            (quota * 4, quota * 6),
+            (0, quota * 5),
+            (0, 0),
+        ];
+        let (backend_quota_bytes, memory_quota_bytes) = match world.injected_fault {
+            Some(InjectedFault::QuotaHalved) => (quota / 2, 0),
+            _ if rng.permille(world.other_quota_permille) => changed[rng.index(changed.len())],
+            _ => (quota, 0),
+        };
+        let attributes = MemberAttributes {
+            member_id: id,
+            name: format!("m{id}"),
+            version: VERSION - u32::from(is_older),
+            directory_id: self.disk(id).borrow().directory_id(),
+            backend_quota_bytes,
+            memory_quota_bytes,
+            ..MemberAttributes::default()
+        };
+        operator
+            .attributes
+            .borrow_mut()
+            .insert(id, attributes.clone());
+        attributes
+    }
+
+    /// Checks a view against the releases of the members. Returns false if the process is too old for it: then it ends,
+    /// as a server does, and is started with the current release.
+    pub(super) fn knows_version(self: &Rc<Self>, process: &Process, published: &Published) -> bool {
+        let (state, operator) = (&published.cluster, &self.operator);
+        let mut wrong = None;
+        if state.version < VERSION {
+            let has_own_alarm = state.alarms.iter().any(|it| it.until_bytes.is_some());
+            wrong = (state.history_id != 0 || has_own_alarm).then(|| format!("{state:?}"));
+        } else if !operator.has_current_version.replace(true) {
+            let upgraded = operator.upgraded.borrow();
+            let mut members = published.committed_members.iter();
+            let older = members.find(|it| !it.name.is_empty() && !upgraded.contains(&it.id));
+            wrong = older.map(|it| format!("version {VERSION}, and m{} was never upgraded", it.id));
+            let is_upgrade = self.world.older_release_permille > 0 && self.faults_enabled.get();
+            self.sometimes
+                .saw_if(is_upgrade, Situation::UpgradedUnderFaults);
+        }
+        if let Some(wrong) = wrong {
+            let details = format!("m{} has what an older release lacks: {wrong}", process.id);
+            self.fail(Failure::new("releases", details));
+        }
+        let is_too_old = state.version > process.version;
+        if is_too_old {
+            self.crash(
+                process.id,
+                "because its release is too old",
+                self.down_time(),
+            );
+        }
+        !is_too_old
+    }
+
+    /// Restarts the members of the older release with the current one, one by one.
+    pub(crate) async fn finish_upgrade(self: &Rc<Self>) {
+        for id in self.serving() {
+            if self.process(id).is_some_and(|it| it.version < VERSION) {
+                self.crash(id, "for its upgrade", Duration::from_millis(10));
+                sleep(Duration::from_millis(500)).await;
+            }
+        }
+    }
+
+    /// The cluster comes to have the current version, and the smallest limits of its voters.
+    pub(crate) async fn check_published_attributes(&self) -> Result<(), Failure> {
+        let mut verdict = Ok(());
+        for _ in 0..TRIES {
+            if let Some(leader) = self.leader().and_then(|id| self.process(id)) {
+                verdict = self.compare_attributes(&leader.published.borrow());
+            }
+            if verdict.is_ok() {
+                break;
+            }
+            sleep(Duration::from_millis(200)).await;
+        }
+        verdict
+    }
+
+    fn compare_attributes(&self, published: &Published) -> Result<(), Failure> {
+        let version = published.cluster.version;
+        if version != VERSION {
+            let details =
+                format!("all members have version {VERSION}, and the cluster has {version}");
+            return Err(Failure::new("liveness", details));
+        }
+        let started = self.operator.attributes.borrow();
+        let smallest = |bytes: fn(&MemberAttributes) -> u64| {
+            let voters = published
+                .committed_members
+                .iter()
+                .filter(|it| !it.is_learner);
+            let limits = voters.filter_map(|it| started.get(&it.id)).map(bytes);
+            limits.filter(|it| *it > 0).min()
+        };
+        let expected = [
+            smallest(|it| it.backend_quota_bytes),
+            smallest(|it| it.memory_quota_bytes),
+        ];
+        let found = [published.limits.backend, published.limits.memory].map(|it| Some(it?.bytes));
+        match found == expected {
+            true => Ok(()),
+            false => {
+                let details =
+                    format!("the limits are {found:?}, and those of the voters {expected:?}");
+                Err(Failure::new("space", details))
+            }
+        }
+    }
+}
+
+/// Tries, a fifth of a second apart: longer than a lost proposal takes to time out and be repeated.
+const TRIES: u64 = 50;
