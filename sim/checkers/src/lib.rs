@@ -35,6 +35,7 @@ pub mod quorums;
 pub mod quota;
 pub mod registers;
 pub mod revision_history;
+pub mod space;
 pub mod state_hashes;
 pub mod stream_order;
 pub mod waste;
@@ -45,6 +46,7 @@ use memberships::Memberships;
 use monotonic::LastPublished;
 use quorums::Quorums;
 use revision_history::RevisionHistory;
+use space::Space;
 use state_hashes::StateHashes;
 
 /// A failed check.
@@ -78,6 +80,7 @@ pub struct ViewCheckers {
     /// Hashes of the states, by entry.
     pub states: StateHashes,
     leaders: Leaders,
+    space: Space,
 }
 
 impl ViewCheckers {
@@ -111,6 +114,7 @@ impl ViewCheckers {
         }
         self.revision_history
             .learn(before.revision + 1, published, now)?;
+        self.space.observe(published)?;
         self.states.compare(&before, published)
     }
 }

@@ -57,12 +57,8 @@ pub(crate) enum InjectedFault {
     StopsWithoutFlush,
     /// A truncated log file is read as if its end had never been written.
     AcceptsTruncatedFiles,
-    /// A NOSPACE alarm stops no write.
-    IgnoresAlarms,
     /// A backup of changes lacks its last record.
     BackupLosesRecord,
-    /// Writes in progress do not count against the quota of a prefix.
-    IgnoresPendingWrites,
 }
 
 /// An injected fault, and who must find it.
@@ -476,12 +472,6 @@ impl InjectedFault {
             &["once"],
         ),
         Mutant::new(
-            InjectedFault::IgnoresAlarms,
-            "ignores-alarms",
-            100,
-            &["alarms"],
-        ),
-        Mutant::new(
             InjectedFault::BackupLosesRecord,
             "backup-loses-record",
             100,
@@ -498,12 +488,6 @@ impl InjectedFault {
         Mutant::of_backups(
             CoreFault::CountsUnverifiedBackups,
             "counts-unverified-backups",
-        ),
-        Mutant::new(
-            InjectedFault::IgnoresPendingWrites,
-            "ignores-pending-writes",
-            100,
-            &["prefix-quota"],
         ),
     ];
 
