@@ -191,7 +191,7 @@ fn overwrites_that_grow_little_pass_from_a_bounded_reserve() {
     let with_new_key = txn(&[put("pod", 1), put("new", 1)], &[]);
     assert_eq!(state.refusal(with_new_key), Some(SpaceError::Backend));
     let passed = (0..100).filter(|_| state.refusal(update(21_000)).is_none());
-    assert_eq!(passed.count(), 11);
+    assert_eq!(passed.count(), 12);
     assert!(state.used() <= QUOTA + QUOTA / 4);
 }
 

@@ -12,8 +12,9 @@ fn a_watcher_from_the_compact_revision_receives_its_delete_event() {
 
 #[test]
 fn a_synced_watcher_is_not_cancelled_by_a_compaction() {
+    // The hub gets the first view of each compaction before any record is removed, see `ViewQueue`.
     check(
-        "watch a; put a 1; put a 2; compact 3; advance; put b 1; put b 2; compact 5; finish; advance; put a 3",
+        "watch a; put a 1; put a 2; compact 3; advance; put b 1; put b 2; compact 5; advance; finish; advance; put a 3",
         &[
             "0@1 created",
             "0@2 put a=1@2",
