@@ -72,10 +72,10 @@ pub enum AdmissionError {
     TooLarge,
     /// Some members are too old for it.
     NotCapable,
-    /// The store has no room for it.
-    NoSpace(QuotaError),
     /// The caller lacks the right in this view. If the view may be behind, ask again after a read index.
     Denied(AuthError),
+    /// The store has no room for it.
+    NoSpace(QuotaError),
 }
 
 /// What an admitted request needs.
@@ -118,9 +118,11 @@ pub fn admit(
                 return Err(AdmissionError::NotCapable);
             }
             request => {
+                // Unlike in etcd, permissions come first: a request that finds no space raises an alarm.
+                authorized?;
                 quota::check(published, request, limits.quota_bytes, pending_bytes)
                     .map_err(AdmissionError::NoSpace)?;
-                return authorized.map(|()| Admission::Propose);
+                return Ok(Admission::Propose);
             }
         },
     };

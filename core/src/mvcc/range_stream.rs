@@ -11,7 +11,8 @@ use crate::api::key::KeyRange;
 
 /// Returns the chunks of one range response. There is at least one. Only the last one has a header, `more` and `count`.
 ///
-/// The chunks are disjoint and ordered. Merged they equal the response of [`View::range`].
+/// The chunks are disjoint and ordered. Merged they equal the response of [`View::range`]. Each takes bounded work, so a
+/// chunk is short or even empty where many keys are deleted.
 #[derive(Clone, Debug)]
 pub struct RangeStream {
     view: View,
@@ -25,6 +26,17 @@ pub struct RangeStream {
     /// Number of keys in the whole range, if they were counted in advance.
     count: Option<usize>,
     done: bool,
+}
+
+/// A key that does not exist at the revision of the stream takes about as long to skip as so many bytes take to copy.
+const SKIPPED_KEY_BYTES: usize = 16;
+
+/// Where a chunk has ended, before the end of the range.
+enum Stop {
+    /// At a key of the response, or one beyond its limit.
+    Live(Vec<u8>),
+    /// Among deleted keys. It is not known yet whether any key follows.
+    Skipping(Vec<u8>),
 }
 
 impl RangeStream {
@@ -73,9 +85,9 @@ impl RangeStream {
     }
 
     /// The next chunk, and the first key of the one after it, if there are more keys.
-    fn fill(&self) -> (RangeResponse, Option<Vec<u8>>) {
+    fn fill(&self) -> (RangeResponse, Option<Stop>) {
         let mut chunk = RangeResponse::default();
-        let mut bytes = 0;
+        let (mut bytes, mut skipped_bytes) = (0, 0);
         let end = &self.request.range_end;
         for history in self
             .view
@@ -83,11 +95,15 @@ impl RangeStream {
             .histories(KeyRange::new(&self.next_key, end))
         {
             let Some(record) = history.live_at(self.at) else {
+                if skipped_bytes > self.chunk_bytes {
+                    return (chunk, Some(Stop::Skipping(history.key().to_vec())));
+                }
+                skipped_bytes += SKIPPED_KEY_BYTES;
                 continue;
             };
             if chunk.kvs.len() == self.left || (bytes >= self.chunk_bytes && !chunk.kvs.is_empty())
             {
-                return (chunk, Some(record.key().to_vec()));
+                return (chunk, Some(Stop::Live(record.key().to_vec())));
             }
             let entry = key_value(record, &self.request);
             bytes += entry.encoded_len();
@@ -115,7 +131,8 @@ impl Iterator for RangeStream {
         let (mut chunk, next_key) = self.fill();
         self.left -= chunk.kvs.len();
         match next_key {
-            Some(next_key) if self.left > 0 => self.next_key = next_key,
+            Some(Stop::Skipping(next_key)) => self.next_key = next_key,
+            Some(Stop::Live(next_key)) if self.left > 0 => self.next_key = next_key,
             next_key => {
                 self.done = true;
                 let all = KeyRange::new(&self.request.key, &self.request.range_end);
@@ -126,5 +143,43 @@ impl Iterator for RangeStream {
             }
         }
         Some(chunk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+
+    use super::*;
+    use crate::mvcc::{Changes, Store};
+
+    #[test]
+    fn a_chunk_skips_a_bounded_number_of_deleted_keys() {
+        let (mut store, changes) = (Store::new(), &mut Changes::new());
+        for number in 0..=101 {
+            let put = PutRequest {
+                key: vec![number],
+                ..PutRequest::default()
+            };
+            store.put(&put, changes).expect("a put");
+        }
+        let delete = DeleteRangeRequest {
+            key: vec![1],
+            range_end: vec![101],
+            prev_kv: false,
+        };
+        store.delete_range(&delete, changes).expect("a delete");
+        for (end, more) in [(101, false), (102, true)] {
+            let request = RangeRequest {
+                key: vec![0],
+                range_end: vec![end],
+                limit: 1,
+                ..RangeRequest::default()
+            };
+            let stream = store.view().range_stream(&request, 9 * SKIPPED_KEY_BYTES);
+            let chunks = Vec::from_iter(stream.expect("the newest revision"));
+            assert_eq!((chunks.len(), chunks[0].kvs.len()), (10, 1));
+            assert_eq!(chunks[9].more, more);
+        }
     }
 }

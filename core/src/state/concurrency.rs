@@ -15,6 +15,7 @@ use metastore_proto::mvccpb::KeyValue;
 use crate::api::error::KvError;
 use crate::api::key::prefix_end;
 use crate::mvcc::View;
+use crate::mvcc::work::Work;
 
 /// The key of one client in the queue for a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,20 +67,23 @@ impl LockKey {
     /// The position of the lock key in a view. The view must not be older than the response to its creation.
     ///
     /// # Errors
-    /// Never, because the ranges read the newest revision of the view.
-    pub fn place(&self, view: &View) -> Result<QueuePosition, KvError> {
+    /// [`KvError::TooManyOperations`] if reading all keys under the name exceeds the limit of `work`.
+    pub fn place(&self, view: &View, work: &mut Work) -> Result<QueuePosition, KvError> {
         let own = view.range(&RangeRequest {
             key: self.key.clone(),
+            keys_only: true,
             ..RangeRequest::default()
         })?;
         let still = own.kvs.first().map(|kv| kv.create_revision) == Some(self.revision);
         if !still {
             return Ok(QueuePosition::Lost);
         }
-        let older = view.range(&RangeRequest {
+        let older = RangeRequest {
             max_create_revision: self.revision - 1,
+            keys_only: true,
             ..first_by_creation(&self.prefix, SortOrder::Descend)
-        })?;
+        };
+        let older = view.select_range(&older, work)?.into_response();
         let before = older.kvs.into_iter().next();
         Ok(before.map_or(QueuePosition::Owner, |kv| QueuePosition::WaitingFor(kv.key)))
     }
@@ -299,13 +303,25 @@ mod tests {
         };
         let before = put(b"n/2");
         let after = put(b"n/1");
-        assert_eq!(lock_key(2, 2).place(&before), Ok(QueuePosition::Owner));
         assert_eq!(
-            lock_key(1, 3).place(&after),
+            lock_key(2, 2).place(&before, &mut Work::unbounded()),
+            Ok(QueuePosition::Owner)
+        );
+        assert_eq!(
+            lock_key(1, 3).place(&after, &mut Work::unbounded()),
             Ok(QueuePosition::WaitingFor(b"n/2".to_vec()))
         );
-        assert_eq!(lock_key(2, 2).place(&after), Ok(QueuePosition::Owner));
-        assert_eq!(lock_key(3, 4).place(&after), Ok(QueuePosition::Lost));
-        assert_eq!(lock_key(1, 2).place(&after), Ok(QueuePosition::Lost));
+        assert_eq!(
+            lock_key(2, 2).place(&after, &mut Work::unbounded()),
+            Ok(QueuePosition::Owner)
+        );
+        assert_eq!(
+            lock_key(3, 4).place(&after, &mut Work::unbounded()),
+            Ok(QueuePosition::Lost)
+        );
+        assert_eq!(
+            lock_key(1, 2).place(&after, &mut Work::unbounded()),
+            Ok(QueuePosition::Lost)
+        );
     }
 }

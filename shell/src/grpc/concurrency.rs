@@ -12,7 +12,9 @@ use metastore_core::api::error::RequestError;
 use metastore_core::api::key::{KeyRange, prefix_end};
 use metastore_core::api::response::CommandResponse;
 use metastore_core::auth::Access;
+use metastore_core::mvcc::work::Work;
 use metastore_core::state::concurrency::{self, QueuePosition};
+use metastore_core::state::published::Published;
 use metastore_core::watch::Content;
 use metastore_proto::etcdserverpb::{ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest};
 use tokio::sync::oneshot;
@@ -21,7 +23,7 @@ use tonic::Status;
 use super::authorization::{self, caller};
 use super::key_cleanup::KeyCall;
 use super::watch_streams::WatchStream;
-use super::{Context, lease, status};
+use super::{Context, blocking_read, lease, status};
 use crate::overload::Call;
 
 /// A key that a handler holds for its client. If the handler is dropped because the client left, the key is deleted,
@@ -64,10 +66,7 @@ impl HeldKey {
     ) -> Result<CreatedKey, Status> {
         authorize_prefix(context, &caller(), &concurrency::prefix(name)).await?;
         let lease = match lease {
-            0 => {
-                let granted = lease::grant_with_new_id(context, DEFAULT_TTL_SECONDS).await?;
-                granted.id
-            }
+            0 => grant_lease(context, name).await?,
             lease => lease,
         };
         // The task goes on if the client leaves, so that it is known which key has to be deleted.
@@ -125,7 +124,7 @@ impl HeldKey {
     pub(super) async fn wait_for_ownership(&mut self) -> Result<Ownership, Status> {
         let mut waited = false;
         loop {
-            let (position, revision) = self.position()?;
+            let (position, revision) = self.position().await?;
             authorize_prefix(&self.context, &caller().long_lived(), &self.prefix).await?;
             match position {
                 QueuePosition::Lost => return Ok(Ownership::KeyDeleted),
@@ -146,13 +145,15 @@ impl HeldKey {
 
     /// The position of the key, and the revision that shows it. The view is dropped here: during a wait it would keep
     /// everything in memory that is replaced meanwhile.
-    fn position(&self) -> Result<(QueuePosition, i64), Status> {
-        let view = self.context.published().view.clone();
-        let position = self.inner.place(&view);
-        Ok((
-            position.map_err(|error| status::from_kv(&error))?,
-            view.revision(),
-        ))
+    async fn position(&self) -> Result<(QueuePosition, i64), Status> {
+        let key = self.inner.clone();
+        let find = move |Published { view, .. }: &Published, work: &mut Work| {
+            Ok((key.place(view, work)?, view.revision()))
+        };
+        let position = blocking_read::run(&self.context, find).await;
+        // The call may now wait for a long time, and the other long reads of its connection must not.
+        Call::current().end_read_turn();
+        position
     }
 }
 
@@ -162,6 +163,16 @@ impl Deref for HeldKey {
     fn deref(&self) -> &Self::Target {
         &self.inner
     }
+}
+
+/// Grants a lease for a key under this name, if the caller may then create that key.
+async fn grant_lease(context: &Context, name: &[u8]) -> Result<i64, Status> {
+    let id = lease::random_id();
+    let create = ReplicatedRequest::Txn(concurrency::create_key(name, id, Vec::new()));
+    context
+        .authorize(&caller(), Access::Execute(&create))
+        .await?;
+    Ok(lease::grant(context, id, DEFAULT_TTL_SECONDS).await?.id)
 }
 
 /// Checks that a caller may read all keys of a lock or an election.

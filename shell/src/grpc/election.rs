@@ -3,12 +3,16 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
 use metastore_core::api::auth::Caller;
 use metastore_core::api::key::prefix_end;
+use metastore_core::member::admission::Operation;
+use metastore_core::mvcc::work::Work;
 use metastore_core::state::concurrency;
+use metastore_core::state::published::Published;
 use metastore_core::watch::Content;
 use metastore_proto::etcdserverpb::range_request::SortOrder;
 use metastore_proto::etcdserverpb::watch_create_request::FilterType;
@@ -28,7 +32,7 @@ use super::authorization::caller;
 use super::concurrency::{HeldKey, Ownership, authorize_prefix, delete_key, update_value};
 use super::until_stopped::until_stopped;
 use super::watch_streams::WatchStream;
-use super::{Context, status};
+use super::{Context, blocking_read, status};
 use crate::overload::Call;
 
 pub(crate) struct ElectionService {
@@ -128,6 +132,7 @@ impl Election for ElectionService {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let mut observer = Observer {
             context: self.context.clone(),
+            call: Call::current(),
             prefix: concurrency::prefix(&request.into_inner().name),
             caller: caller().long_lived(),
             leader_key: None,
@@ -155,6 +160,8 @@ impl Election for ElectionService {
 /// Follows the leaders under one name.
 struct Observer {
     context: Context,
+    /// The stream is polled after its handler has returned, outside the scope of the call.
+    call: Arc<Call>,
     caller: Caller,
     prefix: Vec<u8>,
     /// The watch of the leader's key, while there is a leader.
@@ -187,7 +194,8 @@ impl Observer {
 
     /// Finds the leader, or waits for the first key.
     async fn find_leader(&mut self) -> Result<(), Status> {
-        let (kv, header) = oldest_key(&self.context, &self.caller, &self.prefix).await?;
+        let finding = oldest_key(&self.context, &self.caller, &self.prefix);
+        let (kv, header) = self.call.scope(finding).await?;
         let from = header.revision + 1;
         match kv {
             Some(kv) => self.watch_leader(kv, header, from),
@@ -294,14 +302,19 @@ async fn oldest_key(
     prefix: &[u8],
 ) -> Result<(Option<KeyValue>, ResponseHeader), Status> {
     context.admit_read(LINEARIZABLE).await?;
-    let view = context.published().view.clone();
     authorize_prefix(context, caller, prefix).await?;
-    let found = view.range(&concurrency::first_by_creation(prefix, SortOrder::Ascend));
-    let found = found.map_err(|error| status::from_kv(&error))?;
-    Ok((
-        found.kvs.into_iter().next(),
-        context.header(view.revision()),
-    ))
+    let request = concurrency::first_by_creation(prefix, SortOrder::Ascend);
+    let caller = caller.clone();
+    let find = move |published: &Published, work: &mut Work| {
+        Operation::Range(&request, &caller).authorize(published)?;
+        let mut found = published.view.select_range(&request, work)?.into_response();
+        Ok((found.kvs.pop(), published.view.revision()))
+    };
+    let found = blocking_read::run(context, find).await;
+    // An observer may now wait for a long time, and the other long reads of its connection must not.
+    Call::current().end_read_turn();
+    let (kv, revision) = found?;
+    Ok((kv, context.header(revision)))
 }
 
 fn not_leader() -> Status {

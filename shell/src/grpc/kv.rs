@@ -319,6 +319,7 @@ fn entries(response: &TxnResponse) -> usize {
     entries.sum()
 }
 
+/// The work of a chunk, in bytes. A short one may have skipped many deleted keys.
 fn chunk_bytes(chunk: &Result<RangeStreamResponse, Status>) -> usize {
-    chunk.as_ref().map_or(0, Message::encoded_len)
+    CHUNK_BYTES.max(chunk.as_ref().map_or(0, Message::encoded_len))
 }

@@ -161,7 +161,11 @@ impl Lease for LeaseService {
     }
 }
 
-async fn grant(context: &Context, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
+pub(super) async fn grant(
+    context: &Context,
+    id: i64,
+    ttl: i64,
+) -> Result<LeaseGrantResponse, Status> {
     let ttl = ttl.max(context.limits.lease_ttl_seconds_min);
     let request = LeaseGrantRequest { id, ttl };
     let command = Command::new(ReplicatedRequest::LeaseGrant(request), caller());
@@ -177,10 +181,7 @@ async fn grant(context: &Context, id: i64, ttl: i64) -> Result<LeaseGrantRespons
 }
 
 /// Grants a lease with an id that the server chooses.
-pub(super) async fn grant_with_new_id(
-    context: &Context,
-    ttl: i64,
-) -> Result<LeaseGrantResponse, Status> {
+async fn grant_with_new_id(context: &Context, ttl: i64) -> Result<LeaseGrantResponse, Status> {
     loop {
         match grant(context, random_id(), ttl).await {
             // The only failed precondition of a grant is an id in use, so another id is tried.
@@ -224,7 +225,7 @@ async fn keep_alive(
 }
 
 /// A positive id that nobody can predict.
-fn random_id() -> i64 {
+pub(super) fn random_id() -> i64 {
     let bits = RandomState::new().hash_one("lease");
     i64::try_from(bits >> 1).unwrap_or(1).max(1)
 }

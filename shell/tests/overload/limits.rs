@@ -316,6 +316,43 @@ fn a_listing_does_not_wait_for_the_long_reads_of_others() {
 }
 
 #[test]
+fn calls_of_locks_and_elections_scan_their_keys_on_other_threads() {
+    const CALLS: usize = 10;
+    // With this flag the metrics count every long read.
+    let server = server(&["--warning-unary-request-duration=1ns"], 0);
+    let mut client = reader(&server);
+    for first in (0..3000).step_by(100) {
+        let puts = (first..first + 100).map(|it| Request::RequestPut(put(&format!("e/{it}"), 0)));
+        client.start_all(&RawCall::grpc("KV/Txn", &txn(puts)), 1);
+    }
+    client.run_until(|it| it.open_calls() == 0);
+    let long_reads = || {
+        let (_, page) = single_threaded_runtime()
+            .block_on(http_client::get(server.client_address(), "/metrics"));
+        let line = page.lines().find(|it| it.contains(r#"cause="long_read""#));
+        line.map_or(0, |it| it.rsplit(' ').next().unwrap().parse().unwrap())
+    };
+    // The name is the first field of all these requests, as the key is of a range.
+    for (before, method) in [
+        "/v3electionpb.Election/Leader",
+        "/v3electionpb.Election/Observe",
+        "/v3electionpb.Election/Campaign",
+        "/v3lockpb.Lock/Lock",
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        // More than the turns of a connection, which the calls that go on waiting must have given back.
+        client.start_all(&RawCall::grpc(method, &range("e", "")), CALLS);
+        let start = Instant::now();
+        while long_reads() < (before + 1) * CALLS {
+            assert!(start.elapsed().as_secs() < 20, "{method}: {}", long_reads());
+            client.exchange().expect("a live connection");
+        }
+    }
+}
+
+#[test]
 fn endless_pings_and_settings_close_the_connection_and_eager_pings_do_not() {
     let server = server(&[], 0);
     for (kind, payload) in [(PING, &[0; 8][..]), (SETTINGS, &[])] {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
 use metastore_core::api::response::CommandResponse;
+use metastore_core::mvcc::work::Work;
 use metastore_core::state::concurrency::{LockKey, QueuePosition};
 use metastore_core::watch::Content;
 
@@ -188,7 +189,7 @@ fn look_back(client: &Client, claim: &LockKey) {
 /// The position of a key in the queue, as a member sees it.
 fn position(client: &Client, process: &Process, claim: &LockKey) -> QueuePosition {
     let view = process.published.borrow().view.clone();
-    let position = claim.place(&view);
+    let position = claim.place(&view, &mut Work::at_most(u64::MAX));
     let position = position.expect("the newest revision can be read");
     client.cluster.trace.detail(format_args!(
         "client {} finds its lock key {}@{} on m{} at revision {}: {position:?}",

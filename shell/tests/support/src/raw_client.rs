@@ -12,6 +12,7 @@ const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 pub const SETTINGS: u8 = 4;
 pub const PING: u8 = 6;
+const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
@@ -36,8 +37,12 @@ impl RawCall {
         }
     }
 
+    /// `method` is a whole path, or what follows `/etcdserverpb.`.
     pub fn without_body(method: &str) -> Self {
-        let path = format!("/etcdserverpb.{method}");
+        let path = match method.starts_with('/') {
+            true => method.to_owned(),
+            false => format!("/etcdserverpb.{method}"),
+        };
         Self {
             headers: headers("POST", &path, "application/grpc"),
             body: None,
@@ -86,6 +91,8 @@ pub struct RawClient {
     /// Calls that ended without data.
     pub rejected: usize,
     pub pongs: usize,
+    /// The error code of the last GOAWAY.
+    pub goaway: Option<u32>,
 }
 
 impl RawClient {
@@ -107,6 +114,7 @@ impl RawClient {
             served: Vec::new(),
             rejected: 0,
             pongs: 0,
+            goaway: None,
         };
         client.frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
         client.frame(WINDOW_UPDATE, 0, 0, &WIDE_WINDOW.to_be_bytes());
@@ -150,6 +158,13 @@ impl RawClient {
             self.start(call);
         }
         self.ping();
+    }
+
+    /// Queues a call and its reset, so that they are sent together.
+    pub fn start_and_cancel(&mut self, call: &RawCall) {
+        self.start(call);
+        let (stream, _) = self.open.pop_last().expect("it was just started");
+        self.frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]);
     }
 
     pub fn cancel_oldest(&mut self, count: usize) {
@@ -222,6 +237,7 @@ impl RawClient {
             }
             (PING, false) => self.frame(PING, ACK, 0, payload),
             (PING, true) => self.pongs += 1,
+            (GOAWAY, _) => self.goaway = Some(number(&payload[4..8])),
             (WINDOW_UPDATE, _) if stream == 0 => self.send_window += number(payload) as usize,
             (DATA, _) if !payload.is_empty() => {
                 self.open.entry(stream).and_modify(|it| it.1 = true);
