@@ -5,6 +5,8 @@ mod passwords;
 mod tokens;
 mod worker;
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -34,6 +36,7 @@ pub(crate) struct ConnectionAuth {
     last: Mutex<Option<(Vec<u8>, Arc<Session>)>>,
     /// One signature at a time, so that connections take turns.
     verifying: tokio::sync::Mutex<()>,
+    had_user: AtomicBool,
 }
 
 impl ConnectionAuth {
@@ -42,8 +45,18 @@ impl ConnectionAuth {
         let user = |name: &str| Caller::User(name.into(), Credential::Certificate);
         Self {
             by_certificate: common_name.map_or(Caller::Anonymous, user),
+            had_user: AtomicBool::new(common_name.is_some()),
             ..Self::default()
         }
+    }
+
+    /// Whether the last caller that was identified on this connection was a valid user.
+    pub(crate) fn had_user(&self) -> bool {
+        self.had_user.load(Relaxed)
+    }
+
+    pub(crate) fn set_had_user(&self, had_user: bool) {
+        self.had_user.store(had_user, Relaxed);
     }
 }
 
@@ -83,6 +96,15 @@ impl Authenticator {
         };
         *last() = Some((token.to_vec(), Arc::clone(&session)));
         self.tokens.touch(&session).unwrap_or(Caller::InvalidToken)
+    }
+
+    /// Whether this token is known and has not expired. It does not wait, so it does not know a JWT before its first use.
+    pub(crate) fn knows(&self, token: &[u8]) -> bool {
+        let session = match &self.jwt {
+            Some(_) => self.tokens.find_verified_jwt(token),
+            None => SimpleToken::parse(token).and_then(|it| self.tokens.find_simple(&it)),
+        };
+        session.is_some_and(|it| self.tokens.is_valid_now(&it))
     }
 
     async fn find(&self, token: &[u8], connection: &ConnectionAuth) -> Option<Arc<Session>> {

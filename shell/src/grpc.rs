@@ -4,6 +4,7 @@
 pub(crate) mod admin;
 mod admission;
 mod alarms;
+mod anonymous;
 mod auth;
 mod authorization;
 mod batch;
@@ -60,6 +61,7 @@ use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
 use tower_service::Service;
 
+pub(crate) use anonymous::reserve_request;
 pub(crate) use context::{Context, HeaderIds, RequestLimits};
 pub(crate) use direct::DirectCall;
 pub(crate) use key_cleanup::KeyCleanup;
@@ -71,7 +73,7 @@ pub(crate) use status_encoding::error_headers;
 
 use self::request_body::RequestBody;
 use crate::auth::ConnectionAuth;
-use crate::overload::{Call, CallKind, ConnectionLoad, Overloaded};
+use crate::overload::{Call, CallKind, ConnectionLoad, Overloaded, Pool};
 
 /// Calls whose response goes on for as long as the client likes.
 const ENDLESS_STREAMS: [&str; 4] = [
@@ -126,6 +128,7 @@ fn is_response_compressed<T>(request: &tonic::Request<T>) -> bool {
 /// Counts a call of gRPC or plain HTTP whose headers have arrived.
 pub(crate) fn admit_call<B>(
     connection: &Arc<ConnectionLoad>,
+    pool: Pool,
     request: &Request<B>,
     method: Option<&'static methods::Method>,
 ) -> Result<Arc<Call>, Overloaded> {
@@ -144,11 +147,17 @@ pub(crate) fn admit_call<B>(
     };
     let call = room.and_then(|()| {
         let timeout = deadline::client_timeout(headers);
-        Call::admit(connection, kind, target + fields.sum::<usize>(), timeout)
+        Call::admit(
+            connection,
+            pool,
+            kind,
+            target + fields.sum::<usize>(),
+            timeout,
+        )
     });
     match (&call, rpc) {
         (Ok(call), Some(rpc)) => drop(call.rpc.set(rpc)),
-        (Err(Overloaded), Some(rpc)) => rpc.finish(Status::from(Overloaded).code()),
+        (Err(Overloaded), Some(rpc)) => rpc.finish(status::overloaded(method).code()),
         (_, None) => {}
     }
     call
@@ -214,13 +223,14 @@ impl Services {
             request.map(|body| RequestBody::new(body, Arc::clone(call), self.0.message_max));
         let timeout = deadline::requested_timeout(request.uri().path(), request.headers());
         // Pinned here, so that the futures around it hold a pointer and not copies of it.
-        let serving = std::pin::pin!(self.serve(connection, request));
+        let serving = std::pin::pin!(self.serve(call, connection, request));
         let served = call.scope(deadline::with_timeout(timeout, serving)).await;
         served.flatten().unwrap_or_else(Status::into_http)
     }
 
     async fn serve(
         &self,
+        call: &Call,
         connection: &ConnectionAuth,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, Status> {
@@ -228,7 +238,9 @@ impl Services {
         let method = methods::find(path).ok_or_else(|| methods::unknown(path))?;
         let ends_without_leader =
             ENDLESS_STREAMS.contains(&path) && require_leader::is_required(headers);
-        let caller = context.check_call(method, headers, connection).await?;
+        let caller = context
+            .check_call(call, method, headers, connection)
+            .await?;
         let handler = std::pin::pin!(authorization::scope(
             caller,
             self.route(method.path, request)

@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use tonic::body::Body;
 
-pub(crate) use self::access::HttpAccess;
+pub(crate) use self::access::{FOREIGN_ORIGIN, HttpAccess};
 use crate::auth::ConnectionAuth;
 use crate::config;
 use crate::grpc::{Context, Services};
@@ -54,22 +54,25 @@ pub(crate) async fn serve(
     {
         return error;
     }
-    let origin = client.access.allowed_origin(request.headers());
-    let mut response = match (request.method(), request.uri().path()) {
+    let (path, method) = (request.uri().path(), gateway::method_of(&request));
+    let is_console = matches!(path, "/console" | "/console/");
+    let is_for_operators = is_console || method.is_some_and(|it| it.is_admin);
+    let origin = client
+        .access
+        .allowed_origin(request.headers(), is_for_operators);
+    let is_gateway = client.access.has_gateway && gateway::inner_path(path).is_some();
+    let mut response = match (request.method(), path) {
         // Browsers send this before a call, and proxies to check that the server is there, on any path.
         (&Method::OPTIONS, _) => Response::new(Body::empty()),
         (_, "/version") => method_error(&request).unwrap_or_else(version),
-        (_, "/console" | "/console/") => console::serve(client, &request),
-        (_, path) if client.access.has_gateway && gateway::inner_path(path).is_some() => {
-            // A browser sends a simple POST, and opens a WebSocket, without asking first.
-            let is_foreign = origin.is_none()
-                && request.headers().contains_key(header::ORIGIN)
-                && !client.access.is_own_page(&request, client.is_tls);
-            match is_foreign {
-                true => text(StatusCode::FORBIDDEN, "this origin is not in --cors\n"),
-                false => gateway::serve(client, call, request).await,
-            }
+        // A browser sends a simple POST, and opens a WebSocket, without asking first.
+        _ if (is_console || is_gateway)
+            && (client.access).is_foreign(&request, is_for_operators, client.is_tls) =>
+        {
+            text(StatusCode::FORBIDDEN, format!("{FOREIGN_ORIGIN}\n"))
         }
+        _ if is_console => console::serve(client, &request),
+        _ if is_gateway => gateway::serve(client, call, request).await,
         _ => serve_monitoring(client.services.context(), call, request).await,
     };
     if let Some(origin) = origin {

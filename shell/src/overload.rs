@@ -6,9 +6,11 @@
 mod budget;
 mod call;
 mod connection;
+mod login_queue;
 mod time_slice;
 mod write_queue;
 
-pub(crate) use budget::{Budgets, LoadLimits, Overloaded};
+pub(crate) use budget::{Budgets, LoadLimits, Overloaded, Pool};
 pub(crate) use call::{Call, CallKind, FREE_BYTES, Unsent};
 pub(crate) use connection::{ConnectionLoad, READ_CLASSES, parallel_reads};
+pub(crate) use login_queue::{LoginQueues, LoginSource};

@@ -26,6 +26,7 @@
 
 mod client_connection;
 mod connections;
+mod early_resets;
 mod http2;
 mod http2_response;
 mod options;

@@ -7,4 +7,5 @@ pub mod listeners;
 pub(crate) mod preface;
 pub(crate) mod shutdown;
 pub(crate) mod socket;
+mod trailers;
 pub(crate) mod write_buffer;

@@ -1,6 +1,6 @@
 //! Hashes and verifies passwords.
 //!
-//! Users take turns, so guesses at one user's password delay another user by one hash. The last right and the last wrong
+//! Logins take turns by their source and their user, see [`LoginQueues`]. The last right and the last wrong
 //! password of a user are remembered, as keyed digests of password and hash. So a client that reconnects costs no bcrypt,
 //! also with an outdated password, and after a change nothing that is remembered matches.
 //!
@@ -11,18 +11,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use aws_lc_rs::hmac;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::tokens::random;
 use super::worker::Worker;
-use crate::overload::Overloaded;
+use crate::overload::{LoginQueues, LoginSource, Overloaded};
 
 /// bcrypt reads no more of a password.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
-/// Logins that may wait, of one user and of all.
-const WAITING_PER_USER_MAX: usize = 512;
-const WAITING_MAX: usize = 2048;
 /// Users whose password is remembered; with more, those without a login in progress are forgotten.
 const USERS_MAX: usize = 16_384;
 
@@ -31,12 +27,15 @@ pub(crate) struct Passwords {
     worker: Worker,
     /// Known to this process only.
     key: hmac::Key,
-    waiting: Semaphore,
+    /// The budget of anonymous calls limits how many logins wait.
+    queues: LoginQueues,
     users: Mutex<BTreeMap<String, Arc<LastPasswords>>>,
 }
 
-/// The wrong and the right one. The lock is the queue of one user's logins.
-type LastPasswords = tokio::sync::Mutex<[Option<hmac::Tag>; 2]>;
+/// The wrong and the right one.
+type Tags = [Option<hmac::Tag>; 2];
+/// It is locked while a password of its user is hashed.
+type LastPasswords = tokio::sync::Mutex<Tags>;
 
 impl Passwords {
     /// `cost` is 4 to 31.
@@ -45,7 +44,7 @@ impl Passwords {
             cost,
             worker: Worker::new("bcrypt"),
             key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
-            waiting: Semaphore::new(WAITING_MAX),
+            queues: LoginQueues::default(),
             users: Mutex::default(),
         }
     }
@@ -70,48 +69,76 @@ impl Passwords {
     }
 
     /// Whether a password matches the hash of an existing user.
+    ///
+    /// # Errors
+    /// If it is not the turn of this login before the deadline.
     pub(crate) async fn verify(
         &self,
-        user: &str,
-        password: &str,
+        source: &LoginSource,
+        (user, password): (&str, &str),
         hash: &[u8],
         deadline: Instant,
     ) -> Result<bool, Overloaded> {
-        let _waiting = self.waiting.try_acquire().map_err(|_| Overloaded)?;
-        let mut last = timeout_at(deadline, self.queue_of(user)?.lock_owned())
-            .await
-            .map_err(|_| Overloaded)?;
         let password: Vec<u8> = password.bytes().take(PASSWORD_BYTES_MAX).collect();
         let both = [&hash.len().to_le_bytes(), hash, &password].concat();
-        let [is_wrong, is_right] = last
-            .map(|tag| tag.is_some_and(|it| hmac::verify(&self.key, &both, it.as_ref()).is_ok()));
-        if is_wrong || is_right {
+        let (last, mut taken) = (self.last_passwords(user), Tags::default());
+        // A remembered password need not wait for the logins of other users.
+        if let Ok(mut last) = last.try_lock()
+            && let Some(is_right) = self.recall(&mut last, &both, &mut taken)
+        {
             return Ok(is_right);
         }
-        let (mut known, tag) = (std::mem::take(&mut *last), hmac::sign(&self.key, &both));
-        let (user, hash) = (user.to_owned(), String::from_utf8_lossy(hash).into_owned());
-        // The job remembers the result, so a client that gave up meanwhile succeeds the next time.
-        let verify = move || {
-            let is_right = bcrypt::verify(password, &hash).unwrap_or(false);
-            if !is_right {
-                tracing::warn!(user, "invalid authentication was requested");
-            }
-            known[usize::from(is_right)] = Some(tag);
-            *last = known;
-            is_right
+        let turn = async {
+            (
+                self.queues.wait(source, user).await,
+                last.lock_owned().await,
+            )
         };
-        self.worker.run(deadline, verify).await
+        let (places, mut last) = timeout_at(deadline, turn).await.map_err(|_| Overloaded)?;
+        let is_right = match self.recall(&mut last, &both, &mut taken) {
+            Some(is_right) => is_right,
+            None => {
+                let (tag, user) = (hmac::sign(&self.key, &both), user.to_owned());
+                let hash = String::from_utf8_lossy(hash).into_owned();
+                // The job remembers the result, so a client that gave up meanwhile succeeds the next time.
+                let verify = move || {
+                    let _places = places;
+                    let is_right = bcrypt::verify(password, &hash).unwrap_or(false);
+                    if !is_right {
+                        tracing::warn!(user, "invalid authentication was requested");
+                    }
+                    taken[usize::from(is_right)] = Some(tag);
+                    *last = taken;
+                    is_right
+                };
+                self.worker.run(deadline, verify).await?
+            }
+        };
+        if is_right {
+            source.succeeded();
+        }
+        Ok(is_right)
     }
 
-    fn queue_of(&self, user: &str) -> Result<Arc<LastPasswords>, Overloaded> {
+    /// Whether a password is right, if it is remembered. Otherwise this moves what is remembered to `taken`.
+    fn recall(&self, last: &mut Tags, both: &[u8], taken: &mut Tags) -> Option<bool> {
+        let [is_wrong, is_right] = last
+            .map(|tag| tag.is_some_and(|it| hmac::verify(&self.key, both, it.as_ref()).is_ok()));
+        if is_wrong || is_right {
+            return Some(is_right);
+        }
+        for (last, taken) in last.iter_mut().zip(taken) {
+            *taken = last.take().or(*taken);
+        }
+        None
+    }
+
+    fn last_passwords(&self, user: &str) -> Arc<LastPasswords> {
         let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
         if users.len() >= USERS_MAX {
-            users.retain(|_, queue| Arc::strong_count(queue) > 1);
+            users.retain(|_, last| Arc::strong_count(last) > 1);
         }
-        let queue = users.entry(user.to_owned()).or_default();
-        (Arc::strong_count(queue) <= WAITING_PER_USER_MAX)
-            .then(|| Arc::clone(queue))
-            .ok_or(Overloaded)
+        Arc::clone(users.entry(user.to_owned()).or_default())
     }
 }
 
@@ -142,7 +169,8 @@ mod tests {
         let passwords = Passwords::new(4);
         let hash = passwords.hash("right".into(), later()).await.unwrap();
         let changed = passwords.hash("new".into(), later()).await.unwrap();
-        let verify = |password, hash| passwords.verify("alice", password, hash, later());
+        let source = LoginSource::new(None);
+        let verify = |password, hash| passwords.verify(&source, ("alice", password), hash, later());
         for (password, other_hash) in [("wrong", &hash), ("right", &changed)] {
             assert!(verify("right", &hash).await.unwrap());
             let busy = occupy(&passwords).await;
@@ -170,16 +198,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_logins_of_one_user_are_bounded_and_leave_room_for_others() {
-        let passwords = Passwords::new(4);
+    async fn a_remembered_password_does_not_wait_for_other_users_of_its_connection() {
+        let (passwords, source) = (Passwords::new(4), LoginSource::new(None));
+        let hash = passwords.hash("right".into(), later()).await.unwrap();
+        let login = |user| Box::pin(passwords.verify(&source, (user, "right"), &hash, later()));
+        assert_eq!(login("alice").await, Ok(true));
         let _busy = occupy(&passwords).await;
-        let login = |user| Box::pin(passwords.verify(user, "", b"", later()));
-        let mut waiting: Vec<_> = (0..WAITING_PER_USER_MAX).map(|_| login("root")).collect();
-        assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
-        assert!(matches!(
-            login("root").now_or_never(),
-            Some(Err(Overloaded))
-        ));
-        assert!(login("alice").now_or_never().is_none());
+        let mut waiting = login("bob");
+        assert_eq!((&mut waiting).now_or_never(), None);
+        assert_eq!(login("alice").now_or_never(), Some(Ok(true)));
     }
 }

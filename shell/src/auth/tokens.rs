@@ -71,12 +71,16 @@ impl Tokens {
         self.find(&(token.index, digest(&token.secret)))
     }
 
+    pub(super) fn find_verified_jwt(&self, token: &[u8]) -> Option<Arc<Session>> {
+        self.find(&jwt_id(token)?)
+    }
+
     pub(super) async fn find_jwt(
         &self,
         token: &[u8],
         verify: impl Future<Output = Option<Claims>>,
     ) -> Option<Arc<Session>> {
-        let id = (token.len() <= JWT_BYTES_MAX).then(|| (0, digest(token)))?;
+        let id = jwt_id(token)?;
         if let Some(session) = self.find(&id) {
             return Some(session);
         }
@@ -96,6 +100,10 @@ impl Tokens {
             session.last_used.store(now, Relaxed);
             Caller::User(Arc::clone(&session.user), session.credential)
         })
+    }
+
+    pub(super) fn is_valid_now(&self, session: &Session) -> bool {
+        self.is_valid(session, self.now())
     }
 
     fn is_valid(&self, session: &Session, now: u64) -> bool {
@@ -155,6 +163,10 @@ impl Tokens {
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn jwt_id(token: &[u8]) -> Option<TokenId> {
+    (token.len() <= JWT_BYTES_MAX).then(|| (0, digest(token)))
 }
 
 pub(crate) fn digest(secret: &[u8]) -> [u8; 32] {

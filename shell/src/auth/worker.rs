@@ -1,4 +1,7 @@
-//! Runs expensive cryptography in the background, one job at a time and on less than half a processor.
+//! Runs expensive cryptography on another thread, one job at a time and on less than half a processor.
+//!
+//! The pause after each job is what protects other clients. The thread has the normal priority, because a client waits
+//! for it: with a lower one, logins would time out on a busy machine.
 
 use std::sync::Arc;
 use std::thread;
@@ -8,7 +11,6 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::background;
 use crate::overload::Overloaded;
 
 /// Callers that may wait for their turn.
@@ -45,16 +47,31 @@ impl Worker {
             .await
             .map_err(|_| Overloaded)?;
         let (done, result) = oneshot::channel();
-        let spawned = background::spawn(self.name, move || {
-            let began = Instant::now();
-            // The caller may have left.
-            let _ = done.send(job());
-            let used =
-                Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-            thread::sleep(used.mul_f64(TIME_FACTOR).saturating_sub(began.elapsed()));
-            drop(turn);
-        });
+        let spawned = thread::Builder::new()
+            .name(self.name.into())
+            .spawn(move || {
+                let began = Instant::now();
+                // The caller may have left.
+                let _ = done.send(job());
+                let used =
+                    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+                thread::sleep(used.mul_f64(TIME_FACTOR).saturating_sub(began.elapsed()));
+                drop(turn);
+            });
         spawned.map_err(|_| Overloaded)?;
         result.await.map_err(|_| Overloaded)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_job_has_the_priority_of_the_threads_that_serve_clients() {
+        let niceness = || rustix::process::nice(0).expect("the niceness can be read");
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let of_job = Worker::new("test").run(deadline, niceness).await;
+        assert_eq!(of_job, Ok(niceness()));
     }
 }

@@ -7,17 +7,19 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::member::admission::{Admission, AdmissionError, Operation};
 use metastore_core::state::prefix_quota::rate_limit;
+use metastore_core::state::published::Published;
 use metastore_core::state::quota::QuotaError;
 use metastore_proto::etcdserverpb::TxnRequest;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::context::Context;
-use super::methods::Method;
+use super::methods::{Method, Right};
 use super::quota::{QuotaReservation, Rejection};
 use super::{metadata, require_leader, status};
 use crate::auth::ConnectionAuth;
 use crate::metrics;
+use crate::overload::{Call, Pool};
 
 /// The calls that a learner serves beside those of operators; of ranges only the serializable ones.
 const SERVED_BY_LEARNERS: [&str; 3] = [
@@ -46,13 +48,34 @@ impl Context {
     /// The rules for every call, by whichever way it comes, before its request is decoded. Returns its caller.
     pub(super) async fn check_call(
         &self,
+        call: &Call,
         method: &Method,
         headers: &HeaderMap,
         connection: &ConnectionAuth,
     ) -> Result<Caller, Status> {
-        self.check_served(method, headers)?;
-        let caller = self.authenticate(method, headers, connection).await?;
-        if let Caller::User(name, _) = &caller {
+        let has_auth = {
+            let published = self.published();
+            self.check_served(method, headers, &published)?;
+            published.auth.is_enabled()
+        };
+        if method.right == Right::Nothing {
+            return Ok(Caller::Anonymous);
+        }
+        let caller = self.identify(headers, connection).await?;
+        if has_auth || call.pool() == Pool::Anonymous {
+            self.assign_pool(call, method, &caller, connection).await?;
+        }
+        if !matches!(method.right, Right::Handler(_)) {
+            self.authorize_method(method, &caller).await?;
+            // The check may have waited until this member knew the user.
+            if call.denial().is_some() {
+                self.assign_pool(call, method, &caller, connection).await?;
+            }
+        }
+        // A token from before a change of the password names the user too, but must not use up that user's rate.
+        if let Caller::User(name, _) = &caller
+            && call.pool() == Pool::Users
+        {
             self.check_rate(method, name)?;
         }
         Ok(caller)
@@ -74,9 +97,14 @@ impl Context {
     }
 
     /// Rejects a call that this member does not serve now, whatever its request says.
-    fn check_served(&self, method: &Method, headers: &HeaderMap) -> Result<(), Status> {
-        let (path, published) = (method.path, self.published());
-        if self.is_learner(&published) && !SERVED_BY_LEARNERS.contains(&path) && !method.is_admin {
+    fn check_served(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+        published: &Published,
+    ) -> Result<(), Status> {
+        let path = method.path;
+        if self.is_learner(published) && !SERVED_BY_LEARNERS.contains(&path) && !method.is_admin {
             return Err(status::not_supported_for_learner());
         }
         let mut versions = metadata::get_all(headers, "client-api-version");
@@ -90,7 +118,7 @@ impl Context {
             return Err(status::from_request_error(error));
         }
         // The first entries that a new member gets are from before auth was enabled.
-        if !self.has_joined(&published)
+        if !self.has_joined(published)
             && !SERVED_BEFORE_JOINING.iter().any(|it| path.starts_with(it))
         {
             return Err(status::no_leader());

@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::admission::LINEARIZABLE;
 use super::authorization::{caller, log_change};
+use super::status::too_many_logins;
 use super::{Context, status};
 use crate::auth::{PASSWORD_BYTES_MAX, SignError, digest, random_secret};
 use crate::overload::{Call, Overloaded};
@@ -69,14 +70,15 @@ impl AuthService {
     /// Returns an auth revision at which the password is right.
     async fn check_password(&self, user: &str, password: &str) -> Result<u64, Status> {
         let mut store = self.read(Access::Public).await?;
-        let deadline = Call::current().start_deadline();
+        let call = Call::current();
+        let (source, deadline) = (&call.connection.login_source, call.start_deadline());
         loop {
             let hash = store.password_hash(user).map_err(status::from_auth)?;
             if !self
                 .context
                 .auth
                 .passwords
-                .verify(user, password, hash, deadline)
+                .verify(source, (user, password), hash, deadline)
                 .await
                 .map_err(|Overloaded| too_many_logins())?
             {
@@ -319,11 +321,6 @@ impl Auth for AuthService {
             header,
         }))
     }
-}
-
-/// The Go client logs in for each stream. After any other code it gives up its watches.
-fn too_many_logins() -> Status {
-    Status::unavailable(status::TOO_MANY_REQUESTS)
 }
 
 /// The log line of a change.

@@ -38,55 +38,51 @@ pub(super) fn log_change(what: &str) {
     }
 }
 
+/// The token in the metadata of a call.
+pub(super) fn token_of(headers: &HeaderMap) -> Option<&[u8]> {
+    let value = |name| metadata::get(headers, name).map(HeaderValue::as_bytes);
+    token::from_metadata(value("token"), value("authorization"))
+}
+
 impl Context {
-    /// Finds the caller of a method, and checks the right that does not depend on the request.
-    pub(super) async fn authenticate(
+    /// Checks the right of a method that does not depend on the request.
+    pub(super) async fn authorize_method(
         &self,
         method: &Method,
-        headers: &HeaderMap,
-        connection: &ConnectionAuth,
-    ) -> Result<Caller, Status> {
+        caller: &Caller,
+    ) -> Result<(), Status> {
         let access = match method.right {
-            Right::Nothing => return Ok(Caller::Anonymous),
-            Right::Handler(_) => return self.identify(headers, connection).await,
+            Right::Nothing | Right::Handler(_) => return Ok(()),
             Right::NoBadToken => Access::Public,
             Right::AnyUser => Access::AnyUser,
             Right::Root if method.is_admin => {
-                return Box::pin(self.authenticate_operator(headers, connection)).await;
+                return Box::pin(self.authorize_operator(caller)).await;
             }
             Right::Root => Access::Root,
         };
-        let caller = self.identify(headers, connection).await?;
-        self.authorize(&caller, access).await?;
-        Ok(caller)
+        self.authorize(caller, access).await
     }
 
     /// Like any check for root. But an operator must not wait for a quorum that is being lost: after an election timeout
     /// this member goes by what it knows, as it does without a leader.
-    async fn authenticate_operator(
-        &self,
-        headers: &HeaderMap,
-        connection: &ConnectionAuth,
-    ) -> Result<Caller, Status> {
-        let caller = self.identify(headers, connection).await?;
-        let authorizing = self.authorize(&caller, Access::Root);
+    async fn authorize_operator(&self, caller: &Caller) -> Result<(), Status> {
+        let authorizing = self.authorize(caller, Access::Root);
         match tokio::time::timeout(self.limits.election_timeout, authorizing).await {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => Ok(()),
             _ => self
                 .published()
-                .authorize(&caller, Access::Root)
-                .map_err(status::from_auth)?,
+                .authorize(caller, Access::Root)
+                .map_err(status::from_auth),
         }
-        Ok(caller)
     }
 
-    async fn identify(
+    /// Finds the caller by its token or its certificate.
+    pub(super) async fn identify(
         &self,
         headers: &HeaderMap,
         connection: &ConnectionAuth,
     ) -> Result<Caller, Status> {
-        let value = |name| metadata::get(headers, name).map(HeaderValue::as_bytes);
-        let Some(token) = token::from_metadata(value("token"), value("authorization")) else {
+        let Some(token) = token_of(headers) else {
             return Ok(connection.by_certificate.clone());
         };
         let caller = self.auth.identify(token, connection).await;

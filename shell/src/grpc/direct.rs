@@ -11,6 +11,7 @@ use http::{HeaderMap, Request};
 use metastore_core::mvcc::RangeSelection;
 use metastore_proto::etcdserverpb::{Compare, RangeRequest, RequestOp};
 use prost::Message;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::large_response::{Reply, prefix};
@@ -66,6 +67,11 @@ impl DirectCall {
         })
     }
 
+    /// When its headers arrived.
+    pub(crate) fn arrived(&self) -> Instant {
+        self.call.arrived()
+    }
+
     /// The message of the response. Call it once.
     pub(crate) async fn serve(
         &mut self,
@@ -92,7 +98,7 @@ impl DirectCall {
         let (context, kv) = (services.context(), &services.0.direct_kv);
         self.call.reserve_request(self.decoded_bytes_min())?;
         let caller = context
-            .check_call(self.method, &self.headers, connection)
+            .check_call(&self.call, self.method, &self.headers, connection)
             .await?;
         match self.handler {
             Handler::Range => {

@@ -19,7 +19,7 @@ pub struct Method {
     pub right: Right,
     pub(crate) kind: CallKind,
     /// Whether operators look after a member with it. It is served by a learner, by a member that serves no data, beyond any
-    /// rate limit, and without waiting long for a quorum.
+    /// rate limit, and without waiting long for a quorum. Pages of other origins may call it only if `--cors` names them.
     pub(crate) is_admin: bool,
 }
 

@@ -11,7 +11,7 @@ use hyper::body::{Body, Bytes, Frame};
 use tokio::time::{Sleep, sleep_until};
 use tonic::Status;
 
-use super::status;
+use super::{reserve_request, status};
 use crate::overload::Call;
 use crate::transport::incoming::Incoming;
 
@@ -79,8 +79,8 @@ impl RequestBody {
             } else {
                 1
             };
-            self.call
-                .reserve_request(length.saturating_mul(factor).min(self.message_max))?;
+            let bytes = length.saturating_mul(factor).min(self.message_max);
+            reserve_request(&self.call, bytes)?;
             let Some(end) = end else { break };
             parsed += end;
             if let Some(rpc) = self.call.rpc.get() {

@@ -5,6 +5,7 @@ use metastore_core::api::error::{
 };
 use tonic::{Code, Status};
 
+use super::methods::{Method, Right};
 use crate::overload::Overloaded;
 
 pub(crate) const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
@@ -13,6 +14,19 @@ impl From<Overloaded> for Status {
     fn from(_: Overloaded) -> Self {
         from_request_error(&RequestError::TooManyRequests)
     }
+}
+
+/// The error for a call of this method that has no capacity.
+pub(crate) fn overloaded(method: Option<&Method>) -> Status {
+    match method.is_some_and(|it| it.right == Right::Nothing) {
+        true => too_many_logins(),
+        false => Overloaded.into(),
+    }
+}
+
+/// The Go client logs in for each stream. After any other code it gives up its watches.
+pub(crate) fn too_many_logins() -> Status {
+    Status::unavailable(TOO_MANY_REQUESTS)
 }
 
 /// The response is longer than etcd lets a gRPC message be.

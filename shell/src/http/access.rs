@@ -9,8 +9,12 @@ use tonic::body::Body;
 use super::text;
 use crate::config::Config;
 
+/// The error for a request of a page that may not call this server.
+pub(crate) const FOREIGN_ORIGIN: &str = "this origin is not in --cors; add it there, or if it is this server itself, \
+                                         add its host to --host-whitelist or use TLS";
+
 pub(crate) struct HttpAccess {
-    /// `None` allows all.
+    /// `None` allows all. For the Admin service and the console it allows none but the server's own.
     origins: Option<Vec<String>>,
     hosts: Option<Vec<String>>,
     pub(crate) has_gateway: bool,
@@ -44,8 +48,23 @@ impl HttpAccess {
         allowed.iter().all(|it| it != host).then(error)
     }
 
+    /// Whether a request comes from a page that may not make it. `is_for_operators` is true for the Admin service and
+    /// the console.
+    #[inline]
+    pub(crate) fn is_foreign<B>(
+        &self,
+        request: &Request<B>,
+        is_for_operators: bool,
+        is_tls: bool,
+    ) -> bool {
+        (is_for_operators || self.origins.is_some())
+            && request.headers().contains_key(header::ORIGIN)
+            && (self.allowed_origin(request.headers(), is_for_operators)).is_none()
+            && !self.is_own_page(request, is_tls)
+    }
+
     /// Whether a request comes from a page of this server. Without TLS a name proves nothing, unless it is listed.
-    pub(super) fn is_own_page<B>(&self, request: &Request<B>, is_tls: bool) -> bool {
+    fn is_own_page<B>(&self, request: &Request<B>, is_tls: bool) -> bool {
         let (Some(authority), Some(origin)) =
             (authority(request), request.headers().get(header::ORIGIN))
         else {
@@ -58,9 +77,13 @@ impl HttpAccess {
     }
 
     /// The value of `Access-Control-Allow-Origin` for a request.
-    pub(super) fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+    pub(super) fn allowed_origin(
+        &self,
+        headers: &HeaderMap,
+        is_for_operators: bool,
+    ) -> Option<HeaderValue> {
         let Some(allowed) = &self.origins else {
-            return Some(HeaderValue::from_static("*"));
+            return (!is_for_operators).then(|| HeaderValue::from_static("*"));
         };
         let origin = headers.get(header::ORIGIN)?;
         let wanted = without_default_port(origin.to_str().ok()?);

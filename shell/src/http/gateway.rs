@@ -143,6 +143,10 @@ impl Responses {
         metadata: HeaderMap,
         body: ByteStream,
     ) -> Result<Self, Status> {
+        let context = client.services.context();
+        context
+            .assign_pool_early(call, method, &metadata, &client.gateway_auth)
+            .await?;
         let mut requests = JsonRequests::new(
             body,
             method.details().descriptor.input(),

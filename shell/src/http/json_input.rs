@@ -18,7 +18,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use serde_json::Number;
 use tonic::Status;
 
-use crate::grpc::PREFIX_BYTES;
+use crate::grpc::{PREFIX_BYTES, reserve_request};
 use crate::overload::Call;
 
 const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
@@ -76,7 +76,7 @@ impl JsonRequests {
                     _ => Err(Status::invalid_argument("unexpected EOF")),
                 };
             };
-            self.call.reserve_request(self.buffer.len() + piece.len())?;
+            reserve_request(&self.call, self.buffer.len() + piece.len())?;
             self.buffer.extend_from_slice(&piece);
         }
     }

@@ -5,8 +5,12 @@
 //!
 //! Greedy connections that come one after the other would halve the rest to nothing. So the last quarter is only for
 //! connections that hold little.
+//!
+//! Enough connections can still use up a budget. So calls without credentials have small budgets of their own, and take
+//! nothing from users. Logins and probes are among those calls, so each connection is guaranteed a minimum there. That
+//! minimum costs about as much memory as the connection itself.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -33,20 +37,46 @@ pub(crate) struct LoadLimits {
 #[derive(Clone)]
 pub(crate) struct Budgets {
     pub(super) limits: LoadLimits,
-    pub(super) calls: Arc<Budget>,
-    pub(super) streams: Arc<Budget>,
-    pub(super) request_bytes: Arc<Budget>,
-    pub(super) response_bytes: Arc<Budget>,
+    /// In the order of [`Pool`].
+    pub(super) pools: [Resources<Arc<Budget>>; 2],
 }
+
+/// The set of budgets that a call counts against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pool {
+    /// The budgets that the flags set. While auth is disabled, they serve everybody.
+    Users,
+    /// The small budgets for calls that have not shown valid credentials.
+    Anonymous,
+}
+
+/// One value for each resource that calls use.
+#[derive(Clone)]
+pub(super) struct Resources<T> {
+    pub(super) calls: T,
+    pub(super) streams: T,
+    pub(super) request_bytes: T,
+    pub(super) response_bytes: T,
+}
+
+/// The calls, and also the streams, that all anonymous callers may have together.
+const ANONYMOUS_CALLS_MAX: usize = 1024;
+/// Their memory for requests, and also for responses.
+const ANONYMOUS_BYTES_MAX: usize = 16 << 20;
+/// What each connection may hold although those are used up. The bytes are enough for a response of `/metrics`.
+const GUARANTEED_CALLS: usize = 4;
+const GUARANTEED_BYTES: usize = 256 << 10;
 
 /// The connection has used up its share. The call has had no effect.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Overloaded;
 
 pub(super) struct Budget {
-    /// The flag that sets the total.
-    flag: &'static str,
+    /// The flag that sets the total. `None` for a budget of [`Pool::Anonymous`].
+    flag: Option<&'static str>,
     total: usize,
+    /// A connection may always hold this much, also beyond the total.
+    guaranteed: usize,
     used: AtomicUsize,
     log_limit: Mutex<LogRateLimit>,
 }
@@ -59,12 +89,35 @@ pub(super) struct Share {
 
 impl Budgets {
     pub(crate) fn new(limits: LoadLimits) -> Self {
-        Self {
-            limits,
+        let users = Resources {
             calls: Budget::new("--max-inflight-calls", limits.calls),
             streams: Budget::new("--max-open-streams", limits.streams),
             request_bytes: Budget::new("--max-inflight-request-bytes", limits.request_bytes),
             response_bytes: Budget::new("--max-inflight-response-bytes", limits.response_bytes),
+        };
+        let calls = |limit| Budget::anonymous(ANONYMOUS_CALLS_MAX.min(limit), GUARANTEED_CALLS);
+        let bytes = |limit| Budget::anonymous(ANONYMOUS_BYTES_MAX.min(limit), GUARANTEED_BYTES);
+        let anonymous = Resources {
+            calls: calls(limits.calls),
+            streams: calls(limits.streams),
+            request_bytes: bytes(limits.request_bytes),
+            response_bytes: bytes(limits.response_bytes),
+        };
+        Self {
+            limits,
+            pools: [users, anonymous],
+        }
+    }
+}
+
+impl Resources<Arc<Budget>> {
+    /// The shares of a new connection.
+    pub(super) fn shares(&self) -> Resources<Share> {
+        Resources {
+            calls: Share::of(&self.calls),
+            streams: Share::of(&self.streams),
+            request_bytes: Share::of(&self.request_bytes),
+            response_bytes: Share::of(&self.response_bytes),
         }
     }
 }
@@ -72,8 +125,19 @@ impl Budgets {
 impl Budget {
     fn new(flag: &'static str, total: usize) -> Arc<Self> {
         Arc::new(Self {
-            flag,
+            flag: Some(flag),
             total,
+            guaranteed: 0,
+            used: AtomicUsize::new(0),
+            log_limit: Mutex::default(),
+        })
+    }
+
+    fn anonymous(total: usize, guaranteed: usize) -> Arc<Self> {
+        Arc::new(Self {
+            flag: None,
+            total,
+            guaranteed,
             used: AtomicUsize::new(0),
             log_limit: Mutex::default(),
         })
@@ -83,25 +147,34 @@ impl Budget {
     fn allows(&self, used: usize, held: usize) -> bool {
         let holds_little = held <= self.total.div_ceil(512);
         let reserve = if holds_little { 0 } else { self.total / 4 };
-        used + held.max(reserve) <= self.total
+        used + held.max(reserve) <= self.total || held <= self.guaranteed
     }
 
     fn log_rejection(&self) {
-        if let Ok(mut limit) = self.log_limit.try_lock()
-            && limit.allows(self.flag, Instant::now())
-        {
-            tracing::warn!(
-                flag = self.flag,
-                limit = self.total,
-                in_use = self.used.load(Relaxed),
+        let may_log =
+            |mut limit: MutexGuard<'_, LogRateLimit>| limit.allows("full", Instant::now());
+        if !self.log_limit.try_lock().is_ok_and(may_log) {
+            return;
+        }
+        let (limit, in_use) = (self.total, self.used.load(Relaxed));
+        match self.flag {
+            Some(flag) => tracing::warn!(
+                flag,
+                limit,
+                in_use,
                 "rejecting calls of a connection that has used up its share; slow that client down, or raise the limit"
-            );
+            ),
+            None => tracing::warn!(
+                limit,
+                in_use,
+                "rejecting calls without valid credentials, which have used up their budget; users are not affected"
+            ),
         }
     }
 }
 
 impl Share {
-    pub(super) fn of(budget: &Arc<Budget>) -> Self {
+    fn of(budget: &Arc<Budget>) -> Self {
         Self {
             budget: Arc::clone(budget),
             held: AtomicUsize::new(0),
@@ -152,8 +225,8 @@ impl Share {
 
     /// Whether the connection holds less than remains free, or nothing.
     pub(super) fn has_room(&self) -> bool {
-        let held = self.held();
-        held == 0 || self.budget.allows(self.budget.used.load(Relaxed), held)
+        self.budget
+            .allows(self.budget.used.load(Relaxed), self.held())
     }
 }
 
@@ -172,6 +245,17 @@ mod tests {
             share.held()
         });
         assert_eq!(taken, [50, 25, 1, 1, 1]);
+    }
+
+    #[test]
+    fn every_connection_gets_its_guaranteed_part_of_a_budget_that_is_used_up() {
+        let budget = Budget::anonymous(100, 4);
+        let taken = [(); 40].map(|()| {
+            let share = Share::of(&budget);
+            while share.take(1).is_ok() {}
+            share.held()
+        });
+        assert_eq!((&taken[..2], &taken[2..]), (&[50, 25][..], &[4; 38][..]));
     }
 
     proptest! {

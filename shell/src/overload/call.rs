@@ -1,15 +1,17 @@
 //! One call of a client, and all that it holds. It is released when the last handle is dropped: by the handler, by the
 //! bytes of the response, and by a request that the member has not answered. So cancelling a call frees nothing early.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use metastore_core::api::error::AuthError;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::futures::TaskLocalFuture;
 use tokio::time::Instant;
 
-use super::budget::{Overloaded, Share};
+use super::budget::{Overloaded, Pool, Resources, Share};
 use super::connection::{ConnectionLoad, WRITE_WINDOW_BYTES};
 use crate::metrics::{Rpc, Wait};
 
@@ -65,6 +67,8 @@ pub(crate) struct Call {
     /// The client's `grpc-timeout`.
     timeout: Option<Duration>,
     metadata_bytes: usize,
+    /// Whether it counts against [`Pool::Anonymous`]. It changes only while `held` is locked.
+    is_anonymous: AtomicBool,
     held: Mutex<Held>,
 }
 
@@ -80,17 +84,19 @@ struct Held {
     is_producing: bool,
     write_turn: Option<OwnedSemaphorePermit>,
     read_turn: Option<OwnedSemaphorePermit>,
+    denial: Option<AuthError>,
 }
 
 impl Call {
     /// Counts a call whose headers have just arrived.
     pub(crate) fn admit(
         connection: &Arc<ConnectionLoad>,
+        pool: Pool,
         kind: CallKind,
         metadata_bytes: usize,
         timeout: Option<Duration>,
     ) -> Result<Arc<Self>, Overloaded> {
-        count(connection, kind).take(1)?;
+        count(connection.shares(pool), kind).take(1)?;
         let call = Self {
             kind,
             connection: Arc::clone(connection),
@@ -98,10 +104,53 @@ impl Call {
             arrived: Instant::now(),
             timeout,
             metadata_bytes,
+            is_anonymous: AtomicBool::new(pool == Pool::Anonymous),
             held: Mutex::default(),
         };
         call.reserve_request(0)?;
         Ok(Arc::new(call))
+    }
+
+    /// The budgets that it counts against now.
+    pub(crate) fn pool(&self) -> Pool {
+        match self.is_anonymous.load(Relaxed) {
+            true => Pool::Anonymous,
+            false => Pool::Users,
+        }
+    }
+
+    /// Moves the call to the budgets of its caller, once that is known and before there is a response. `denial` is the
+    /// reason why the caller is not a user.
+    ///
+    /// # Errors
+    /// If those budgets have no capacity for it. The call then stays where it was.
+    pub(crate) fn move_to(&self, pool: Pool, denial: Option<AuthError>) -> Result<(), Overloaded> {
+        let mut held = self.held();
+        held.denial = denial;
+        if pool == self.pool() {
+            return Ok(());
+        }
+        assert_eq!(
+            (held.chunks, held.response_bytes),
+            (0, 0),
+            "no response yet"
+        );
+        let (from, to) = (self.shares(), self.connection.shares(pool));
+        let places = 1 + held.extra_streams;
+        count(to, self.kind).take(places)?;
+        if let Err(error) = raise(&to.request_bytes, &mut 0, held.request_bytes) {
+            count(to, self.kind).release(places);
+            return Err(error);
+        }
+        count(from, self.kind).release(places);
+        from.request_bytes.release(held.request_bytes);
+        self.is_anonymous.store(pool == Pool::Anonymous, Relaxed);
+        Ok(())
+    }
+
+    /// Why the caller is not a user, if it has been identified and auth is enabled.
+    pub(crate) fn denial(&self) -> Option<AuthError> {
+        self.held().denial
     }
 
     /// Runs the handler of this call.
@@ -154,12 +203,12 @@ impl Call {
         let (bytes, held) = (self.metadata_bytes + bytes, &mut *self.held());
         match self.kind {
             CallKind::Unary => raise(
-                &self.connection.request_bytes,
+                &self.shares().request_bytes,
                 &mut held.request_bytes,
                 bytes.saturating_sub(FREE_BYTES),
             ),
             _ => raise(
-                &self.connection.streams,
+                &self.shares().streams,
                 &mut held.extra_streams,
                 bytes / STREAM_BYTES,
             ),
@@ -174,7 +223,7 @@ impl Call {
             .request_bytes
             .saturating_sub(self.metadata_bytes + bytes);
         held.request_bytes -= surplus;
-        self.connection.request_bytes.release(surplus);
+        self.shares().request_bytes.release(surplus);
         Ok(())
     }
 
@@ -184,7 +233,7 @@ impl Call {
             .min(self.response_bytes_max())
             .saturating_sub(FREE_BYTES);
         raise(
-            &self.connection.response_bytes,
+            &self.shares().response_bytes,
             &mut self.held().response_bytes,
             bytes,
         )
@@ -197,13 +246,13 @@ impl Call {
 
     /// Reserves memory to encode the response at once, unless too many encoded ones wait already.
     pub(crate) fn reserve_encoding(&self, bytes: usize) -> bool {
-        self.connection.response_bytes.held() + bytes <= ENCODED_BYTES_MAX
+        self.shares().response_bytes.held() + bytes <= ENCODED_BYTES_MAX
             && self.reserve_response(bytes).is_ok()
     }
 
     /// Whether a stream may produce its next message. One that has the memory for it must: it frees that only then.
     pub(crate) fn may_produce(&self) -> bool {
-        self.connection.response_bytes.has_room()
+        self.shares().response_bytes.has_room()
             || self.held().is_producing
             || self.kind == CallKind::KeepAlive && self.held().chunks == 0
     }
@@ -250,6 +299,10 @@ impl Call {
         self.held().read_turn = None;
     }
 
+    fn shares(&self) -> &Resources<Share> {
+        self.connection.shares(self.pool())
+    }
+
     fn held(&self) -> MutexGuard<'_, Held> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -257,10 +310,11 @@ impl Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
+        let shares = self.connection.shares(self.pool());
         let held = self.held.get_mut().unwrap_or_else(PoisonError::into_inner);
-        count(&self.connection, self.kind).release(1 + held.extra_streams);
-        self.connection.request_bytes.release(held.request_bytes);
-        self.connection.response_bytes.release(held.response_bytes);
+        count(shares, self.kind).release(1 + held.extra_streams);
+        shares.request_bytes.release(held.request_bytes);
+        shares.response_bytes.release(held.response_bytes);
     }
 }
 
@@ -289,7 +343,7 @@ impl Unsent {
             _ => (bytes + CHUNK_OVERHEAD_BYTES, None),
         };
         if bytes > 0 {
-            connection.response_bytes.add(bytes);
+            call.shares().response_bytes.add(bytes);
         }
         held.chunks += 1;
         drop(held);
@@ -305,9 +359,9 @@ impl Unsent {
     pub(crate) async fn wait_for_room(call: &Arc<Call>, bytes: usize) -> Result<Self, Overloaded> {
         let (connection, bytes) = (&call.connection, bytes.min(call.response_bytes_max()));
         let deadline = Instant::now() + connection.limits.request_timeout * ROOM_TIMEOUTS;
-        while !connection.response_bytes.try_take(bytes) {
+        while !call.shares().response_bytes.try_take(bytes) {
             if Instant::now() >= deadline {
-                connection.response_bytes.take(bytes)?;
+                call.shares().response_bytes.take(bytes)?;
                 break;
             }
             tokio::time::sleep(ROOM_PAUSE).await;
@@ -341,7 +395,7 @@ impl Drop for Unsent {
         let mut held = self.call.held();
         held.chunks -= 1;
         held.is_producing &= !self.is_reservation;
-        self.call.connection.response_bytes.release(self.bytes);
+        self.call.shares().response_bytes.release(self.bytes);
     }
 }
 
@@ -350,10 +404,10 @@ fn window_part(cost: usize) -> u32 {
 }
 
 /// Long calls are counted apart, so that watches and waiting locks take no places from puts and gets.
-fn count(connection: &ConnectionLoad, kind: CallKind) -> &Share {
+fn count(shares: &Resources<Share>, kind: CallKind) -> &Share {
     match kind {
-        CallKind::Unary => &connection.calls,
-        CallKind::LongLived | CallKind::Watch | CallKind::KeepAlive => &connection.streams,
+        CallKind::Unary => &shares.calls,
+        CallKind::LongLived | CallKind::Watch | CallKind::KeepAlive => &shares.streams,
     }
 }
 
@@ -399,30 +453,44 @@ mod tests {
     }
 
     pub(super) fn unary(connection: &Arc<ConnectionLoad>) -> Arc<Call> {
-        Call::admit(connection, CallKind::Unary, 0, None).expect("room")
+        Call::admit(connection, Pool::Users, CallKind::Unary, 0, None).expect("room")
     }
 
     #[test]
     fn a_call_releases_all_that_it_holds_also_if_it_is_rejected() {
         let connection = connection();
-        assert!(Call::admit(&connection, CallKind::Unary, 600_000, None).is_err());
+        assert!(Call::admit(&connection, Pool::Users, CallKind::Unary, 600_000, None).is_err());
         let (first, second) = (unary(&connection), unary(&connection));
         assert_eq!(first.reserve_request(400_000), Ok(()));
         assert_eq!(second.reserve_request(400_000), Err(Overloaded));
         assert_eq!(first.reserve_response(usize::MAX), Ok(()));
         drop(Unsent::new(Arc::clone(&second), 100_000));
         drop((first, second));
-        let shares = [
-            &connection.calls,
-            &connection.request_bytes,
-            &connection.response_bytes,
-        ];
-        assert_eq!(shares.map(Share::held), [0; 3]);
+        assert_eq!(held(&connection, Pool::Users), [0; 3]);
+    }
+
+    fn held(connection: &ConnectionLoad, pool: Pool) -> [usize; 3] {
+        let shares = connection.shares(pool);
+        [&shares.calls, &shares.request_bytes, &shares.response_bytes].map(Share::held)
+    }
+
+    #[test]
+    fn a_call_moves_to_other_budgets_with_all_that_it_holds_or_not_at_all() {
+        let connection = connection();
+        let both = || [Pool::Users, Pool::Anonymous].map(|pool| held(&connection, pool));
+        let [first, second] = [(); 2].map(|()| unary(&connection));
+        assert_eq!(first.reserve_request(FREE_BYTES + 400_000), Ok(()));
+        assert_eq!(first.move_to(Pool::Anonymous, None), Ok(()));
+        assert_eq!(second.reserve_request(FREE_BYTES + 300_000), Ok(()));
+        assert_eq!(second.move_to(Pool::Anonymous, None), Err(Overloaded));
+        assert_eq!(both(), [[1, 300_000, 0], [1, 400_000, 0]]);
+        drop((first, second));
+        assert_eq!(both(), [[0; 3]; 2]);
     }
 
     #[tokio::test]
     async fn a_chunk_waits_for_its_memory_but_not_forever() {
-        let call = Call::admit(&connection(), CallKind::Watch, 0, None).expect("room");
+        let call = Call::admit(&connection(), Pool::Users, CallKind::Watch, 0, None).expect("room");
         let largest = || Unsent::wait_for_room(&call, usize::MAX);
         let held = [largest().await, largest().await].map(|it| it.expect("half of the budget"));
         assert!(largest().await.is_err());
@@ -430,12 +498,12 @@ mod tests {
         assert!(poll!(&mut waiting).is_pending());
         drop(held);
         assert!(waiting.await.is_ok());
-        assert_eq!(call.connection.response_bytes.held(), 0);
+        assert_eq!(call.shares().response_bytes.held(), 0);
     }
 
     #[tokio::test]
     async fn a_stream_is_not_held_back_while_it_has_memory_for_its_next_chunk() {
-        let call = Call::admit(&connection(), CallKind::Watch, 0, None).expect("room");
+        let call = Call::admit(&connection(), Pool::Users, CallKind::Watch, 0, None).expect("room");
         let reservation = Unsent::wait_for_room(&call, usize::MAX).await;
         let _unread = [(); 3].map(|()| Unsent::new(Arc::clone(&call), usize::MAX));
         assert!(call.may_produce());
@@ -458,10 +526,13 @@ mod tests {
     fn watches_take_nothing_from_puts_and_do_not_stop_keep_alives() {
         let connection = connection();
         let [watch, keep_alive] = [CallKind::Watch, CallKind::KeepAlive]
-            .map(|kind| Call::admit(&connection, kind, 0, None).expect("room"));
+            .map(|kind| Call::admit(&connection, Pool::Users, kind, 0, None).expect("room"));
         assert_eq!(watch.reserve_request(1 << 20), Ok(()));
         assert_eq!(
-            (connection.streams.held(), connection.request_bytes.held()),
+            (
+                watch.shares().streams.held(),
+                watch.shares().request_bytes.held()
+            ),
             (66, 0)
         );
         let _unread = [(); 3].map(|()| Unsent::new(Arc::clone(&watch), 200_000));
@@ -474,7 +545,7 @@ mod tests {
     async fn a_connection_stalls_only_while_a_unary_response_makes_no_progress() {
         let connection = connection();
         let mut stalled = pin!(connection.stalled());
-        let stream = Call::admit(&connection, CallKind::Watch, 0, None).expect("room");
+        let stream = Call::admit(&connection, Pool::Users, CallKind::Watch, 0, None).expect("room");
         let _paused = Unsent::new(stream, 1);
         assert!(
             timeout(Duration::from_millis(100), &mut stalled)

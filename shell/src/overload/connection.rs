@@ -8,7 +8,8 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use super::budget::{Budgets, LoadLimits, Overloaded, Share};
+use super::budget::{Budgets, LoadLimits, Overloaded, Pool, Resources, Share};
+use super::login_queue::LoginSource;
 use super::time_slice::TimeSlice;
 use super::write_queue::WriteQueue;
 use crate::logging::rate_limit::LogRateLimit;
@@ -39,11 +40,10 @@ pub(crate) struct ConnectionLoad {
     /// Whether its client asks for a drain or a rebalance, and so has to stay.
     pub(crate) is_operator: AtomicBool,
     pub(crate) time_slice: TimeSlice,
+    pub(crate) login_source: LoginSource,
     pub(super) limits: LoadLimits,
-    pub(super) calls: Share,
-    pub(super) streams: Share,
-    pub(super) request_bytes: Share,
-    pub(super) response_bytes: Share,
+    /// In the order of [`Pool`].
+    shares: [Resources<Share>; 2],
     pub(super) write_window: Arc<Semaphore>,
     write_queue: Mutex<WriteQueue>,
     /// Long reads of each class that run or wait to be sent.
@@ -63,11 +63,9 @@ impl ConnectionLoad {
             shutdown: GracefulShutdown::default(),
             is_operator: AtomicBool::new(false),
             time_slice: TimeSlice::default(),
+            login_source: LoginSource::new(address),
             limits: budgets.limits,
-            calls: Share::of(&budgets.calls),
-            streams: Share::of(&budgets.streams),
-            request_bytes: Share::of(&budgets.request_bytes),
-            response_bytes: Share::of(&budgets.response_bytes),
+            shares: budgets.pools.each_ref().map(Resources::shares),
             write_window: Arc::new(Semaphore::new(WRITE_WINDOW_BYTES as usize)),
             write_queue: Mutex::default(),
             long_reads: READ_CLASSES.map(|_| Arc::new(Semaphore::new(parallel_reads()))),
@@ -75,6 +73,10 @@ impl ConnectionLoad {
             period: AtomicUsize::new(0),
             written: AtomicU32::new(0),
         })
+    }
+
+    pub(super) fn shares(&self, pool: Pool) -> &Resources<Share> {
+        &self.shares[pool as usize]
     }
 
     /// Rejects a write whose headers have just arrived, if it would wait too long for its turn.

@@ -459,7 +459,7 @@ async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> Result<Rece
             Ok(data) => frames.push(&data),
             Err(trailers) => {
                 let trailers = trailers.into_trailers().unwrap_or_default();
-                let status = tonic::Status::from_header_map(&trailers);
+                let status = super::unary::read_status(&trailers);
                 return Err(status.map_or_else(
                     || "the member ended the connection".into(),
                     |status| status.message().to_owned(),

@@ -200,7 +200,7 @@ async fn request_delivery<T: 'static>(
     if !response.status().is_success() {
         return Err(unreachable(format!("HTTP status {}", response.status())));
     }
-    match Status::from_header_map(response.headers()) {
+    match super::unary::read_status(response.headers()) {
         Some(status) if status.code() != Code::Ok => Err(DialError::Rejected(status)),
         _ => Ok(AcceptedStream {
             acks: response.into_body(),

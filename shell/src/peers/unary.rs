@@ -58,9 +58,20 @@ pub(crate) async fn call<T: Message + Default>(
 
 /// The error in these headers or trailers, if there is one.
 pub(crate) fn check_status(headers: &HeaderMap) -> Result<(), Status> {
-    Status::from_header_map(headers)
+    read_status(headers)
         .filter(|it| it.code() != Code::Ok)
         .map_or(Ok(()), Err)
+}
+
+/// The status in these headers or trailers, without its details. Nothing here uses them, anybody can be behind a peer
+/// URL, and tonic requires that they are well formed.
+pub(super) fn read_status(headers: &HeaderMap) -> Option<Status> {
+    if !headers.contains_key(Status::GRPC_STATUS_DETAILS) {
+        return Status::from_header_map(headers);
+    }
+    let mut headers = headers.clone();
+    headers.remove(Status::GRPC_STATUS_DETAILS);
+    Status::from_header_map(&headers)
 }
 
 /// What ends a call whose frames cannot be read.
@@ -75,4 +86,19 @@ pub(super) fn frame_status(error: FrameError) -> Status {
 
 fn failed(error: impl Display) -> Status {
     Status::unavailable(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_details_of_a_status_are_never_decoded() {
+        let mut headers = HeaderMap::new();
+        let sent = Status::with_details(Code::Aborted, "why", "details".into());
+        sent.add_header(&mut headers).expect("plain text");
+        let read = check_status(&headers).expect_err("an error");
+        assert_eq!((read.code(), read.message()), (Code::Aborted, "why"));
+        assert!(read.details().is_empty());
+    }
 }

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio_util::either::Either;
 
 use super::connections::{AcceptedConnection, ConnectionOptions, stopped};
+use super::early_resets::EarlyResets;
 use super::http2;
 use super::router::Router;
 use crate::auth::ConnectionAuth;
@@ -21,7 +22,7 @@ use crate::grpc::Services;
 use crate::http::Client;
 use crate::overload::ConnectionLoad;
 use crate::tls::log_rejection;
-use crate::transport::incoming::Incoming;
+use crate::transport::incoming::{HEADER_FIELDS_MAX, Incoming};
 use crate::transport::listeners::{Encryption, Protocols};
 use crate::transport::preface::PREFACE_TIMEOUT;
 use crate::transport::socket::{self, Stream};
@@ -57,7 +58,7 @@ pub(super) async fn serve(
         protocols,
         client,
         load: Arc::clone(&load),
-        probe_budgets: options.probe_budgets.clone(),
+        resets: EarlyResets::default(),
     });
     let requests = serve_requests(socket.clone(), &router, &options, &mut stopping);
     let serving = async {
@@ -159,6 +160,7 @@ async fn serve_http1(
     let is_for_health = router.protocols == Protocols::HealthOnly;
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
+        .max_headers(HEADER_FIELDS_MAX)
         .header_read_timeout(is_for_health.then_some(HEALTH_REQUEST_TIMEOUT))
         .serve_connection(TokioIo::new(socket), service)
         .with_upgrades();

@@ -31,8 +31,6 @@ pub(super) struct ConnectionOptions {
     pub(super) tls: Option<Tls>,
     pub(super) access: Arc<HttpAccess>,
     pub(super) budgets: Budgets,
-    /// For probes on a client URL while those are used up.
-    pub(super) probe_budgets: Budgets,
     /// Listeners for the health check have their own, so that they answer while clients overload the server.
     pub(super) health_budgets: Budgets,
     /// HTTP/2 streams that one connection may have open.

@@ -10,12 +10,13 @@ use anyhow::{Result, bail};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use h2::server::{Builder, SendResponse};
-use h2::{Ping, PingPong};
+use h2::{Ping, PingPong, Reason};
 use http::{Method, Request};
 use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 
 use super::connections::ConnectionOptions;
+use super::early_resets::Verdict;
 use super::http2_response::{send_direct, send_response, unless_reset};
 use super::router::{Route, Router};
 use crate::grpc::Chunk;
@@ -30,8 +31,8 @@ const FRAME_BYTES_MAX: u32 = 16 << 10;
 /// A stream produces no more messages while so many bytes of it wait to be written.
 const STREAM_BUFFER_BYTES: usize = 128 << 10;
 
-/// The calls of a connection that a client may cancel before this process has seen any of them; with more, the
-/// connection is closed. After a pause, a process finds all calls that were cancelled meanwhile.
+/// The calls that h2 may hold which were cancelled before it could hand them out. A connection reads fewer calls in one
+/// turn, so it is [`super::early_resets`] that deals with a flood.
 const CANCELLED_CALLS_MAX: usize = 1024;
 
 /// The largest metadata of a request, in bytes, which leaves room for long tokens and traces.
@@ -56,11 +57,23 @@ pub(super) async fn serve(
     let pings = connection.ping_pong().expect("it is taken once");
     let (client, mut direct_calls) = (&*router.client, FuturesUnordered::new());
     let mut stop = pin!(router.load.shutdown.closing().fuse());
+    let (resets, mut verdict) = (&router.resets, Verdict::Serve);
     let requests = poll_fn(|cx| {
         if stop.as_mut().poll(cx).is_ready() {
             connection.graceful_shutdown();
         }
         loop {
+            if resets.verdict() > verdict {
+                verdict = resets.verdict();
+                tracing::debug!(
+                    ?verdict,
+                    "a client resets its streams as soon as it opens them"
+                );
+                match verdict {
+                    Verdict::Close => connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM),
+                    _ => connection.graceful_shutdown(),
+                }
+            }
             while let Poll::Ready(accepted) = connection.poll_accept(cx)? {
                 let Some((request, mut sender)) = accepted else {
                     return Poll::Ready(Ok(()));
@@ -69,12 +82,20 @@ pub(super) async fn serve(
                 let mut request = request.map(Http2Body::new);
                 match router.take_direct(&route, &mut request) {
                     Ok(Some(mut call)) => direct_calls.push(async move {
+                        let arrived = call.arrived();
                         let serving = pin!(call.serve(&client.services, &client.grpc_auth));
-                        let served = unless_reset(&mut sender, serving).await?;
-                        send_direct(&mut sender, served)
+                        let served = unless_reset(&mut sender, serving).await;
+                        match served.and_then(|it| send_direct(&mut sender, it)) {
+                            Ok(()) => resets.responded(),
+                            Err(_) => resets.reset(Some(arrived)),
+                        }
                     }),
                     Ok(None) => spawn(Arc::clone(router), route, request, sender),
-                    Err(overloaded) => drop(send_direct(&mut sender, Err(overloaded.into()))),
+                    Err(status) => {
+                        if send_direct(&mut sender, Err(status)).is_err() {
+                            resets.reset(None);
+                        }
+                    }
                 }
             }
             // The next round writes the responses.
@@ -90,7 +111,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Runs the calls that can go on, and returns how many have ended. An error only says that a client has left.
+/// Runs the calls that can go on, and returns how many have ended.
 fn run_ready(calls: &mut FuturesUnordered<impl Future>, cx: &mut Context<'_>) -> usize {
     let mut ended = 0;
     // Otherwise they could use up the runtime's budget for this task, which the socket needs.
@@ -107,13 +128,17 @@ fn spawn(
     mut sender: SendResponse<Chunk>,
 ) {
     tokio::spawn(async move {
-        let is_head = request.method() == Method::HEAD;
+        let (is_head, arrived) = (request.method() == Method::HEAD, route.arrived());
         let response = tokio::select! {
             // The reset comes first. The handler would fail to read its request, and count that as an error.
             biased;
-            _ = poll_fn(|cx| sender.poll_reset(cx)) => return Ok(()),
+            _ = poll_fn(|cx| sender.poll_reset(cx)) => {
+                router.resets.reset(arrived);
+                return Ok(());
+            }
             response = router.respond(route, request.map(Incoming::Http2)) => response,
         };
+        router.resets.responded();
         send_response(&mut sender, response, is_head).await
     });
 }

@@ -151,7 +151,6 @@ pub(super) fn connection_options(
         tls,
         budgets: Budgets::new(limits),
         access: HttpAccess::new(config).into(),
-        probe_budgets: Budgets::new(limits),
         watch: watch_settings(config),
         health_budgets: Budgets::new(limits),
         streams_max: config.overload.connection_streams,

@@ -3,54 +3,103 @@
 use std::sync::Arc;
 
 use http::{Request, Response, StatusCode, Version, header};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::early_resets::EarlyResets;
 use crate::grpc::methods::{self, Method};
-use crate::grpc::{DirectCall, Messages, ResponseBody, admit_call};
+use crate::grpc::{DirectCall, Messages, ResponseBody, admit_call, status};
 use crate::http::{self as plain_http, Client, gateway};
-use crate::overload::{Budgets, Call, ConnectionLoad, Overloaded};
-use crate::transport::incoming::{Http2Body, Incoming};
+use crate::overload::{Call, ConnectionLoad, Overloaded, Pool};
+use crate::transport::incoming::{HEADER_FIELDS_MAX, Http2Body, Incoming};
 use crate::transport::listeners::Protocols;
 
 pub(super) struct Router {
     pub(super) protocols: Protocols,
     pub(super) client: Arc<Client>,
     pub(super) load: Arc<ConnectionLoad>,
-    pub(super) probe_budgets: Budgets,
+    pub(super) resets: EarlyResets,
 }
 
 /// What the headers of a request have decided.
 pub(super) struct Route {
     is_grpc: bool,
     method: Option<&'static Method>,
-    call: Result<Arc<Call>, Overloaded>,
+    call: Result<Arc<Call>, Refusal>,
+}
+
+/// Why a request is refused by its headers alone.
+#[derive(Clone, Copy)]
+enum Refusal {
+    Overloaded,
+    TooManyFields,
+    /// A page of another origin calls gRPC, which a browser can do over TLS.
+    ForeignOrigin,
+}
+
+impl Route {
+    /// When the headers arrived. `None` if the request is refused.
+    pub(super) fn arrived(&self) -> Option<Instant> {
+        self.call.as_ref().ok().map(|call| call.arrived())
+    }
+
+    fn status(&self, refusal: Refusal) -> Status {
+        match refusal {
+            Refusal::Overloaded => status::overloaded(self.method),
+            Refusal::TooManyFields => Status::resource_exhausted(format!(
+                "grpc: received more than {HEADER_FIELDS_MAX} header fields"
+            )),
+            Refusal::ForeignOrigin => Status::permission_denied(plain_http::FOREIGN_ORIGIN),
+        }
+    }
 }
 
 impl Router {
     /// Counts a request whose headers have just arrived.
     pub(super) fn admit<B>(&self, request: &Request<B>) -> Route {
-        let kind = request.headers().get(header::CONTENT_TYPE);
-        let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        let (client, headers) = (&*self.client, request.headers());
+        let is_grpc = request.version() == Version::HTTP_2
+            && (headers.get(header::CONTENT_TYPE))
+                .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         let method = match is_grpc {
             true => methods::find(request.uri().path()),
             false => gateway::method_of(request),
         };
-        let call = admit_call(&self.load, request, method).or_else(|error| {
-            // An overloaded member is alive, and must say so. HTTP/1 has one request at a time on a connection.
-            match method.is_none() && request.version() < Version::HTTP_2 {
-                true => admit_call(
-                    &ConnectionLoad::new(&self.probe_budgets, None),
-                    request,
-                    None,
-                ),
-                false => Err(error),
-            }
-        });
+        let is_admin = method.is_some_and(|it| it.is_admin);
+        let call = if headers.len() > HEADER_FIELDS_MAX {
+            Err(Refusal::TooManyFields)
+        } else if is_grpc && client.access.is_foreign(request, is_admin, client.is_tls) {
+            Err(Refusal::ForeignOrigin)
+        } else {
+            self.count(request, method, is_grpc)
+                .map_err(|Overloaded| Refusal::Overloaded)
+        };
         Route {
             is_grpc,
             method,
             call,
+        }
+    }
+
+    fn count<B>(
+        &self,
+        request: &Request<B>,
+        method: Option<&'static Method>,
+        is_grpc: bool,
+    ) -> Result<Arc<Call>, Overloaded> {
+        let connection = match is_grpc {
+            true => &self.client.grpc_auth,
+            false => &self.client.gateway_auth,
+        };
+        let context = self.client.services.context();
+        let pool = context.first_pool(method, request.headers(), connection);
+        match admit_call(&self.load, pool, request, method) {
+            // An overloaded member is alive, and must say so. Each connection is guaranteed a call in these budgets.
+            Err(Overloaded) if method.is_none() && request.version() < Version::HTTP_2 => {
+                admit_call(&self.load, Pool::Anonymous, request, None)
+            }
+            admitted => admitted,
         }
     }
 
@@ -62,9 +111,9 @@ impl Router {
         &self,
         route: &Route,
         request: &mut Request<Http2Body>,
-    ) -> Result<Option<DirectCall>, Overloaded> {
+    ) -> Result<Option<DirectCall>, Status> {
         match (&route.call, route.is_grpc, self.protocols) {
-            (Err(Overloaded), true, _) => Err(Overloaded),
+            (Err(refusal), true, _) => Err(route.status(*refusal)),
             (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => Ok(route
                 .method
                 .and_then(|method| DirectCall::take(call, method, request))),
@@ -77,16 +126,17 @@ impl Router {
         route: Route,
         request: Request<Incoming>,
     ) -> Response<ResponseBody> {
-        let Route { is_grpc, call, .. } = route;
         let (client, services) = (&self.client, &self.client.services);
         // Plain HTTP is boxed, so that it adds nothing to the size of a gRPC call.
-        let response = match (&call, is_grpc, self.protocols) {
-            (Err(Overloaded), true, _) => Status::from(Overloaded).into_http(),
-            // HTTP/2 could pile up bodies that no call counts.
-            (Err(Overloaded), false, _) if request.version() < Version::HTTP_2 => {
-                gateway::error_response(&Overloaded.into(), false)
+        let response = match (&route.call, route.is_grpc, self.protocols) {
+            (Err(Refusal::TooManyFields), ..) => {
+                without_body(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
             }
-            (Err(Overloaded), false, _) => without_body(StatusCode::TOO_MANY_REQUESTS),
+            // HTTP/2 could pile up bodies that no call counts.
+            (Err(refusal), ..) if request.version() < Version::HTTP_2 => {
+                gateway::error_response(&route.status(*refusal), false)
+            }
+            (Err(_), ..) => without_body(StatusCode::TOO_MANY_REQUESTS),
             (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => {
                 services
                     .call(call, &client.grpc_auth, request.map(Messages::Grpc))
@@ -105,7 +155,7 @@ impl Router {
             }
             _ => without_body(StatusCode::NOT_FOUND),
         };
-        ResponseBody::wrap(response, call.ok(), is_grpc)
+        ResponseBody::wrap(response, route.call.ok(), route.is_grpc)
     }
 }
 

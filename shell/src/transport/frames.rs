@@ -1,10 +1,11 @@
 //! Counts the HTTP/2 frames that a client sends. The HTTP/2 library answers PING and SETTINGS by itself and does not show
-//! them, so they are counted in the bytes below it.
+//! them, so they are counted in the bytes below it. Trailers are checked here too, before it decodes them.
 
 use std::io::Read;
 use std::time::{Duration, Instant};
 
 use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE};
+use super::trailers;
 
 /// Frame types of RFC 9113, section 6.
 const HEADERS: u8 = 1;
@@ -16,9 +17,14 @@ const PING: u8 = 6;
 const BURST: u32 = 2000;
 const INTERVAL: Duration = Duration::from_micros(500);
 
-/// The client sends PING or SETTINGS frames without end.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Flood;
+/// Why a connection is closed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Flood {
+    #[error("the client sends PING or SETTINGS frames without end")]
+    Pings,
+    #[error("the trailers of a request have too many fields, or do not fit into one frame")]
+    Trailers,
+}
 
 pub(super) struct FrameCounter {
     /// The rest of the preface. `None` if the connection does not speak HTTP/2.
@@ -26,6 +32,10 @@ pub(super) struct FrameCounter {
     header: [u8; FRAME_HEADER_BYTES],
     header_read: usize,
     payload_left: usize,
+    /// The highest id of a stream so far. A HEADERS frame that opens no new stream has trailers.
+    last_stream: u32,
+    /// The payload of such a frame while it arrives. h2 closes the connection if the frame is too long.
+    trailers: Option<Vec<u8>>,
     tokens: u32,
     refilled: Instant,
 }
@@ -37,6 +47,8 @@ impl FrameCounter {
             header: [0; FRAME_HEADER_BYTES],
             header_read: 0,
             payload_left: 0,
+            last_stream: 0,
+            trailers: None,
             tokens: BURST,
             refilled: now,
         }
@@ -61,6 +73,9 @@ impl FrameCounter {
         while self.preface.is_some() {
             let skipped = self.payload_left.min(bytes.len());
             self.payload_left -= skipped;
+            if self.trailers.is_some() {
+                self.read_trailers(&bytes[..skipped])?;
+            }
             bytes = &bytes[skipped..];
             if bytes.is_empty() {
                 break;
@@ -69,17 +84,34 @@ impl FrameCounter {
                 .read(&mut self.header[self.header_read..])
                 .expect("a slice can be read");
             if self.header_read == FRAME_HEADER_BYTES {
-                let [high, middle, low, kind, ..] = self.header;
+                let [high, middle, low, kind, _, stream @ ..] = self.header;
                 self.header_read = 0;
                 self.payload_left = u32::from_be_bytes([0, high, middle, low]) as usize;
                 match kind {
-                    HEADERS => calls += 1,
+                    HEADERS => {
+                        calls += 1;
+                        // The first bit is reserved.
+                        match u32::from_be_bytes(stream) & (u32::MAX >> 1) {
+                            stream if stream > self.last_stream => self.last_stream = stream,
+                            _ => self.trailers = Some(Vec::new()),
+                        }
+                    }
                     SETTINGS | PING => self.take_token(now)?,
                     _ => {}
                 }
             }
         }
         Ok(calls)
+    }
+
+    #[cold]
+    fn read_trailers(&mut self, bytes: &[u8]) -> Result<(), Flood> {
+        let [_, _, _, _, flags, ..] = self.header;
+        self.trailers.get_or_insert_default().extend(bytes);
+        match self.trailers.take_if(|_| self.payload_left == 0) {
+            Some(payload) if !trailers::are_within_limit(flags, &payload) => Err(Flood::Trailers),
+            _ => Ok(()),
+        }
     }
 
     fn take_token(&mut self, now: Instant) -> Result<(), Flood> {
@@ -89,7 +121,7 @@ impl FrameCounter {
             self.tokens = BURST.min(self.tokens.saturating_add(earned));
             self.refilled = now;
         }
-        self.tokens = self.tokens.checked_sub(1).ok_or(Flood)?;
+        self.tokens = self.tokens.checked_sub(1).ok_or(Flood::Pings)?;
         Ok(())
     }
 }
@@ -101,7 +133,7 @@ mod tests {
     /// A frame whose payload looks like frame headers.
     fn frame(kind: u8, length: u8) -> Vec<u8> {
         [
-            vec![0, 0, length, kind, 0, 0, 0, 0, 0],
+            vec![0, 0, length, kind, 4, 0, 0, 0, 1],
             vec![kind; length.into()],
         ]
         .concat()

@@ -7,6 +7,10 @@ use bytes::Bytes;
 use h2::RecvStream;
 use hyper::body::{Body, Frame};
 
+/// The most fields in the headers of a request, and in its trailers. An `http::HeaderMap` panics when it is changed near
+/// its capacity, so a request with more is refused before anything changes its map.
+pub(crate) const HEADER_FIELDS_MAX: usize = 256;
+
 pub(crate) enum Incoming {
     Http1(hyper::body::Incoming),
     Http2(Http2Body),

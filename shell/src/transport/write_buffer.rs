@@ -16,7 +16,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use super::frames::{Flood, FrameCounter};
+use super::frames::FrameCounter;
 use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE, PrefaceDetector};
 use super::socket::MaybeTlsStream;
 
@@ -268,9 +268,7 @@ impl AsyncRead for BufferedSocket {
         if !socket.preface.is_complete() {
             socket.preface.push(bytes);
         }
-        let calls = socket.frames.push(bytes, now).map_err(|Flood| {
-            io::Error::other("the client sends PING or SETTINGS frames without end")
-        })?;
+        let calls = socket.frames.push(bytes, now).map_err(io::Error::other)?;
         socket.turn.calls += calls;
         socket.turn.read_bytes += count;
         socket.calls_while_blocked += calls;

@@ -1,5 +1,7 @@
 //! Auth and TLS.
 
+mod anonymous;
+mod denied;
 mod matrix;
 mod openssl;
 mod rights;

@@ -18,7 +18,7 @@ use metastore_test_support::certificates::Authority;
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::http_client;
 use metastore_test_support::raw_client::{RawCall, RawClient};
-use metastore_test_support::server_process::{ServerProcess, spawn};
+use metastore_test_support::server_process::{ServerProcess, free_ports, spawn};
 use prost::Message;
 
 fn started(flags: &[&str]) -> ServerProcess {
@@ -196,6 +196,121 @@ async fn plain_http_has_a_date_and_a_length_and_head_has_no_body() {
             .unwrap()
             .contains(r#""revision":"2""#)
     );
+}
+
+fn fields(prefix: &str, count: usize) -> impl Iterator<Item = (String, &'static str)> {
+    (0..count).map(move |number| (format!("{prefix}{number}"), "v"))
+}
+
+#[tokio::test]
+async fn a_hundred_header_fields_are_served_and_a_thousand_are_refused() {
+    let metrics = SocketAddr::from(([127, 0, 0, 1], free_ports()[0]));
+    let server = started(&[&format!("--listen-metrics-urls=http://{metrics}")]);
+    let (client, address) = (&mut connect(&server).await, server.client_address());
+    let get = framed(&RangeRequest {
+        key: "k".into(),
+        ..RangeRequest::default()
+    });
+    for (count, code, status) in [(100, "0", 200), (1000, "8", 431)] {
+        let request = |path| {
+            let request = Request::post(format!("http://localhost{path}"));
+            fields("grpc-metadata-", count)
+                .fold(request, |it, (name, value)| it.header(name, value))
+        };
+        for frames in [&[&get[..]][..], &[&get[..3], &get[3..]]] {
+            let call = request("/etcdserverpb.KV/Range").header("content-type", "application/grpc");
+            let (headers, _, trailers) = exchange(client, call, frames).await;
+            assert_eq!(trailers.unwrap_or(headers)["grpc-status"], code);
+        }
+        let gateway = request("/v3/maintenance/status").body(()).unwrap();
+        let (response, _) = client.send_request(gateway, true).unwrap();
+        assert_eq!(response.await.unwrap().status(), status);
+        let fields = Vec::from_iter(fields("grpc-metadata-", count));
+        let mut fields = Vec::from_iter(fields.iter().map(|(name, value)| (&**name, *value)));
+        for (address, line) in [
+            (address, "POST /v3/maintenance/status"),
+            (metrics, "GET /health"),
+        ] {
+            let response = http_client::send(address, line, &fields, "").await;
+            assert_eq!(response.status, status, "{line}");
+        }
+        fields.extend([
+            ("upgrade", "websocket"),
+            ("sec-websocket-version", "13"),
+            ("sec-websocket-key", "a2V5"),
+        ]);
+        let upgrade = http_client::send(address, "GET /v3/watch", &fields, "").await;
+        assert_eq!(upgrade.status, if status == 200 { 101 } else { status });
+    }
+}
+
+#[tokio::test]
+async fn a_hundred_trailer_fields_are_served_and_a_thousand_close_the_connection() {
+    let server = started(&[]);
+    for (count, is_served) in [(100, true), (1000, false)] {
+        let request = Request::post("http://localhost/etcdserverpb.Maintenance/Status")
+            .header("content-type", "application/grpc");
+        let mut client = connect(&server).await;
+        let (response, mut stream) = client
+            .send_request(request.body(()).unwrap(), false)
+            .unwrap();
+        let trailers =
+            fields("t", count).map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        stream.send_data(vec![0; 5].into(), false).unwrap();
+        stream.send_trailers(trailers.collect()).unwrap();
+        assert_eq!(response.await.is_ok(), is_served, "{count}");
+    }
+}
+
+#[tokio::test]
+async fn grpc_needs_http2_and_obeys_cors() {
+    let server = started(&["--cors=https://listed.example:443"]);
+    let put = framed(&PutRequest {
+        key: "k".into(),
+        ..PutRequest::default()
+    });
+    let (headers, body) = (
+        [("content-type", "application/grpc")],
+        str::from_utf8(&put).unwrap(),
+    );
+    let line = "POST /etcdserverpb.KV/Put";
+    let response = http_client::send(server.client_address(), line, &headers, body).await;
+    assert_eq!(response.status, 404);
+    for (origin, code) in [
+        ("https://listed.example", "0"),
+        ("https://other.example", "7"),
+    ] {
+        let request = Request::post("http://localhost/etcdserverpb.KV/Put")
+            .header("content-type", "application/grpc")
+            .header("origin", origin);
+        let (headers, _, trailers) = exchange(&mut connect(&server).await, request, &[&put]).await;
+        assert_eq!(trailers.unwrap_or(headers)["grpc-status"], code);
+    }
+}
+
+#[test]
+fn a_flood_of_reset_streams_closes_its_connection_and_ordinary_cancellations_do_not() {
+    let server = started(&[]);
+    let calls = [
+        RawCall::without_body("Watch/Watch"),
+        RawCall::grpc("KV/Range", &RangeRequest::default()),
+    ];
+    for call in calls {
+        let mut flood = RawClient::connect(server.client_address());
+        (0..3000).for_each(|_| flood.start_and_cancel(&call));
+        let start = Instant::now();
+        while flood.exchange().is_ok() {
+            assert!(start.elapsed().as_secs() < 20, "the flood is tolerated");
+        }
+    }
+    let mut client = RawClient::connect(server.client_address());
+    for method in ["Watch/Watch", "/v3lockpb.Lock/Lock"] {
+        client.start_all(&RawCall::without_body(method), 3000);
+        thread::sleep(Duration::from_millis(30));
+        client.cancel_oldest(client.open_calls());
+    }
+    client.ping();
+    assert_eq!(client.goaway, None);
 }
 
 #[test]

@@ -39,3 +39,25 @@ async fn a_page_of_the_server_passes_cors_only_if_its_name_is_surely_the_servers
         assert_eq!(response.status, expected, "{origin} at {host}");
     }
 }
+
+#[tokio::test]
+async fn by_default_other_origins_may_call_the_gateway_but_not_the_admin_service_or_the_console() {
+    let (server, _) = start(&[]);
+    let (own, other) = ("http://localhost", "https://other.example");
+    for (line, origin, status, is_readable) in [
+        ("POST /v3/maintenance/status", other, 200, true),
+        ("POST /v3/admin/overview", own, 200, false),
+        ("POST /v3/admin/overview", other, 403, false),
+        ("POST /v3beta/admin/drain", "null", 403, false),
+        ("OPTIONS /v3/admin/overview", other, 200, false),
+        ("GET /console", other, 403, false),
+    ] {
+        let response = send(server.client_address(), line, &[("origin", origin)], "").await;
+        let allows = response.headers.contains_key("access-control-allow-origin");
+        assert_eq!(
+            (response.status, allows),
+            (status, is_readable),
+            "{line} from {origin}"
+        );
+    }
+}
