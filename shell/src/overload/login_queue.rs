@@ -46,8 +46,9 @@ enum QueueId {
     /// Behind a proxy, several users share a connection.
     UserOfConnection(u64, Arc<str>),
     Connection(u64),
-    /// Connections that have failed before have one place together beside the others of their address.
+    /// Only connections whose last login failed enter these two, so all of them together have one place in the next.
     FailedUserOfNetwork(Option<IpAddr>, Arc<str>),
+    Failed,
     UserOfNetwork(Option<IpAddr>, Arc<str>),
     Network(Option<IpAddr>),
 }
@@ -83,6 +84,7 @@ impl LoginQueues {
             places
                 .enter(QueueId::FailedUserOfNetwork(network, user()))
                 .await;
+            places.enter(QueueId::Failed).await;
         }
         places.enter(QueueId::UserOfNetwork(network, user())).await;
         places.enter(QueueId::Network(network)).await;
@@ -125,15 +127,17 @@ mod tests {
 
     use super::*;
 
+    type Login = (Arc<LoginSource>, String);
+
     fn source(address: &str) -> Arc<LoginSource> {
         Arc::new(LoginSource::new(address.parse().ok()))
     }
 
     /// How many of these logins get their turn before one of root from `[::1]` that comes after all of them.
-    fn turns_before_root(others: &[(Arc<LoginSource>, String)]) -> usize {
+    fn turns_before_root(others: &[Login]) -> usize {
         let (queues, root) = (LoginQueues::default(), (source("[::1]:1"), "root".into()));
         let all = others.iter().chain([&root]).enumerate();
-        let wait = |(index, (source, user)): (usize, &(Arc<LoginSource>, String))| {
+        let wait = |(index, (source, user)): (usize, &Login)| {
             let (queues, source, user) = (queues.clone(), Arc::clone(source), user.clone());
             Box::pin(async move { (index, queues.wait(&source, &user).await) })
         };
@@ -152,16 +156,16 @@ mod tests {
     #[test]
     fn a_login_waits_for_one_guess_of_each_source() {
         let (one, root) = (source("[::1]:2"), || String::from("root"));
-        let failed = || {
-            let source = source("[::1]:2");
+        let failed = |number| {
+            let source = source(&format!("[{number}::1]:2"));
             source.has_failed.store(true, Relaxed);
             source
         };
-        let guessers: [&dyn Fn(usize) -> (Arc<LoginSource>, String); 5] = [
+        let guessers: [&dyn Fn(usize) -> Login; 5] = [
             &|_| (Arc::clone(&one), root()),
             &|number| (Arc::clone(&one), format!("user-{number}")),
             &|_| (source("[::1]:2"), "alice".into()),
-            &|_| (failed(), root()),
+            &|number| (failed(number), root()),
             &|number| {
                 (
                     source(&format!("[1::{number}]:2")),
