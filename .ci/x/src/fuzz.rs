@@ -38,7 +38,7 @@ fn task(arguments: &[String]) -> Result<(&str, Duration), Failure> {
 
 /// Each target has a processor of its own while it runs, and a log; the failure of one leaves the others alone.
 fn all(bin: &Path, targets: &[&str], each: Duration) -> Outcome {
-    cargo_fuzz(bin, "build --target-dir target/fuzz").run()?;
+    cargo_fuzz(bin, "build --features server --target-dir target/fuzz").run()?;
     std::fs::create_dir_all(at_root(LOGS))
         .map_err(|error| Failure::new(format!("cannot make {LOGS}: {error}")))?;
     let waiting = Mutex::new(targets.iter());
@@ -95,7 +95,7 @@ fn last_word(log: &str) -> &str {
 }
 
 fn run(bin: &Path, target: &str, each: Duration) -> Child {
-    cargo_fuzz(bin, "run --target-dir target/fuzz")
+    cargo_fuzz(bin, "run --features server --target-dir target/fuzz")
         .argument(target)
         .argument("--")
         .argument(format!("-max_total_time={}", each.as_secs()))
