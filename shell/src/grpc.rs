@@ -26,7 +26,6 @@ mod maintenance;
 mod metadata;
 pub mod methods;
 mod pages;
-mod quota;
 mod range_chunks;
 mod rate_limits;
 mod request_body;

@@ -232,7 +232,6 @@ impl Server {
             recorder: start_recorder(config, origin, identity.member_id)?,
             queues: queues.clone(),
             outbound: peers.outbound(),
-            attributes: options::member_attributes(config, identity, memory.state_bytes),
             tokens: Arc::clone(&shared.auth.tokens),
             ready,
         }
@@ -338,7 +337,7 @@ impl Shared {
             member,
             ids: HeaderIds::new(&bootstrap.identity),
             limits: options::request_limits(config),
-            quota: Arc::default(),
+            space_report: Arc::default(),
             rate_limits: Arc::default(),
             joins_as_learner: bootstrap.joins_as_learner(),
             connectivity,

@@ -15,6 +15,7 @@ use metastore_core::config::MemberConfig;
 use metastore_core::flight_recorder::Base;
 use metastore_core::member::{Kept, Member, Recovered};
 use metastore_core::state::checkpoint::Checkpoint;
+use metastore_core::state::cluster::VERSION;
 
 use super::channel::Channel;
 use super::clock::Clock;
@@ -23,7 +24,6 @@ use super::driver::{self, Call};
 use super::recording::Recording;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
 use super::{Cluster, storage};
-use crate::clients::membership;
 use crate::faults;
 use crate::faults::injected::InjectedFault;
 use crate::faults::schedule::DiskError;
@@ -47,6 +47,8 @@ pub(crate) struct Process {
     pub(crate) id: u64,
     /// Counts the processes of the member, from 1.
     pub(crate) incarnation: u32,
+    /// The highest cluster version that its release knows.
+    pub(crate) version: u32,
     pub(crate) clock: Clock,
     pub(crate) inbox: Channel<Call>,
     pub(crate) alive: Cell<bool>,
@@ -128,7 +130,14 @@ impl Cluster {
             clock.suspend(now());
         }
         let bootstraps = id <= self.world.members && is_blank(&recovered);
-        let settings = self.settings(id, incarnation, seed, bootstraps);
+        // In quiescence the state must not change.
+        let attributes = (!self.quiescent.get()).then(|| self.draw_attributes(id, incarnation));
+        let version = attributes.as_ref().map_or(VERSION, |it| it.version);
+        let settings = MemberConfig {
+            version,
+            attributes,
+            ..self.settings(id, incarnation, seed, bootstraps)
+        };
         let compacted = recovered.checkpoint.as_ref();
         let compacted = compacted.map_or(0, |(store, _)| store.compact_revision());
         let last = recovered.log.entries.last();
@@ -144,6 +153,7 @@ impl Cluster {
         let process = Rc::new(Process {
             id,
             incarnation,
+            version,
             clock,
             inbox: Channel::new(),
             alive: Cell::new(true),
@@ -186,9 +196,6 @@ impl Cluster {
             Rc::clone(self),
             Rc::clone(&process),
         ));
-        if self.world.membership_changes() {
-            spawn_local(membership::publish(Rc::clone(self), Rc::clone(&process)));
-        }
         if self.world.watch_clients + self.world.watch_resume_clients + self.world.lock_clients > 0
         {
             spawn_local(watch_streams::run(Rc::clone(self), process, rng));
@@ -219,6 +226,8 @@ impl Cluster {
         let initial_members = (1..=self.world.members).filter(|_| bootstraps);
         MemberConfig {
             id,
+            version: VERSION,
+            attributes: None,
             initial_members: initial_members
                 .map(|id| (id, vec![format!("http://m{id}")]))
                 .collect(),
