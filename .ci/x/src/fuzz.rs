@@ -98,6 +98,11 @@ fn run(bin: &Path, target: &str, each: Duration) -> Child {
     cargo_fuzz(bin, "run --features server --target-dir target/fuzz")
         .argument(target)
         .argument("--")
+        .arguments(&words(match target {
+            // It covers so much code that naming new functions and ranking rare features would take most of its time.
+            "client_requests" => "-print_funcs=0 -entropic=0",
+            _ => "",
+        }))
         .argument(format!("-max_total_time={}", each.as_secs()))
 }
 

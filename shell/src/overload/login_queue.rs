@@ -157,7 +157,7 @@ mod tests {
     fn a_login_waits_for_one_guess_of_each_source() {
         let (one, root) = (source("[::1]:2"), || String::from("root"));
         let failed = |number| {
-            let source = source(&format!("[{number}::1]:2"));
+            let source = source(&format!("[1:{number}::1]:2"));
             source.has_failed.store(true, Relaxed);
             source
         };
