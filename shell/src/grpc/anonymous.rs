@@ -57,12 +57,12 @@ impl Context {
         // This member may be behind. Calls of the other methods have their denial confirmed before they are read.
         if denial.is_some() && matches!(method.right, Right::Handler(_)) {
             // A call that did not fit must not wait in the budgets of users.
-            moved.map_err(|Overloaded| refusal(call))?;
+            moved.map_err(|Overloaded| rejection(call))?;
             self.catch_up().await?;
             denial = find_denial();
             moved = move_call(call, caller, denial, connection);
         }
-        moved.map_err(|Overloaded| refusal(call))
+        moved.map_err(|Overloaded| rejection(call))
     }
 
     /// The same for a call of the gateway, whose request is read before its service is called.
@@ -98,14 +98,14 @@ fn move_call(
 /// If the budget has no capacity for it, or if it is too long for a caller who is not a user.
 pub(crate) fn reserve_request(call: &Call, bytes: usize) -> Result<(), Status> {
     if bytes > REQUEST_BYTES_MAX && call.denial().is_some() {
-        return Err(refusal(call));
+        return Err(rejection(call));
     }
     call.reserve_request(bytes)
-        .map_err(|Overloaded| refusal(call))
+        .map_err(|Overloaded| rejection(call))
 }
 
 /// A caller who is not a user gets the error that the call would have ended with, so that clients log in again.
-fn refusal(call: &Call) -> Status {
+fn rejection(call: &Call) -> Status {
     call.denial()
         .map_or_else(|| Overloaded.into(), status::from_auth)
 }

@@ -65,10 +65,7 @@ pub(super) async fn serve(
         loop {
             if resets.verdict() > verdict {
                 verdict = resets.verdict();
-                tracing::debug!(
-                    ?verdict,
-                    "a client resets its streams as soon as it opens them"
-                );
+                tracing::debug!(?verdict, "a client resets its streams in a flood");
                 match verdict {
                     Verdict::Close => connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM),
                     _ => connection.graceful_shutdown(),

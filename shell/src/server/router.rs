@@ -26,12 +26,12 @@ pub(super) struct Router {
 pub(super) struct Route {
     is_grpc: bool,
     method: Option<&'static Method>,
-    call: Result<Arc<Call>, Refusal>,
+    call: Result<Arc<Call>, Rejection>,
 }
 
 /// Why a request is refused by its headers alone.
 #[derive(Clone, Copy)]
-enum Refusal {
+enum Rejection {
     Overloaded,
     TooManyFields,
     /// A page of another origin calls gRPC, which a browser can do over TLS.
@@ -44,13 +44,13 @@ impl Route {
         self.call.as_ref().ok().map(|call| call.arrived())
     }
 
-    fn status(&self, refusal: Refusal) -> Status {
-        match refusal {
-            Refusal::Overloaded => status::overloaded(self.method),
-            Refusal::TooManyFields => Status::resource_exhausted(format!(
+    fn status(&self, rejection: Rejection) -> Status {
+        match rejection {
+            Rejection::Overloaded => status::overloaded(self.method),
+            Rejection::TooManyFields => Status::resource_exhausted(format!(
                 "grpc: received more than {HEADER_FIELDS_MAX} header fields"
             )),
-            Refusal::ForeignOrigin => Status::permission_denied(plain_http::FOREIGN_ORIGIN),
+            Rejection::ForeignOrigin => Status::permission_denied(plain_http::FOREIGN_ORIGIN),
         }
     }
 }
@@ -68,12 +68,12 @@ impl Router {
         };
         let is_admin = method.is_some_and(|it| it.is_admin);
         let call = if headers.len() > HEADER_FIELDS_MAX {
-            Err(Refusal::TooManyFields)
+            Err(Rejection::TooManyFields)
         } else if is_grpc && client.access.is_foreign(request, is_admin, client.is_tls) {
-            Err(Refusal::ForeignOrigin)
+            Err(Rejection::ForeignOrigin)
         } else {
             self.count(request, method, is_grpc)
-                .map_err(|Overloaded| Refusal::Overloaded)
+                .map_err(|Overloaded| Rejection::Overloaded)
         };
         Route {
             is_grpc,
@@ -113,7 +113,7 @@ impl Router {
         request: &mut Request<Http2Body>,
     ) -> Result<Option<DirectCall>, Status> {
         match (&route.call, route.is_grpc, self.protocols) {
-            (Err(refusal), true, _) => Err(route.status(*refusal)),
+            (Err(rejection), true, _) => Err(route.status(*rejection)),
             (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => Ok(route
                 .method
                 .and_then(|method| DirectCall::take(call, method, request))),
@@ -129,12 +129,12 @@ impl Router {
         let (client, services) = (&self.client, &self.client.services);
         // Plain HTTP is boxed, so that it adds nothing to the size of a gRPC call.
         let response = match (&route.call, route.is_grpc, self.protocols) {
-            (Err(Refusal::TooManyFields), ..) => {
+            (Err(Rejection::TooManyFields), ..) => {
                 without_body(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)
             }
             // HTTP/2 could pile up bodies that no call counts.
-            (Err(refusal), ..) if request.version() < Version::HTTP_2 => {
-                gateway::error_response(&route.status(*refusal), false)
+            (Err(rejection), ..) if request.version() < Version::HTTP_2 => {
+                gateway::error_response(&route.status(*rejection), false)
             }
             (Err(_), ..) => without_body(StatusCode::TOO_MANY_REQUESTS),
             (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => {
