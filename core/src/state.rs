@@ -239,6 +239,7 @@ impl State {
                 })
             }
             Request::Publish(attributes) => Ok(self.publish(attributes)?),
+            Request::NewHistory(history) => Ok(self.begin_history(history.id)),
             Request::LeaseGrant(grant) => Ok(CommandResponse::LeaseGranted(
                 self.kv.grant_lease(index, grant)?,
             )),
@@ -294,6 +295,15 @@ impl State {
         self.members.insert(attributes.member_id, attributes);
         self.cluster.raise_version(&self.members);
         Ok(CommandResponse::MemberAnnounced)
+    }
+
+    /// The survivor of a forced new cluster publishes its directory again, whichever it had before.
+    fn begin_history(&mut self, id: u64) -> CommandResponse {
+        self.cluster.history_id = id;
+        for attributes in self.members.values_mut() {
+            attributes.directory_id = 0;
+        }
+        CommandResponse::HistoryBegun
     }
 
     fn change_auth(&mut self, request: &AuthRequest) -> Result<CommandResponse, AuthError> {

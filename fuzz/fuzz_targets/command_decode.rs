@@ -93,6 +93,7 @@ fn admitted(command: &Command) -> bool {
         Request::Txn(txn) => validate::txn(txn, &limits).is_ok(),
         Request::Compact(compact) => validate::compaction(compact, &limits).is_ok(),
         Request::Publish(_)
+        | Request::NewHistory(_)
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)
         | Request::LeaseExpire(_)

@@ -64,6 +64,17 @@ pub enum Request {
     /// Sets or removes quotas of prefixes and rate limits of users.
     #[prost(message, tag = "13")]
     Quotas(Quotas),
+    /// Begins a new history. Only `--force-new-cluster` writes it. (Tags 14 and 15 are the caller and the origin.)
+    #[prost(message, tag = "16")]
+    NewHistory(NewHistory),
+}
+
+/// The beginning of a history that may differ from other continuations of the log before it.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct NewHistory {
+    /// Its id: a random number that is not 0.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
 }
 
 impl From<AuthChange> for Request {
@@ -246,6 +257,7 @@ impl Command {
             11 => Login::decode(rest).map(Request::Login),
             12 => AlarmChange::decode(rest).map(Request::Alarm),
             13 => Quotas::decode(rest).map(Request::Quotas),
+            16 => NewHistory::decode(rest).map(Request::NewHistory),
             _ => return Err(CommandError::Unknown),
         };
         let request = request.map_err(CommandError::Malformed)?;
@@ -360,6 +372,7 @@ impl fmt::Display for Command {
             Request::Login(_) => "login",
             Request::Alarm(_) => "alarm",
             Request::Quotas(_) => "quotas",
+            Request::NewHistory(_) => "new_history",
         })
     }
 }

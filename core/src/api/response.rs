@@ -62,6 +62,8 @@ pub enum CommandResponse {
     },
     /// The attributes of a member were published.
     MemberAnnounced,
+    /// A new history has begun.
+    HistoryBegun,
     /// The response to granting a lease.
     LeaseGranted(LeaseGrantResponse),
     /// The response to revoking a lease. Expired leases have it too.

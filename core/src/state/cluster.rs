@@ -35,7 +35,7 @@ pub struct ClusterState {
     #[prost(message, repeated, tag = "2")]
     pub alarms: Vec<Alarm>,
     /// Tells this history from those of other clusters that were started with the same flags. 0 until the first member
-    /// has published the id of its data directory.
+    /// has published the id of its data directory. `--force-new-cluster` replaces it with a random number.
     #[prost(uint64, tag = "3")]
     pub history_id: u64,
 }
@@ -55,6 +55,7 @@ impl ClusterState {
             | Request::LeaseRemaining(_) => 0,
             Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
             Request::Quotas(_) => 2,
+            Request::NewHistory(_) => 3,
         };
         self.version >= needed
     }

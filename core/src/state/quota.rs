@@ -62,6 +62,7 @@ pub fn charge(request: &Request) -> u64 {
         Request::DeleteRange(_)
         | Request::Compact(_)
         | Request::Publish(_)
+        | Request::NewHistory(_)
         | Request::Auth(_)
         | Request::Login(_)
         | Request::Alarm(_)

@@ -49,8 +49,8 @@ impl<F: Files> OpenedData<F> {
         id: u64,
         peer_urls: Vec<String>,
     ) -> Result<(), RecoveryError> {
-        let log = &mut self.recovered.log;
-        for record in force_new_cluster(log, id, peer_urls) {
+        let (log, history_id) = (&mut self.recovered.log, self.wal.files().nonce().max(1));
+        for record in force_new_cluster(log, id, peer_urls, history_id) {
             self.wal.push(record)?;
         }
         self.wal.commit()?;

@@ -294,6 +294,10 @@ impl<F: Files> Wal<F> {
         }
     }
 
+    pub(crate) fn files(&self) -> &F {
+        &self.files
+    }
+
     /// Writes the pending records, and closes the log.
     pub fn close(mut self) -> Result<(), WalError> {
         self.commit()?;

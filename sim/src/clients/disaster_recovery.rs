@@ -4,7 +4,7 @@
 use metastore_core::api::command::Request;
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::View;
-use metastore_core::raft::{self, RESTORED_INDEX};
+use metastore_core::raft::{self, RESTORED_INDEX, RecoveredLog};
 use metastore_proto::etcdserverpb::PutRequest;
 
 use crate::cluster::Cluster;
@@ -43,11 +43,25 @@ pub(crate) fn force(cluster: &Cluster, id: u64, rng: &mut Rng) -> Result<(), Str
         }
         recovered = again;
     }
+    check_new_history(&recovered, expected.cluster().history_id)?;
     cluster.sometimes.saw(Situation::ForcedNewCluster);
     cluster
         .sometimes
         .saw_if(has_uncommitted, Situation::ForcedUncommitted);
     serve(cluster, id, rng, &mut disk, recovered, expected.view().kv)
+}
+
+/// Backups must be able to tell the forced cluster from the one that it has left.
+fn check_new_history(forced: &Recovered, before: u64) -> Result<(), String> {
+    let log = RecoveredLog {
+        entries: forced.log.entries.clone(),
+        ..forced.log
+    };
+    let state = raft::replay(forced.checkpoint.clone(), log).map_err(|it| it.to_string())?;
+    match state.cluster().history_id {
+        id if id == 0 || id == before => Err(format!("its history has the id {id:x}")),
+        _ => Ok(()),
+    }
 }
 
 /// Starts member 1 from the checkpoint of a restore, which has these keys.

@@ -11,7 +11,7 @@ use crate::storage::wal::Record;
 fn force_new_cluster_on_member_1(cluster: &mut Cluster) {
     let mut recovered = cluster.disks[&1].recovered();
     let urls = vec!["http://127.0.0.1:1".to_owned()];
-    let records = force_new_cluster(&mut recovered.log, 1, urls);
+    let records = force_new_cluster(&mut recovered.log, 1, urls, 7);
     cluster.disks.get_mut(&1).expect("a disk").write(records);
     cluster.members.clear();
     let mut alone = settings(1, 3, 9);
@@ -51,6 +51,7 @@ fn a_forced_new_cluster_keeps_all_data_over_restarts() {
     cluster.start_with(again);
     cluster.pass(Duration::from_secs(1));
     assert_serves_alone(&mut cluster, 101);
+    assert_eq!(cluster.members[&1].published().cluster.history_id, 7);
     assert_eq!(cluster.members[&1].published().view.revision(), 23);
 }
 

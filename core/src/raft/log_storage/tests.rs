@@ -88,15 +88,15 @@ fn entries_of_the_term_of_the_checkpoint_stay() {
     assert_eq!(after, disk, "nothing is written");
 }
 
-/// Forces a new cluster on a member with this disk, then starts it twice more. The log is complete, and its last entry
-/// is the new membership, committed.
+/// Forces a new cluster on a member with this disk, then starts it twice more. The log is complete, and it ends with
+/// the new membership and the new history, both committed.
 fn assert_forces_new_cluster(mut disk: Vec<Record>, purged: LogId) {
     let mut recovered = recover(&disk, purged);
-    disk.extend(force_new_cluster(&mut recovered, 1, Vec::new()));
+    disk.extend(force_new_cluster(&mut recovered, 1, Vec::new(), 7));
     let alone = recovered
         .committed
         .expect("the new membership is committed");
-    assert_eq!(alone.index(), purged.index() + 1);
+    assert_eq!(alone.index(), purged.index() + 2);
     let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(0)));
     let mut log = LogStorage::new(recovered, Rc::clone(&outbox), 1 << 20);
     assert_eq!(last_log_id(&mut log), Some(alone));
