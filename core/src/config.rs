@@ -17,6 +17,8 @@ pub struct MemberConfig {
     /// The highest cluster version that this member knows: [`crate::state::cluster::VERSION`], except where a
     /// simulation plays an older release.
     pub version: u32,
+    /// The id of this member's data directory. With 0 the member does not check those of its peers either.
+    pub directory_id: u64,
     /// What this member publishes about itself once it has a leader. `None` to publish nothing.
     pub attributes: Option<MemberAttributes>,
     /// The initial members of a new cluster, with their peer URLs. Empty if this member waits until it is added.
@@ -84,6 +86,7 @@ impl MemberConfig {
         Self {
             id,
             version: crate::state::cluster::VERSION,
+            directory_id: 0,
             attributes: None,
             initial_members: BTreeMap::new(),
             known_members: BTreeMap::new(),

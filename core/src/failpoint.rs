@@ -79,6 +79,16 @@ pub enum Failpoint {
     OvertakesOtherWatchers,
     /// A proposal without a result is repeated, though a snapshot may have replaced its entry.
     RetriesBehindSnapshot,
+    /// A member with another data directory than before is accepted.
+    IgnoresDirectories,
+    /// The ids of the peers' data directories are not written to the disk.
+    ForgetsDirectories,
+    /// A leader that was elected with another data directory of some member may truncate the log.
+    TruncatesDisputedEntries,
+    /// The hashes that members compare lack users, roles, quotas, alarms and the attributes of members.
+    ComparesOnlyEffects,
+    /// A leader sends snapshots without comparing its state with that of others.
+    SendsUncheckedSnapshots,
 }
 
 /// The faults that are injected into one member or watch hub. Always none in a release build.

@@ -47,12 +47,14 @@ mod membership_change;
 pub mod membership_rules;
 mod messages;
 mod output;
+mod peer_directories;
 mod pending_proposals;
 mod proposals;
 mod publish;
 mod read_index;
 mod request_numbers;
 mod requests;
+mod snapshot_check;
 mod snapshot_install;
 mod stopping;
 mod timers;
@@ -61,6 +63,7 @@ pub use input::{Input, Recovered};
 pub use input_batch::InputBatch;
 pub use kept::Kept;
 pub use output::Output;
+pub use peer_directories::{DirectoryCheck, DirectoryError};
 pub use timers::Timer;
 
 use attributes::AttributePublisher;
@@ -75,10 +78,12 @@ use lease_requests::LeaseRequests;
 use log_stall::LogStall;
 use member_discovery::MemberDiscovery;
 use membership_change::MembershipChanges;
+use peer_directories::PeerDirectories;
 use pending_proposals::Proposer;
 use proposals::{FinishedProposal, Proposals};
 use read_index::ReadIndex;
 use request_numbers::RequestNumbers;
+use snapshot_check::SnapshotCheck;
 use snapshot_install::SnapshotInstall;
 
 /// A cluster member: raft, the replicated state and the waiting clients, without any IO.
@@ -106,7 +111,9 @@ pub struct Member {
     attributes: AttributePublisher,
     check_quorum: CheckQuorum,
     member_discovery: MemberDiscovery,
+    peer_directories: PeerDirectories,
     corruption_check: CorruptionCheck,
+    snapshot_check: SnapshotCheck,
     // The state and the log.
     auto_compactor: AutoCompactor,
     background_compaction: BackgroundCompaction,
@@ -152,7 +159,7 @@ impl Member {
         let proposer = proposer::ProposalQueue::default();
         executor.enter(|| proposer.run(&executor, raft.clone(), Rc::clone(&outbox)));
         let view = state_machine.borrow().state.view();
-        let cx = Context {
+        let mut cx = Context {
             id: settings.id,
             now,
             published: Published::at_start(view.kv, view.bytes_in_use),
@@ -168,6 +175,7 @@ impl Member {
             outputs: VecDeque::new(),
             config: settings,
         };
+        let peer_directories = PeerDirectories::new(&mut cx, recovered.directories);
         let config = &cx.config;
         let mut member = Self {
             is_stopped: false,
@@ -179,7 +187,9 @@ impl Member {
             attributes: AttributePublisher::default(),
             check_quorum: CheckQuorum::default(),
             member_discovery: MemberDiscovery::new(&cx, &view.removed),
+            peer_directories,
             corruption_check: CorruptionCheck::default(),
+            snapshot_check: SnapshotCheck::default(),
             auto_compactor: AutoCompactor::new(config.auto_compaction, now),
             background_compaction: BackgroundCompaction::new(&cx),
             checkpoints,
@@ -210,12 +220,24 @@ impl Member {
             }
             _ if self.is_stopped => return,
             Input::Tick => {}
-            Input::Peer { from, message } => self.handle_message(from, message),
+            Input::Peer {
+                from,
+                directory,
+                message,
+            } => self.admit_message(from, directory, message),
+            Input::Handshake {
+                from,
+                directory,
+                known,
+            } => self.handle_handshake(from, directory, known),
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
             Input::Written { up_to, result } => {
                 self.log_stall.handle_synced(up_to);
                 let confirm = || cx.outbox.borrow_mut().confirm_writes(up_to, &result);
                 cx.executor.enter(confirm);
+                if result.is_ok() {
+                    self.release_messages(up_to);
+                }
             }
             Input::Checkpointed { index, result } => {
                 self.checkpoints.handle_result(cx, index, result);
@@ -309,6 +331,7 @@ impl Member {
         let finished = self.proposals.take_raft_results(&mut self.cx);
         self.flush_outbox();
         self.handle_raft_status();
+        self.poll_peer_directories();
         self.respond_to_proposals(finished);
         self.proposals.poll(&mut self.cx);
         let confirmed = self.read_index.poll(&mut self.cx);
@@ -389,8 +412,19 @@ impl Member {
         has_work |= self.membership_changes.poll(&mut self.cx, &timeout_error);
         has_work |= self.poll_leader_transfer();
         let is_raft_leader = metrics::leads(&self.cx.raft);
+        let (comparisons, is_corrupt) = (
+            self.corruption_check.comparisons(),
+            self.corruption_check.is_corrupt(),
+        );
+        if self
+            .snapshot_check
+            .poll(&mut self.cx, comparisons, is_corrupt)
+        {
+            self.corruption_check.check_soon(&self.cx);
+        }
         has_work |= self.corruption_check.poll(&self.cx, is_raft_leader);
         self.report_corruption();
+        self.check_leader_hash();
         has_work |= self.member_discovery.poll(&self.cx);
         has_work |= self.member_discovery.poll_removed(&self.cx, is_raft_leader);
         if !self.is_stopped && self.member_discovery.is_removed(&self.cx, is_raft_leader) {

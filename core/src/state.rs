@@ -30,6 +30,7 @@ pub mod published;
 pub mod quota;
 
 pub use digest::Digest;
+pub(crate) use digest::StateHasher;
 pub(crate) use large_delete::LargeDelete;
 
 /// A change of a role may merge thousands of permissions, so it counts like a large transaction.
@@ -281,6 +282,15 @@ impl State {
         if self.removed.contains(&attributes.member_id) {
             return Err(MembershipError::NotFound);
         }
+        let before = self.attributes(attributes.member_id);
+        let ids = [
+            attributes.directory_id,
+            before.map_or(0, |it| it.directory_id),
+        ];
+        // The member has lost its data. It stops when it finds another directory than its own in the state.
+        if !ids.contains(&0) && ids[0] != ids[1] {
+            return Err(MembershipError::IdExists);
+        }
         let mut attributes = attributes.clone();
         // A member that lags does not know yet that it may send these fields. It publishes them with its next entry.
         if let Some(before) = self.members.get(&attributes.member_id)
@@ -367,6 +377,15 @@ impl State {
     /// What a member has published last.
     pub fn attributes(&self, member_id: u64) -> Option<&MemberAttributes> {
         self.members.get(&member_id)
+    }
+
+    /// The members that have published the id of their data directory, each with that id.
+    pub fn directories(&self) -> impl Iterator<Item = (u64, u64)> {
+        let ids = self
+            .members
+            .values()
+            .map(|it| (it.member_id, it.directory_id));
+        ids.filter(|(_, directory)| *directory != 0)
     }
 
     /// The ids of all removed members.

@@ -31,6 +31,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use metastore_core::api::response::MemberInfo;
+use metastore_core::member::DirectoryCheck;
 use metastore_core::raft::PeerMessage;
 use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
@@ -38,6 +39,7 @@ use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use self::connection::PeerConnections;
+use self::handshake::HandshakeError;
 use crate::member::handle::MemberCall;
 use crate::member::outbound_queue::{OutboundMessage, OutboundQueue};
 use crate::member::queue::CallQueue;
@@ -52,6 +54,8 @@ pub(crate) use connectivity::PeerConnectivity;
 pub(crate) struct LocalMember {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
+    /// The id of its data directory.
+    pub(crate) directory_id: u64,
     /// Where the others connect to it.
     pub(crate) peer_urls: Vec<String>,
     /// How long a leader may be silent.
@@ -68,12 +72,17 @@ pub(crate) struct PeerThread {
     connectivity: PeerConnectivity,
 }
 
+/// The newest [`DirectoryCheck`] of the member thread. Until there is one, every handshake passes here. The member
+/// thread checks each message again, so the check here only gives both sides an early and clear error.
+type SharedDirectories = Rc<RefCell<Arc<DirectoryCheck>>>;
+
 /// The state of the thread.
 struct PeerTransport {
     local: LocalMember,
     /// The queue of the member thread.
     calls: CallQueue,
     connectivity: PeerConnectivity,
+    directories: SharedDirectories,
     /// Connections to other processes, by member id.
     peers: BTreeMap<u64, PeerConnections>,
     members: Arc<[MemberInfo]>,
@@ -155,6 +164,9 @@ impl PeerThread {
 async fn send_outbound(transport: &RefCell<PeerTransport>, outbound: &OutboundQueue) {
     while let Some(batch) = outbound.take().await {
         let mut transport = transport.borrow_mut();
+        if let Some(directories) = batch.directories {
+            transport.directories.replace(directories);
+        }
         if let Some(members) = batch.members {
             transport.update_members(members);
         }
@@ -182,6 +194,7 @@ impl PeerTransport {
             local,
             calls,
             connectivity,
+            directories: Rc::default(),
             peers: BTreeMap::new(),
             members: Arc::new([]),
             removed: BTreeSet::new(),
@@ -242,6 +255,16 @@ impl PeerTransport {
         }
     }
 
+    /// Checks the data directory that a sender has named.
+    fn check_directory(&self, member: u64, directory: u64) -> Result<(), HandshakeError> {
+        let checked = self.directories.borrow().check(member, directory);
+        checked.map_err(|error| HandshakeError::Directory {
+            member,
+            directory,
+            error,
+        })
+    }
+
     fn is_member(&self, id: u64) -> bool {
         self.members.iter().any(|member| member.id == id)
     }
@@ -270,7 +293,17 @@ impl PeerTransport {
     /// Keeps connections to a peer at these URLs. They take their permits from `permits`.
     fn connect(&mut self, id: u64, peer_urls: &[String], permits: Arc<Semaphore>) {
         let (local, calls, connectivity) = (&self.local, &self.calls, &self.connectivity);
-        let open = || PeerConnections::open(local, id, calls, connectivity, Arc::clone(&permits));
+        let directories = &self.directories;
+        let open = || {
+            PeerConnections::open(
+                local,
+                id,
+                calls,
+                connectivity,
+                directories,
+                Arc::clone(&permits),
+            )
+        };
         let peer = self.peers.entry(id).or_insert_with(open);
         peer.set_permits(permits);
         peer.set_urls(peer_urls);

@@ -132,7 +132,8 @@ pub enum Stopped {
     DiskFailed(String),
     /// The member was removed from its cluster.
     Removed,
-    /// The member has applied an entry that its leader does not have, or one of a newer release. The text says what to do.
+    /// The member's data do not fit its cluster: it has lost them, its leader lacks some, or they are of a newer release.
+    /// The text says what to do.
     Diverged(String),
     /// The member thread panicked. Only builds whose panics unwind get here; a release build ends at once.
     Panicked,

@@ -23,6 +23,7 @@ use crate::runner::world::World;
 use crate::story::event::Kind;
 use channel::Channel;
 use disk::Disk;
+use handshakes::Handshakes;
 use metastore_checkers::alarms::AlarmPeriod;
 use metastore_checkers::bounds::Bounds;
 use metastore_checkers::history::{Moment, Record};
@@ -38,6 +39,7 @@ mod clock;
 mod connections;
 pub(crate) mod disk;
 pub(crate) mod driver;
+mod handshakes;
 mod lifecycle;
 pub(crate) mod lone_member;
 mod messages;
@@ -84,6 +86,9 @@ pub(crate) struct Cluster {
     pub(crate) targeted_faults: TargetedFaults,
     pub(crate) coincidences: Coincidences,
     pub(crate) divergence: Divergence,
+    pub(crate) handshakes: Handshakes,
+    /// The members that have stopped because their leader lacks entries.
+    pub(crate) diverged: RefCell<BTreeSet<u64>>,
     /// Failed checks. The first one ends the run.
     pub(crate) failures: Channel<Failure>,
     /// The scheduled faults of a later round. Those of the first round are in the world.
@@ -177,6 +182,8 @@ impl Cluster {
             targeted_faults: TargetedFaults::new(seed),
             coincidences: Coincidences::new(seed),
             divergence: Divergence::default(),
+            handshakes: Handshakes::default(),
+            diverged: RefCell::default(),
             failures: Channel::new(),
             scheduled: RefCell::default(),
             acknowledged: Cell::new(1),

@@ -20,4 +20,5 @@ pub(crate) mod shrink;
 pub(crate) mod sometimes;
 pub(crate) mod trace;
 mod truncated_write;
+mod wiped_member;
 pub(crate) mod world;

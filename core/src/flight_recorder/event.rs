@@ -159,7 +159,10 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             let counts = counts.iter().map(|(kind, count)| format!("{count} {kind}"));
             write!(f, "requests: {}", counts.collect::<Vec<_>>().join(", "))
         }
-        Input::Peer { from, message } => write!(f, "from {from:x}: {message:?}"),
+        Input::Peer { from, message, .. } => write!(f, "from {from:x}: {message:?}"),
+        Input::Handshake {
+            from, directory, ..
+        } => write!(f, "{from:x} connects with the data directory {directory:x}"),
         Input::PeerUnreachable { message, reason } => {
             write!(f, "undelivered, {reason}: {message:?}")
         }

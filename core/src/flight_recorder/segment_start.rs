@@ -11,6 +11,7 @@ use crate::mvcc::View;
 use crate::raft::RecoveredLog;
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::state::checkpoint::SnapshotMetadata;
+use crate::storage::directories::Directories;
 use crate::storage::{codec, snapshot};
 
 const RELEASE: u8 = 16;
@@ -40,6 +41,7 @@ struct Header {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
+    directories: Directories,
 }
 
 /// A base that was read.
@@ -72,6 +74,7 @@ impl Base {
                 vote: log.vote,
                 committed: log.committed,
                 purged: log.purged,
+                directories: recovered.directories.clone(),
             },
             checkpoint: checkpoint.map(|(store, it)| (store.view(), Metadata::Encoded(it.clone()))),
             entries: log.entries.clone(),
@@ -166,6 +169,7 @@ impl BaseDecoder {
                     purged: self.header.purged,
                     entries: self.entries,
                 },
+                directories: self.header.directories,
             },
         })
     }

@@ -227,7 +227,14 @@ fn after_a_panic_the_entries_in_the_last_message_are_tried_too() {
     base.iter().try_for_each(|it| decoder.push(it)).unwrap();
     replay.load(decoder.finish().unwrap()).unwrap();
     let (message, tried) = (PeerMessage::with_entries(entries), Cell::new(0));
-    let input = Event::Input(recording.now, Input::Peer { from: 2, message });
+    let input = Event::Input(
+        recording.now,
+        Input::Peer {
+            from: 2,
+            directory: 0,
+            message,
+        },
+    );
     for event in [input, Event::Panic(String::new())] {
         replay.step(event, |index| tried.set(index)).unwrap();
     }

@@ -46,6 +46,17 @@ pub(super) struct CorruptionCheck {
     leaderless_since: Option<Duration>,
     /// A change that the member has not reported yet.
     change: Option<CorruptionChange>,
+    /// When this leader last sent its hashes.
+    last_check: Option<Duration>,
+    /// The newest comparison with each other voter. Unlike its hashes, it outlasts the check.
+    comparisons: BTreeMap<u64, Comparison>,
+}
+
+/// Whether another voter has the same hash as this member at an index.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Comparison {
+    pub(super) index: u64,
+    pub(super) is_equal: bool,
 }
 
 /// What a check has changed. The member reports it to its clients.
@@ -104,6 +115,18 @@ impl CorruptionCheck {
         self.is_confirmed
     }
 
+    /// The newest comparison with each other voter.
+    pub(super) fn comparisons(&self) -> &BTreeMap<u64, Comparison> {
+        &self.comparisons
+    }
+
+    /// A snapshot waits for a check. The last one gets half an election timeout for its answers.
+    pub(super) fn check_soon(&mut self, cx: &Context) {
+        let pause = cx.config.election_timeout / 2;
+        let soon = self.last_check.map_or(cx.now, |at| at + pause);
+        self.next_check = Some(self.next_check.map_or(soon, |at| at.min(soon)));
+    }
+
     /// What changed in the last call of `handle_hashes` or `poll`.
     pub(super) fn take_change(&mut self) -> Option<CorruptionChange> {
         self.change.take()
@@ -125,6 +148,7 @@ impl CorruptionCheck {
                 hashes: hashes.to_vec(),
                 answered: None,
             });
+            cx.state_machine.borrow_mut().wanted_digest = hashes.last().map(|it| it.index);
         }
         self.received.insert(from, hashes.to_vec());
         if is_check {
@@ -150,6 +174,7 @@ impl CorruptionCheck {
         }
         let hashes = cx.state_machine.borrow().newest_digests(HASHES_SENT);
         self.next_check = Some(cx.now + interval);
+        self.last_check = Some(cx.now);
         self.received.clear();
         self.check = None;
         self.sent = hashes.clone();
@@ -267,6 +292,17 @@ impl CorruptionCheck {
         let mut own = cx.state_machine.borrow().newest_digests(usize::MAX);
         add(&mut own, &self.sent);
         own.sort_unstable_by_key(|hash| hash.index);
+        self.comparisons.retain(|id, _| voters.contains(id));
+        for (id, theirs) in &self.received {
+            let is_newer = |new: &Comparison| {
+                self.comparisons
+                    .get(id)
+                    .is_none_or(|old| old.index <= new.index)
+            };
+            if let Some(comparison) = compare(&own, theirs).filter(is_newer) {
+                self.comparisons.insert(*id, comparison);
+            }
+        }
         result(&own, voters.contains(&cx.id), voters.len(), &others)
     }
 
@@ -325,6 +361,17 @@ fn result(
         }
     }
     disputed.map_or(CheckResult::Unknown, CheckResult::Disputed)
+}
+
+/// Compares two members at the newest index that both have a hash for. `own` is sorted.
+fn compare(own: &[StateDigest], theirs: &[StateDigest]) -> Option<Comparison> {
+    own.iter().rev().find_map(|own| {
+        let other = theirs.iter().find(|it| it.index == own.index)?;
+        Some(Comparison {
+            index: own.index,
+            is_equal: other.digest == own.digest,
+        })
+    })
 }
 
 /// Adds the hashes at indexes that are missing.

@@ -4,15 +4,96 @@
 //! did, or were replaced by older copies, a quorum may have gone on without entries that other members have applied. Raft
 //! assumes that a leader has them: it would follow that leader and serve another history than the other members do. So the
 //! member stops at once. Its disk may be the only one that still has the lost entries.
+//!
+//! A member does not always know that its last entries are committed: the commit index reaches it and its disk later than
+//! the client gets its response. Normally a leader that lacks them proves that they are not. That proof fails if the leader
+//! knows some member by another data directory than this member does. Then every entry counts as possibly committed.
 
+use super::Output;
 use super::context::Context;
 use crate::mvcc::View;
 use crate::raft::metrics;
 use crate::raft::types::{Append, LogId, Snapshot, Vote, log_ids};
 
-/// The index of a committed entry that conflicts with the log of the leader that sent this append, if there is one.
-pub(super) fn conflict_with_append(cx: &Context, append: &Append) -> Option<u64> {
-    let committed = committed_before(cx, append.vote)?;
+/// The sender of an append or a snapshot.
+#[derive(Clone, Copy)]
+pub(super) struct Leader {
+    pub(super) id: u64,
+    /// A member that it knows by another data directory than this member does.
+    pub(super) disputed: Option<u64>,
+}
+
+impl Leader {
+    fn diverged(self, index: Option<u64>) -> Result<(), Output> {
+        let leader = self.id;
+        index.map_or(Ok(()), |index| Err(Output::Diverged { leader, index }))
+    }
+
+    /// If there is a dispute, `conflict` gets the last entry of the log and returns one that the leader would replace.
+    fn check_dispute(
+        self,
+        cx: &Context,
+        vote: Vote,
+        conflict: impl FnOnce(LogId) -> Option<u64>,
+    ) -> Result<(), Output> {
+        let Some(member) = self.disputed else {
+            return Ok(());
+        };
+        let own = metrics::vote(&cx.raft).leader_id;
+        let leads = vote.committed && vote.leader_id.term >= own.term;
+        let Some(last) = cx.log.last_id().filter(|_| leads) else {
+            return Ok(());
+        };
+        // A member without its data may vote twice in a term. Then different entries have equal positions.
+        let is_second_leader =
+            last.committed_leader_id().term == vote.leader_id.term && own != vote.leader_id;
+        let index = conflict(last).or(is_second_leader.then_some(last.index()));
+        let leader = self.id;
+        index.map_or(Ok(()), |index| {
+            Err(Output::Disputed {
+                leader,
+                index,
+                member,
+            })
+        })
+    }
+}
+
+/// Checks that the log of the leader that sent this append has all entries that may be committed.
+///
+/// # Errors
+/// The last output of this member.
+pub(super) fn check_append(cx: &Context, leader: Leader, append: &Append) -> Result<(), Output> {
+    let committed = committed_before(cx, append.vote);
+    leader.diverged(committed.and_then(|it| conflict_with_append(cx, it, append)))?;
+    leader.check_dispute(cx, append.vote, |last| {
+        conflict_with_append(cx, last, append)
+    })
+}
+
+/// The same for a leader that sends a snapshot.
+pub(super) fn check_snapshot(
+    cx: &Context,
+    leader: Leader,
+    vote: Vote,
+    snapshot: &Snapshot,
+) -> Result<(), Output> {
+    leader.diverged(conflict_with_snapshot(cx, vote, snapshot))?;
+    // A snapshot does not show whether it includes the entries that are not applied here.
+    let is_in_log = || {
+        snapshot
+            .meta
+            .last_log_id
+            .is_some_and(|id| cx.log.contains(id))
+    };
+    let is_applied = |last| cx.state_machine.borrow().last_applied >= Some(last);
+    leader.check_dispute(cx, vote, |last| {
+        (!is_applied(last) && !is_in_log()).then_some(last.index())
+    })
+}
+
+/// The index of an entry up to `committed` that conflicts with this append, if there is one.
+fn conflict_with_append(cx: &Context, committed: LogId, append: &Append) -> Option<u64> {
     let is_new = |id: &LogId| id.index() > committed.index();
     let known = log_ids(append).take_while(|id| !is_new(id));
     // The first new entry is enough: terms never decrease along a log.
@@ -21,8 +102,8 @@ pub(super) fn conflict_with_append(cx: &Context, append: &Append) -> Option<u64>
     ids.find_map(|id| conflict(cx, committed, id))
 }
 
-/// The same for a leader that sends a snapshot. Its history has to continue the one here.
-pub(super) fn conflict_with_snapshot(cx: &Context, vote: Vote, snapshot: &Snapshot) -> Option<u64> {
+/// The history of a snapshot has to continue the one here.
+fn conflict_with_snapshot(cx: &Context, vote: Vote, snapshot: &Snapshot) -> Option<u64> {
     let committed = committed_before(cx, vote)?;
     let last = snapshot.meta.last_log_id?;
     let state_machine = cx.state_machine.borrow();

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::request::ClientRequest;
 use crate::mvcc::Store;
 use crate::raft::{PeerMessage, RecoveredLog};
+use crate::storage::directories::Directories;
 
 /// One event or request. All outputs are performed before the next input.
 #[derive(Serialize, Deserialize)]
@@ -17,8 +18,19 @@ pub enum Input {
     Peer {
         /// The sender.
         from: u64,
+        /// The id of the sender's data directory, from the handshake of the connection. 0 if it names none.
+        directory: u64,
         /// The message.
         message: PeerMessage,
+    },
+    /// Another member has opened a connection. This comes before the messages of that connection.
+    Handshake {
+        /// The sender.
+        from: u64,
+        /// The id of its data directory. 0 if it names none.
+        directory: u64,
+        /// The directories that it knows the other members by.
+        known: Directories,
     },
     /// A message to this member could not be delivered.
     PeerUnreachable {
@@ -50,4 +62,6 @@ pub struct Recovered {
     pub checkpoint: Option<(Store, Vec<u8>)>,
     /// The log after it.
     pub log: RecoveredLog,
+    /// The data directories of the peers.
+    pub directories: Directories,
 }

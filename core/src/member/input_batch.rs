@@ -39,7 +39,9 @@ impl InputBatch {
         match input {
             Input::Tick => {}
             Input::Written { .. } | Input::Checkpointed { .. } => self.disk_results.push(input),
-            Input::Peer { .. } | Input::PeerUnreachable { .. } => self.peer_messages.push(input),
+            Input::Peer { .. } | Input::Handshake { .. } | Input::PeerUnreachable { .. } => {
+                self.peer_messages.push(input)
+            }
             Input::Requests(requests) => {
                 for (token, request) in requests {
                     self.request(token, request);

@@ -39,6 +39,7 @@ impl Member {
         self.leader_transfer.list_kept(&mut kept);
         self.check_quorum.list_kept(&mut kept);
         self.member_discovery.list_kept(&mut kept);
+        self.peer_directories.list_kept(&mut kept);
         self.corruption_check.list_kept(&mut kept);
         kept
     }

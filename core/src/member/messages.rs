@@ -4,7 +4,8 @@ use std::rc::Rc;
 
 use super::Member;
 use super::check_quorum::is_sent_by_leader;
-use super::divergence::conflict_with_append;
+use super::context::Context;
+use super::divergence::{Leader, check_append};
 use super::member_discovery::{is_from_removed, is_removed};
 use super::read_index;
 use crate::failpoint::Failpoint;
@@ -15,14 +16,62 @@ use crate::raft::network::{Reply, Request};
 use crate::raft::outbox::OutgoingMessage;
 use crate::raft::snapshot_send::Chunk;
 use crate::raft::{metrics, rpc};
+use crate::storage::directories::Directories;
 
 /// A message whose term is further ahead than this is dropped: no real cluster has so many elections. A member keeps the
 /// highest term it has seen, and there is none after the last one, so accepting such a message would end all elections.
 const TERMS_AHEAD_MAX: u64 = 1 << 32;
 
 impl Member {
-    /// Another member has sent a message.
-    pub(super) fn handle_message(&mut self, from: u64, message: PeerMessage) {
+    /// Another member has opened a connection.
+    pub(super) fn handle_handshake(&mut self, from: u64, directory: u64, known: Directories) {
+        let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
+        let directories = &mut self.peer_directories;
+        if let Err(last) =
+            directories.handle_handshake(&mut self.cx, (from, directory), known, is_member)
+        {
+            self.stop(last);
+        }
+    }
+
+    /// Another member has sent a message from this data directory.
+    pub(super) fn admit_message(&mut self, from: u64, directory: u64, message: PeerMessage) {
+        let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
+        let directories = &mut self.peer_directories;
+        if let Some(message) =
+            directories.admit(&mut self.cx, (from, directory), message, is_member)
+        {
+            self.handle_message(from, message);
+        }
+    }
+
+    /// Handles the messages that have waited for the writes up to this ticket.
+    pub(super) fn release_messages(&mut self, up_to: u64) {
+        for (from, directory, message) in self.peer_directories.handle_synced(up_to) {
+            if self.is_stopped {
+                return;
+            }
+            self.admit_message(from, directory, message);
+            // Each message is checked against what the one before has done to the log.
+            self.step();
+        }
+    }
+
+    /// Takes over the data directories in the replicated state.
+    pub(super) fn poll_peer_directories(&mut self) {
+        if self.is_stopped
+            || !std::mem::take(&mut self.cx.state_machine.borrow_mut().members_changed)
+        {
+            return;
+        }
+        let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
+        match self.peer_directories.handle_state(&mut self.cx, is_member) {
+            Ok(()) => self.flush_outbox(),
+            Err(last) => self.stop(last),
+        }
+    }
+
+    fn handle_message(&mut self, from: u64, message: PeerMessage) {
         // No member sends messages to itself.
         if from == self.cx.id || self.uses_up_terms(&message) || message.has_gaps() {
             return;
@@ -39,6 +88,7 @@ impl Member {
         if is_injected && message.kind() == MessageKind::RemovalNotice {
             return self.stop(Output::Removed);
         }
+        self.snapshot_check.handle_message(&self.cx, from);
         let PeerMessage { call, body } = message;
         match body {
             Body::Reply(reply) => self.handle_reply(from, call, reply),
@@ -93,11 +143,8 @@ impl Member {
             _ => {}
         }
         if let Request::Append(append) | Request::AppendInOrder(append) = &request {
-            if let Some(index) = conflict_with_append(&self.cx, append) {
-                return self.stop(Output::Diverged {
-                    leader: from,
-                    index,
-                });
+            if let Err(last) = check_append(&self.cx, self.sender(from), append) {
+                return self.stop(last);
             }
             self.check_quorum
                 .handle_leader_message(&self.cx, append.vote);
@@ -110,13 +157,37 @@ impl Member {
     }
 
     fn handle_chunk(&mut self, from: u64, call: u64, chunk: Chunk) {
-        let cx = &self.cx;
+        let (cx, leader) = (&self.cx, self.sender(from));
         self.check_quorum.handle_leader_message(cx, chunk.vote());
-        if let Err(index) = self.snapshot_install.handle_chunk(cx, from, call, chunk) {
-            self.stop(Output::Diverged {
-                leader: from,
+        if let Err(last) = self.snapshot_install.handle_chunk(cx, leader, call, chunk) {
+            self.stop(last);
+        }
+    }
+
+    /// A member without its data may vote twice in a term, and then raft takes different entries for equal. Only the
+    /// hashes show that.
+    pub(super) fn check_leader_hash(&mut self) {
+        let Some(leader) = self.cx.leader().filter(|_| !self.is_stopped) else {
+            return;
+        };
+        let comparison = self.corruption_check.comparisons().get(&leader);
+        if let Some(index) = comparison.filter(|it| !it.is_equal).map(|it| it.index)
+            && let Some(member) = self.sender(leader).disputed
+        {
+            self.stop(Output::Disputed {
+                leader,
                 index,
+                member,
             });
+        }
+    }
+
+    fn sender(&self, id: u64) -> Leader {
+        let failpoints = self.cx.config.failpoints();
+        let disputed = self.peer_directories.disputed_with(id);
+        Leader {
+            id,
+            disputed: disputed.filter(|_| !failpoints.is(Failpoint::TruncatesDisputedEntries)),
         }
     }
 
@@ -194,7 +265,7 @@ impl Member {
             {
                 let bytes = records.iter().map(|record| record.encoded_len() as u64);
                 self.checkpoints.handle_log_write(bytes.sum());
-                if *sync {
+                if *sync && !records.is_empty() {
                     self.log_stall.handle_write(self.cx.now, *ticket, records);
                 }
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::DirectoryCheck;
 use crate::api::auth::Login;
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
@@ -54,6 +55,32 @@ pub enum Output {
         leader: u64,
         /// The index of such an entry, or the last applied index of this member.
         index: u64,
+    },
+    /// The leader lacks entries of this member that may be committed, because the two know some member by
+    /// different data directories. This member takes no part any more: stop it, and keep its disk.
+    Disputed {
+        /// The leader.
+        leader: u64,
+        /// The index of such an entry, or a later one.
+        index: u64,
+        /// The member that has had two directories.
+        member: u64,
+    },
+    /// This member had another data directory before. It takes no part any more: stop it.
+    LostDirectory {
+        /// The id of that directory.
+        known: u64,
+        /// The peer that says so. `None` if the replicated state does.
+        peer: Option<u64>,
+    },
+    /// What handshakes list and are checked against from now on. It comes before the first view and the first message.
+    Directories(Arc<DirectoryCheck>),
+    /// This leader sends no snapshots, because it is not known whether its state is the right one.
+    SnapshotWithheld {
+        /// The member that needs one.
+        target: u64,
+        /// A voter with another state, or this member if it takes itself for corrupt.
+        differs: u64,
     },
     /// This member's state differs from that of the others. It rejects writes and linearizable reads from now on.
     Corrupt {

@@ -3,8 +3,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::Output;
 use super::context::Context;
-use super::divergence::conflict_with_snapshot;
+use super::divergence::{Leader, check_snapshot};
 use crate::raft::metrics;
 use crate::raft::network::Reply;
 use crate::raft::snapshot_install::Installer;
@@ -32,15 +33,15 @@ impl SnapshotInstall {
     /// A leader sends a chunk. If the snapshot contradicts what this member has applied, it is not installed.
     ///
     /// # Errors
-    /// The index at which the histories differ.
+    /// The last output of this member.
     pub(super) fn handle_chunk(
         &mut self,
         cx: &Context,
-        from: u64,
+        leader: Leader,
         call: u64,
         chunk: Chunk,
-    ) -> Result<(), u64> {
-        let own = metrics::vote(&cx.raft);
+    ) -> Result<(), Output> {
+        let (from, own) = (leader.id, metrics::vote(&cx.raft));
         if own > chunk.vote() {
             let mut outbox = cx.outbox.borrow_mut();
             outbox.reply(from, call, snapshot_reply(own));
@@ -56,9 +57,7 @@ impl SnapshotInstall {
                 snapshot,
                 installation,
             } => {
-                if let Some(index) = conflict_with_snapshot(cx, vote, &snapshot) {
-                    return Err(index);
-                }
+                check_snapshot(cx, leader, vote, &snapshot)?;
                 self.install(cx, from, vote, *snapshot, installation);
                 Reply::Acknowledged
             }

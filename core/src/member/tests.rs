@@ -18,6 +18,7 @@ use crate::raft::network::{Reply, Request as PeerRequest};
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::raft::{RecoveredLog, position_of};
 use crate::storage::codec;
+use crate::storage::directories::Directories;
 use crate::storage::snapshot::{self, Encoder};
 use crate::storage::wal::Record;
 
@@ -29,6 +30,7 @@ struct Disk {
     /// The commit index in the log.
     committed: Option<LogId>,
     checkpoint: Option<Vec<u8>>,
+    directories: Directories,
 }
 
 impl Disk {
@@ -74,6 +76,7 @@ impl Disk {
                 entries: self.entries.range(first..).map(|e| e.1.clone()).collect(),
                 ..RecoveredLog::default()
             },
+            directories: self.directories.clone(),
         }
     }
 }
@@ -111,6 +114,10 @@ struct Cluster {
     removed: Vec<u64>,
     /// The members that have stopped because their leader lacks entries.
     diverged: Vec<u64>,
+    /// The members that have stopped because they had another data directory before.
+    lost_directory: Vec<u64>,
+    /// The receivers of withheld snapshots, each with the voter that differs.
+    withheld: Vec<(u64, u64)>,
     corrupt: Vec<u64>,
     corruption_cleared: Vec<u64>,
     /// The chunks of each snapshot that arrived.
@@ -172,6 +179,8 @@ impl Cluster {
             transfer_answers: BTreeMap::new(),
             removed: Vec::new(),
             diverged: Vec::new(),
+            lost_directory: Vec::new(),
+            withheld: Vec::new(),
             corrupt: Vec::new(),
             corruption_cleared: Vec::new(),
             snapshots: BTreeMap::new(),
@@ -242,8 +251,19 @@ impl Cluster {
             if !self.cut_links.is_empty() {
                 self.track_request(lost, from, to, &message);
             }
+            let directory = self
+                .members
+                .get(&from)
+                .map_or(0, |it| it.cx.config.directory_id);
             match self.members.get_mut(&to) {
-                Some(member) if !lost => member.handle(now, Input::Peer { from, message }),
+                Some(member) if !lost => member.handle(
+                    now,
+                    Input::Peer {
+                        from,
+                        directory,
+                        message,
+                    },
+                ),
                 _ => self.unreachable(from, message),
             }
         }
@@ -309,6 +329,9 @@ impl Cluster {
                         .expect("it has just spoken")
                         .handle(now, written);
                 }
+                Output::Disk(DiskOp::Directories(directories)) => {
+                    self.disks.entry(id).or_default().directories = directories;
+                }
                 Output::Disk(DiskOp::Checkpoint(checkpoint)) => {
                     let now = self.now;
                     self.awaited.push(checkpoint.awaited);
@@ -341,7 +364,12 @@ impl Cluster {
                 Output::Send { to, message } => self.send(id, to, message),
                 Output::Response { token, result } => self.record_response(id, token, result),
                 Output::Removed => self.removed.push(id),
-                Output::Diverged { .. } => self.diverged.push(id),
+                Output::Diverged { .. } | Output::Disputed { .. } => self.diverged.push(id),
+                Output::LostDirectory { .. } => self.lost_directory.push(id),
+                Output::SnapshotWithheld { target, differs } => {
+                    self.withheld.push((target, differs))
+                }
+                Output::Directories(_) => {}
                 Output::Corrupt { .. } => self.corrupt.push(id),
                 Output::CorruptionCleared => self.corruption_cleared.push(id),
             }
@@ -464,6 +492,7 @@ mod member_discovery;
 mod membership;
 mod memory_quota;
 mod partitions;
+mod peer_directories;
 mod proposals;
 mod read_index;
 mod responses;

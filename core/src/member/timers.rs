@@ -31,6 +31,8 @@ pub enum Timer {
     LeaderTransfer,
     /// An incoming snapshot is given up.
     SnapshotInstall,
+    /// A snapshot waits until other voters confirm the leader's state.
+    SnapshotCheck,
     /// The other members are asked who the members are.
     MemberDiscovery,
     /// The next corruption check is due.
@@ -52,7 +54,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 16] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 17] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -75,6 +77,7 @@ impl Member {
             ),
             (Timer::LeaderTransfer, self.leader_transfer.deadline()),
             (Timer::SnapshotInstall, self.snapshot_install.deadline()),
+            (Timer::SnapshotCheck, self.snapshot_check.deadline()),
             (Timer::MemberDiscovery, self.member_discovery.deadline(cx)),
             (Timer::CorruptionCheck, self.corruption_check.deadline(cx)),
             (Timer::LogStall, self.log_stall.deadline(cx.now)),

@@ -53,6 +53,11 @@ impl LogStorage {
         self.log.borrow().vote.map_or(0, |vote| vote.leader_id.term)
     }
 
+    /// The position of the last entry.
+    pub(crate) fn last_id(&self) -> Option<LogId> {
+        self.log.borrow().last_log_id()
+    }
+
     /// The entries in memory from this index on.
     pub(crate) fn entries_from(&self, index: u64) -> Vec<Entry> {
         let log = self.log.borrow();

@@ -22,6 +22,7 @@ use crate::api::response::CommandResponse;
 use crate::raft::disk_op::DiskOp;
 use crate::raft::request_id::first_request_id;
 use crate::state::checkpoint::Checkpoint;
+use crate::storage::directories::Directories;
 use crate::storage::wal::Record;
 
 /// The outbox. openraft's adapters and the member share it on one thread.
@@ -61,6 +62,22 @@ pub(crate) struct Outbox {
     /// Pending requests: the receiver and the channel that waits for the reply.
     calls: BTreeMap<u64, (u64, ReplySender)>,
     next_call: u64,
+    snapshot_requests: VecDeque<SnapshotRequest>,
+}
+
+/// Raft wants to send a snapshot. Dropping the request denies it.
+pub(crate) struct SnapshotRequest {
+    pub(crate) target: u64,
+    /// The last entry in the snapshot.
+    pub(crate) index: u64,
+    allowed: OneshotSenderOf<TypeConfig, ()>,
+}
+
+impl SnapshotRequest {
+    pub(crate) fn allow(self) {
+        // If the receiver is gone, raft does not need the snapshot any more.
+        let _ = self.allowed.send(());
+    }
 }
 
 /// Tells openraft that something is durable, or why not.
@@ -111,6 +128,12 @@ impl Outbox {
         self.pending_writes
             .push_back((ticket, PendingWrite::Awaited(sender)));
         receiver
+    }
+
+    /// Stores the ids of the peers' data directories. Returns the ticket with which they are confirmed.
+    pub(crate) fn write_directories(&mut self, directories: Directories) -> u64 {
+        self.disk.push_back(DiskOp::Directories(directories));
+        self.write(Vec::new(), true)
     }
 
     /// Stores a snapshot from a leader. The receiver resolves when it is durable, or with an error if another snapshot
@@ -195,6 +218,21 @@ impl Outbox {
         };
         queue.push_back(OutgoingMessage { to, message });
         (call, receiver)
+    }
+
+    /// Asks the member whether a snapshot may be sent. The receiver resolves with an error if not.
+    pub(crate) fn request_snapshot(
+        &mut self,
+        target: u64,
+        index: u64,
+    ) -> OneshotReceiverOf<TypeConfig, ()> {
+        let (allowed, receiver) = TypeConfig::oneshot();
+        self.snapshot_requests.push_back(SnapshotRequest {
+            target,
+            index,
+            allowed,
+        });
+        receiver
     }
 
     /// A number greater than all before, including those of earlier runs.
@@ -287,6 +325,10 @@ impl Outbox {
 
     pub(crate) fn next_message(&mut self) -> Option<OutgoingMessage> {
         self.urgent.pop_front().or_else(|| self.bulk.pop_front())
+    }
+
+    pub(crate) fn next_snapshot_request(&mut self) -> Option<SnapshotRequest> {
+        self.snapshot_requests.pop_front()
     }
 
     pub(crate) fn next_proposal_result(&mut self) -> Option<(u64, ProposalResult)> {

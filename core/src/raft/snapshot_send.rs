@@ -120,10 +120,18 @@ pub(super) async fn send(
 }
 
 impl SnapshotSender {
-    /// Sends all chunks, then asks for the result. Returns the first reply that is not an acknowledgement.
+    /// Waits until the member allows the snapshot, sends all chunks, then asks for the result. Returns the first reply
+    /// that is not an acknowledgement.
     async fn transfer(&self, vote: Vote, snapshot: Snapshot) -> Result<Reply, String> {
-        let transfer = self.outbox.borrow_mut().next_number();
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index());
+        let allowed = self
+            .outbox
+            .borrow_mut()
+            .request_snapshot(self.target, index);
+        allowed
+            .await
+            .map_err(|_| "no other voter confirms the state")?;
+        let transfer = self.outbox.borrow_mut().next_number();
         let checkpoint = checkpoint_from(&snapshot.meta, *snapshot.snapshot.view, index);
         let about = checkpoint.description.encode();
         let mut frames = Encoder::with_frames(checkpoint.view, &about, self.chunk_bytes).peekable();

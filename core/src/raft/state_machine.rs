@@ -27,7 +27,7 @@ use crate::mvcc::{Store, txn};
 use crate::raft::request_id::first_request_id;
 use crate::sizes::Size;
 use crate::state::checkpoint::{BadMetadata, Checkpoint, EncodedMetadata, SnapshotMetadata};
-use crate::state::{Digest, LargeDelete, State, StateMetadata, StateView};
+use crate::state::{Digest, LargeDelete, State, StateHasher, StateMetadata, StateView};
 use crate::storage::codec;
 
 /// The replicated state and its position in the log.
@@ -48,8 +48,16 @@ pub(crate) struct StateMachineData {
     /// Whether an entry is being applied in small steps on a copy of the state. Background compaction must pause
     /// meanwhile, because the copy would bring back what it removes.
     pub(crate) is_deleting: bool,
+    /// Whether the members, their attributes or the term of the last entry may have changed since the member last
+    /// checked.
+    pub(crate) members_changed: bool,
+    /// An index that the leader has asked for. Its hash is stored when it is applied.
+    pub(crate) wanted_digest: Option<u64>,
     /// Hashes at indexes that are the same on every member, oldest first.
     digests: VecDeque<StateDigest>,
+    hasher: RefCell<StateHasher>,
+    /// The injected faults. They outlive the installation of a snapshot.
+    pub(crate) failpoints: Failpoints,
 }
 
 /// The state at one index: the content of a snapshot in memory.
@@ -64,7 +72,7 @@ const DIGEST_INTERVAL: usize = 256;
 /// The maximum number of stored hashes.
 const DIGESTS_MAX: usize = 64;
 
-/// A hash of the effects of all entries up to an index. Corruption checks compare it between members.
+/// A hash of the state at an index. Corruption checks compare it between members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StateDigest {
     pub(crate) index: u64,
@@ -83,7 +91,11 @@ impl StateMachineData {
             installed: None,
             is_started: false,
             is_deleting: false,
+            members_changed: true,
+            wanted_digest: None,
             digests: VecDeque::new(),
+            hasher: RefCell::default(),
+            failpoints: Failpoints::default(),
         }
     }
 
@@ -132,6 +144,7 @@ impl StateMachineData {
         self.state
             .readmit_members(membership.nodes().map(|(id, _)| *id));
         self.membership = StoredMembership::new(Some(log_id), membership.clone());
+        self.members_changed = true;
     }
 
     /// A copy of the state for the disk. It takes O(1), because the keys are shared and not copied.
@@ -167,7 +180,8 @@ impl StateMachineData {
 
     fn record_digest(&mut self, index: u64) {
         let interval = Size::DigestInterval.or(DIGEST_INTERVAL) as u64;
-        if !Size::DigestInterval.counted(index.is_multiple_of(interval)) {
+        let is_wanted = self.wanted_digest == Some(index);
+        if !Size::DigestInterval.counted(index.is_multiple_of(interval)) && !is_wanted {
             return;
         }
         if Size::Digests.is_reached(self.digests.len(), DIGESTS_MAX) {
@@ -175,8 +189,15 @@ impl StateMachineData {
         }
         self.digests.push_back(StateDigest {
             index,
-            digest: self.state.digest().value(),
+            digest: self.compared_hash(),
         });
+    }
+
+    fn compared_hash(&self) -> u32 {
+        match self.failpoints.is(Failpoint::ComparesOnlyEffects) {
+            true => self.state.digest().value(),
+            false => self.hasher.borrow_mut().hash(&self.state),
+        }
     }
 
     /// The hash at the applied index, even if no member stores a hash at that index. Idle members have the same applied
@@ -184,7 +205,7 @@ impl StateMachineData {
     fn current_digest(&self) -> Option<StateDigest> {
         self.last_applied.map(|at| StateDigest {
             index: at.index(),
-            digest: self.state.digest().value(),
+            digest: self.compared_hash(),
         })
     }
 
@@ -300,6 +321,7 @@ impl StateMachine {
         outbox: SharedOutbox,
     ) -> Self {
         let has_snapshot = data.borrow().last_applied.is_some();
+        data.borrow_mut().failpoints = config.failpoints();
         Self {
             id: config.id,
             incarnation: config.incarnation,
@@ -398,14 +420,19 @@ impl StateMachine {
                 self.is_restored = false;
                 let affected_lease = lease::affected_lease(command.request());
                 data.affected_leases.extend(affected_lease);
-                if let Request::Login(login) = command.request()
-                    && data.is_started
-                {
-                    data.logins.push((index, login.clone()));
+                match command.request() {
+                    Request::Login(login) if data.is_started => {
+                        data.logins.push((index, login.clone()))
+                    }
+                    Request::Publish(_) => data.members_changed = true,
+                    _ => {}
                 }
                 self.outbox.borrow_mut().set_response(response);
             }
-            EntryPayload::Blank => data.state.skip(log_id.index()),
+            EntryPayload::Blank => {
+                data.state.skip(log_id.index());
+                data.members_changed = true;
+            }
             EntryPayload::Membership(membership) => data.apply_membership(log_id, membership),
         }
         data.record_digest(log_id.index());
@@ -509,6 +536,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             replaced_by_snapshot: true,
             installed: Some(index),
             is_started: true,
+            failpoints: self.failpoints,
             ..StateMachineData::new()
         };
         self.has_snapshot.set(true);

@@ -1,9 +1,18 @@
 //! Digest: a running checksum of the effects of all entries. Members compare histories with it, without reading states.
+//!
+//! The digest has the effects on keys and leases. From cluster version 3 on, members compare the rest of the state, too.
+//! That part is hashed as it is encoded in a checkpoint, so a new field is covered without a change here.
+
+use std::sync::{Arc, Weak};
 
 use metastore_proto::etcdserverpb::TxnResponse;
+use metastore_proto::metastorepb::Quotas;
+use prost::Message;
 
+use super::State;
 use crate::api::error::ApplyError;
 use crate::api::response::CommandResponse;
+use crate::auth::AuthStore;
 use crate::mvcc::{Changes, Record, Store};
 
 /// Equal on two members if every entry had the same effects on both. The cost depends on the size of the effects.
@@ -72,5 +81,60 @@ impl Digest {
 
     fn update(&mut self, bytes: &[u8]) {
         self.0 = crc32c::crc32c_append(self.0, bytes);
+    }
+}
+
+/// Computes the hash that members compare.
+#[derive(Default)]
+pub(crate) struct StateHasher {
+    auth: CachedHash<AuthStore>,
+    quotas: CachedHash<Quotas>,
+}
+
+impl StateHasher {
+    /// The digest, combined with everything that it leaves out. Members of older releases compare only the digest.
+    pub(crate) fn hash(&mut self, state: &State) -> u32 {
+        // A new field of the state does not compile until it is hashed, or left out on purpose.
+        let State {
+            auth,
+            cluster,
+            quotas,
+            members,
+            digest,
+            kv: _,
+            removed: _,
+            applied: _,
+            work: _,
+        } = state;
+        let mut hash = *digest;
+        if cluster.version < 3 {
+            return hash.value();
+        }
+        let encode_auth = |it: &AuthStore| it.encode().unwrap_or_default().encode_to_vec();
+        hash.update(&self.auth.of(auth, encode_auth).to_le_bytes());
+        hash.update(&self.quotas.of(quotas, Quotas::encode_to_vec).to_le_bytes());
+        hash.update(&cluster.encode_length_delimited_to_vec());
+        for attributes in members.values() {
+            hash.update(&attributes.encode_length_delimited_to_vec());
+        }
+        hash.value()
+    }
+}
+
+/// The hash of a value that may be large and rarely changes.
+#[derive(Default)]
+struct CachedHash<T> {
+    /// While a weak reference exists, a change moves the value to another address.
+    value: Weak<T>,
+    hash: u32,
+}
+
+impl<T> CachedHash<T> {
+    fn of(&mut self, value: &Arc<T>, encode: impl FnOnce(&T) -> Vec<u8>) -> u32 {
+        if self.value.as_ptr() != Arc::as_ptr(value) {
+            self.value = Arc::downgrade(value);
+            self.hash = crc32c::crc32c(&encode(value));
+        }
+        self.hash
     }
 }

@@ -22,7 +22,7 @@ mod tests;
 ///            LOCK           locked while a process uses the directory
 ///            identity       the member that owns it; written last when a member is created, after the names of
 ///                           all other files are durable: data without it belong to no member
-///            member/wal/    the log
+///            member/wal/    the log, and in `peers` the ids of the other members' data directories
 ///            member/snap/   checkpoints
 /// ```
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl MemberIdentity {
     /// The random number that tells this data directory from others of the same member. It is never 0. Directories of
     /// all releases have one, because it is derived from the id of the log.
     pub fn directory_id(&self) -> u64 {
-        1 << 32 | u64::from(self.log_id)
+        self.log().directory_id()
     }
 
     /// The identity that the segments of the log must have.
@@ -264,6 +264,7 @@ impl<F: Files> DataDir<F> {
     /// ```text
     /// <wal-dir>/wal.lock        locked while a process uses the directory
     ///           *.wal           the log
+    ///           peers           the ids of the other members' data directories
     /// ```
     pub fn set_wal_dir(&mut self, path: &Path) -> Result<(), DataDirError> {
         let failed = |action| {

@@ -14,6 +14,7 @@ pub mod directories;
 pub mod files;
 pub mod log_writer;
 pub mod paced_file;
+pub mod peer_directories;
 pub mod recovery;
 pub mod segment_files;
 pub mod wal_error;

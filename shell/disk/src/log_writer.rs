@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::Record;
 
 use crate::files::Files;
+use crate::peer_directories;
 use crate::wal_error::WalError;
 use crate::wal_file::Wal;
 
@@ -17,6 +19,8 @@ pub struct LogWriter<F: Files> {
     limits: BatchLimits,
     last_ticket: u64,
     deadline: Option<Duration>,
+    /// They are written with the next batch.
+    directories: Option<Directories>,
 }
 
 /// The limits of a batch.
@@ -36,6 +40,7 @@ impl<F: Files> LogWriter<F> {
             limits,
             last_ticket: 0,
             deadline: None,
+            directories: None,
         }
     }
 
@@ -69,6 +74,11 @@ impl<F: Files> LogWriter<F> {
         Ok(())
     }
 
+    /// Replaces the ids of the peers' data directories with the next commit.
+    pub fn set_directories(&mut self, directories: Directories) {
+        self.directories = Some(directories);
+    }
+
     /// See [`Wal::drop_covered`].
     pub fn drop_covered(&mut self, index: u64) {
         self.wal.drop_covered(index);
@@ -88,6 +98,10 @@ impl<F: Files> LogWriter<F> {
     pub fn commit(&mut self) -> Result<Option<u64>, WalError> {
         if self.deadline.take().is_none() {
             return Ok(None);
+        }
+        if let Some(directories) = self.directories.take() {
+            let (dir, owner) = self.wal.location();
+            peer_directories::write(self.wal.files(), dir, owner, &directories)?;
         }
         self.wal.commit()?;
         Ok(Some(self.last_ticket))

@@ -14,6 +14,7 @@ use metastore_core::storage::wal::Replayed;
 use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
 use crate::data_dir::{DataDir, DataDirError, MemberIdentity};
 use crate::files::Files;
+use crate::peer_directories;
 use crate::wal_error::WalError;
 use crate::wal_file::{TornSegment, Wal, WalOptions};
 
@@ -158,6 +159,7 @@ pub fn open<F: Files>(
     });
     let (wal, log, torn, closed_cleanly) = opened?;
     let checkpoint = checkpoint.transpose()?;
+    let directories = peer_directories::read(&*files, &wal_dir, identity.directory_id())?;
     let log = log
         .and_then(|log| after_checkpoint(log, newest.as_ref(), checkpoint.as_ref()))
         .map_err(|what| RecoveryError::Malformed {
@@ -165,7 +167,11 @@ pub fn open<F: Files>(
             what,
         })?;
     Ok(OpenedData {
-        recovered: Recovered { checkpoint, log },
+        recovered: Recovered {
+            checkpoint,
+            log,
+            directories,
+        },
         wal,
         checkpoints,
         torn,

@@ -49,6 +49,12 @@ pub enum WalError {
         /// The path the segment should have.
         path: PathBuf,
     },
+    /// The file with the ids of the peers' data directories has a wrong checksum.
+    #[error("{path}: the file is damaged; put it back; {REPLACE}")]
+    PeersDamaged {
+        /// The file.
+        path: PathBuf,
+    },
     /// A new log cannot be created, because there is one with contents.
     #[error(
         "{dir}: there is a log already although the data directory names no member; restore the file `identity`, or empty the data directory to start anew"

@@ -298,6 +298,11 @@ impl<F: Files> Wal<F> {
         &self.files
     }
 
+    /// Its directory, and the id of the data directory that it belongs to.
+    pub(crate) fn location(&self) -> (&Path, u64) {
+        (&self.dir, self.identity.directory_id())
+    }
+
     /// Writes the pending records, and closes the log.
     pub fn close(mut self) -> Result<(), WalError> {
         self.commit()?;

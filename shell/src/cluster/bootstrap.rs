@@ -180,8 +180,11 @@ impl Bootstrap {
 }
 
 /// Founds a cluster, unless another initial member knows that this member has started before. Then it has lost its
-/// data, and with them its votes and the writes that it acknowledged, so it must not count as a member any more. If
-/// nobody responds, the cluster is taken to be new.
+/// data, and with them its votes and the writes that it acknowledged, so it must not count as a member any more.
+///
+/// If nobody responds in time, the member starts. That is safe, because the others reject its new data directory (see
+/// `core/src/member/peer_directories.rs`). Asking first only refuses it before anything is written, and covers peers of
+/// older releases.
 fn found_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
     let bootstrap = from_flags(config)?;
     check_first_start(&other_peer_urls(config), bootstrap.identity.member_id, tls)?;

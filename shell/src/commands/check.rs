@@ -10,6 +10,7 @@ use metastore_core::state::cluster::VERSION;
 use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::data_dir::{DataDir, SNAP_DIR, WAL_DIR};
 use metastore_disk::files::RealFiles;
+use metastore_disk::peer_directories;
 use metastore_disk::recovery::{decode_log, load_checkpoint};
 use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_recovery::read_chain;
@@ -61,7 +62,8 @@ impl Check {
             (_, None) => say!("checkpoint  none yet"),
         }
         let dir = self.wal_dir.unwrap_or_else(|| self.data_dir.join(WAL_DIR));
-        let log = read_chain(&RealFiles, &dir, identity.log(), newest.map(|it| it.index))
+        let log = peer_directories::read(&RealFiles, &dir, identity.directory_id())
+            .and_then(|_| read_chain(&RealFiles, &dir, identity.log(), newest.map(|it| it.index)))
             .and_then(|it| it.ok_or(WalError::Missing { dir }));
         match &log {
             Err(error) => say!("log         DAMAGED: {error}"),

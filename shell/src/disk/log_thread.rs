@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::Record;
 use metastore_disk::files::Files;
 use metastore_disk::log_writer::{BatchLimits, LogWriter};
@@ -30,6 +31,8 @@ pub(crate) enum LogOp {
         /// [`BatchLimits::lazy_delay`].
         sync: bool,
     },
+    /// Replace the ids of the peers' data directories. They are durable when the next write is.
+    Directories(Directories),
     /// A durable checkpoint covers all entries up to this index, so segments without later entries can be removed.
     DropCovered {
         /// The last covered index.
@@ -140,6 +143,7 @@ fn serve<F: Files>(
                 records,
                 sync,
             }) => writer.write(origin.elapsed(), ticket, records, sync)?,
+            Ok(LogOp::Directories(directories)) => writer.set_directories(directories),
             Ok(LogOp::DropCovered { index }) => writer.drop_covered(index),
             Err(RecvTimeoutError::Timeout) => commit(writer)?,
             Ok(LogOp::Stop) | Err(RecvTimeoutError::Disconnected) => return commit(writer),

@@ -15,6 +15,7 @@ use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::state::cluster::VERSION;
 use metastore_core::state::published::Published;
+use metastore_core::storage::wal::Record;
 
 use self::call_batch::CallBatch;
 use super::compacted_views::CompactedViews;
@@ -93,6 +94,14 @@ pub(crate) enum DriverExit {
         /// The index of the entry.
         index: u64,
     },
+    /// The leader lacks entries up to this one, and knows this member by another data directory.
+    Disputed {
+        leader: u64,
+        index: u64,
+        member: u64,
+    },
+    /// The member had the data directory `known` before, says this peer or else the replicated state.
+    LostDirectory { known: u64, peer: Option<u64> },
 }
 
 /// Responses that are not queued yet, by connection thread.
@@ -219,6 +228,24 @@ impl Driver {
                 Output::Diverged { leader, index } => {
                     self.exit = Some(DriverExit::Diverged { leader, index });
                 }
+                Output::Disputed {
+                    leader,
+                    index,
+                    member,
+                } => {
+                    self.exit = Some(DriverExit::Disputed {
+                        leader,
+                        index,
+                        member,
+                    });
+                }
+                Output::LostDirectory { known, peer } => {
+                    self.exit = Some(DriverExit::LostDirectory { known, peer });
+                }
+                Output::Directories(check) => self.outbound_queue.set_directories(check),
+                Output::SnapshotWithheld { target, differs } => {
+                    log_withheld_snapshot(target, differs)
+                }
                 Output::Corrupt { index, by_majority } => log_corruption(index, by_majority),
                 Output::CorruptionCleared => tracing::warn!(
                     "a majority has the same data as this member, which serves again"
@@ -323,8 +350,15 @@ impl Driver {
                 if sync {
                     self.group_commit.sync_started(ticket, Instant::now());
                 }
+                if let [Record::TruncateFrom { index }] = records[..] {
+                    tracing::warn!(
+                        index,
+                        "dropping the log from this entry on, as far as there is any: the leader has other entries"
+                    );
+                }
                 self.log.write(self.origin.elapsed(), ticket, records, sync);
             }
+            DiskOp::Directories(directories) => self.log.set_directories(directories),
             DiskOp::DropCovered { index } => self.log.drop_covered(index),
             DiskOp::Checkpoint(checkpoint) => {
                 if self.checkpoints.send(checkpoint).is_err() {
@@ -349,4 +383,12 @@ fn log_corruption(index: u64, by_majority: bool) {
              linearizable reads. Start the other members, and keep its data directory until they agree"
         ),
     }
+}
+
+fn log_withheld_snapshot(target: u64, differs: u64) {
+    tracing::error!(
+        "member {target:x} needs a snapshot and gets none: the data of member {differs:x} differ from those of another \
+         voter, and the snapshot could spread the wrong ones. Start all members, so that a majority can decide. If none \
+         forms, compare the data of the two, stop the one that is wrong, and restart the other"
+    );
 }

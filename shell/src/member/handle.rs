@@ -12,6 +12,7 @@ use metastore_core::api::response::{ClientResponse, CommandResponse, MemberInfo}
 use metastore_core::raft::PeerMessage;
 use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
+use metastore_core::storage::directories::Directories;
 use tokio::sync::oneshot;
 
 use super::pending_calls::{MemberResponse, PendingCall, Token};
@@ -27,10 +28,21 @@ pub(crate) enum MemberCall {
     StepDown(Sender<()>),
     /// Send the whole state. A published view lacks the leases.
     StateView(oneshot::Sender<StateView>),
+    /// Another member has opened a connection.
+    Handshake {
+        /// The sender.
+        from: u64,
+        /// The id of its data directory, or 0.
+        directory: u64,
+        /// The directories that it knows the other members by.
+        known: Directories,
+    },
     /// Messages of another member.
     Messages {
         /// The sender.
         from: u64,
+        /// The id of its data directory, or 0.
+        directory: u64,
         /// In the order in which they were sent.
         messages: Vec<PeerMessage>,
     },

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::Record;
 
 use crate::disk::log_thread::LogOp;
@@ -22,6 +23,8 @@ const HOLD_MAX: Duration = Duration::from_millis(20);
 /// Times are those of the member. Dropping it sends what it holds.
 pub(crate) struct LogQueue {
     ops: SyncSender<LogOp>,
+    /// A [`LogOp::Directories`] that comes before the held write.
+    directories: Option<Directories>,
     held: Option<HeldWrite>,
     /// The index of a [`LogOp::DropCovered`] that comes after the held write.
     covered: Option<u64>,
@@ -39,6 +42,7 @@ impl LogQueue {
     pub(crate) fn new(ops: SyncSender<LogOp>) -> Self {
         Self {
             ops,
+            directories: None,
             held: None,
             covered: None,
         }
@@ -66,6 +70,11 @@ impl LogQueue {
         }
     }
 
+    /// See [`LogOp::Directories`].
+    pub(super) fn set_directories(&mut self, directories: Directories) {
+        self.directories = Some(directories);
+    }
+
     /// See [`LogOp::DropCovered`].
     pub(super) fn drop_covered(&mut self, index: u64) {
         self.covered = self.covered.max(Some(index));
@@ -84,6 +93,13 @@ impl LogQueue {
     /// Returns false if the queue is full. Any other error means that the log has failed. Its thread has reported that
     /// in a call, which ends the member.
     fn try_send_all(&mut self) -> bool {
+        if let Some(directories) = self.directories.take()
+            && let Err(TrySendError::Full(LogOp::Directories(directories))) =
+                self.ops.try_send(LogOp::Directories(directories))
+        {
+            self.directories = Some(directories);
+            return false;
+        }
         if let Some(held) = self.held.take() {
             let deadline = held.deadline;
             if let Err(TrySendError::Full(LogOp::Write {
@@ -114,13 +130,9 @@ impl LogQueue {
             .covered
             .take()
             .map(|index| LogOp::DropCovered { index });
-        for op in self
-            .held
-            .take()
-            .map(HeldWrite::into_op)
-            .into_iter()
-            .chain(covered)
-        {
+        let directories = self.directories.take().map(LogOp::Directories);
+        let held = self.held.take().map(HeldWrite::into_op);
+        for op in [directories, held, covered].into_iter().flatten() {
             // An error means that the log has failed, which its thread has reported.
             let _ = self.ops.send(op);
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::task::{Poll, Waker};
 
 use metastore_core::api::response::MemberInfo;
+use metastore_core::member::DirectoryCheck;
 use metastore_core::raft::PeerMessage;
 
 use crate::sync::{Mutex, MutexGuard};
@@ -30,6 +31,8 @@ pub(crate) struct OutboundBatch {
     pub(crate) messages: Vec<OutboundMessage>,
     /// The members, if they have changed.
     pub(crate) members: Option<Arc<[MemberInfo]>>,
+    /// What handshakes list and are checked against, if that has changed.
+    pub(crate) directories: Option<Arc<DirectoryCheck>>,
     closed: bool,
     waker: Option<Waker>,
 }
@@ -48,6 +51,11 @@ impl OutboundQueue {
         self.update(|batch| batch.members = Some(members));
     }
 
+    /// Tells the thread by which data directories the members are known.
+    pub(crate) fn set_directories(&self, directories: Arc<DirectoryCheck>) {
+        self.update(|batch| batch.directories = Some(directories));
+    }
+
     /// Ends the thread.
     pub(crate) fn close(&self) {
         self.update(|batch| batch.closed = true);
@@ -60,7 +68,7 @@ impl OutboundQueue {
             if batch.closed {
                 return Poll::Ready(None);
             }
-            if batch.messages.is_empty() && batch.members.is_none() {
+            if batch.messages.is_empty() && batch.members.is_none() && batch.directories.is_none() {
                 batch.waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }

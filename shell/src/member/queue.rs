@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
 use metastore_core::raft::PeerMessage;
+use metastore_core::storage::directories::Directories;
 
 use super::handle::MemberCall;
 use crate::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -24,6 +25,9 @@ pub(crate) const CALLS_MAX: usize = 8192;
 /// Bytes of peer messages that may wait. What other members may have in flight is less. This bound holds also while the
 /// member thread takes nothing.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// More memory than the largest handshake takes in the queue.
+const HANDSHAKE_BYTES: usize = 4 << 10;
 
 /// The sending end; cloning copies a pointer.
 #[derive(Clone)]
@@ -94,15 +98,35 @@ impl CallQueue {
         self.push(call, usize::MAX)
     }
 
-    /// Queues messages of another member, which have this size in bytes.
+    /// Queues messages of another member and its data directory. They have this size in bytes.
     pub(crate) fn send_messages(
         &self,
-        from: u64,
+        (from, directory): (u64, u64),
         messages: Vec<PeerMessage>,
         bytes: usize,
     ) -> Result<(), QueueError> {
         self.0.message_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.send(MemberCall::Messages { from, messages })
+        self.send(MemberCall::Messages {
+            from,
+            directory,
+            messages,
+        })
+    }
+
+    /// Queues the handshake of another member. Anybody can send one, so it counts like a message.
+    pub(crate) fn send_handshake(
+        &self,
+        (from, directory): (u64, u64),
+        known: Directories,
+    ) -> Result<(), QueueError> {
+        self.0
+            .message_bytes
+            .fetch_add(HANDSHAKE_BYTES, Ordering::Relaxed);
+        self.send(MemberCall::Handshake {
+            from,
+            directory,
+            known,
+        })
     }
 
     /// Whether no more messages should be read from connections until some are taken.
@@ -261,10 +285,12 @@ mod tests {
     fn too_many_bytes_of_messages_wait_until_the_receiver_takes_them() {
         let (queue, receiver) = new();
         queue
-            .send_messages(2, vec![], MESSAGE_BYTES_MAX - 1)
+            .send_messages((2, 0), vec![], MESSAGE_BYTES_MAX - 1)
             .expect("there is room");
         assert!(!queue.has_too_many_messages());
-        queue.send_messages(3, vec![], 1).expect("there is room");
+        queue
+            .send_messages((3, 0), vec![], 1)
+            .expect("there is room");
         assert!(queue.has_too_many_messages());
         assert_eq!(receiver.receive(None, ProposalMode::Piggyback).len(), 2);
         assert!(!queue.has_too_many_messages());

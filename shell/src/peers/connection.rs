@@ -24,11 +24,11 @@ use prost::Message;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
-use super::LocalMember;
 use super::connectivity::PeerConnectivity;
 use super::dial::{self, AcceptedStream, DialError, SharedSendQueue};
 use super::handshake::Handshake;
 use super::local_task::LocalTask;
+use super::{LocalMember, SharedDirectories};
 use crate::config::Url;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::handle::MemberCall;
@@ -50,6 +50,7 @@ struct SharedPeer {
     id: u64,
     calls: CallQueue,
     connectivity: PeerConnectivity,
+    directories: SharedDirectories,
     urls: RefCell<Vec<Url>>,
     /// Each connection has a permit, from the first attempt to its end.
     permits: RefCell<Arc<Semaphore>>,
@@ -113,6 +114,7 @@ impl PeerConnections {
         id: u64,
         calls: &CallQueue,
         connectivity: &PeerConnectivity,
+        directories: &SharedDirectories,
         permits: Arc<Semaphore>,
     ) -> Self {
         let shared = Rc::new(SharedPeer {
@@ -120,6 +122,7 @@ impl PeerConnections {
             id,
             calls: calls.clone(),
             connectivity: connectivity.clone(),
+            directories: Rc::clone(directories),
             urls: RefCell::default(),
             permits: RefCell::new(permits),
             losses: Cell::new(0),
@@ -356,6 +359,8 @@ impl PeerConnection {
             from: local.member_id,
             to: self.peer.id,
             peer_urls: local.peer_urls.clone(),
+            directory: local.directory_id,
+            known: self.peer.directories.borrow().known.clone(),
         };
         let queue = Rc::clone(&self.queue);
         let stream = dial::secure(stream, &url, local.tls.as_ref()).await;

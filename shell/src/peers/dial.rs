@@ -312,7 +312,7 @@ mod tests {
             cluster_id: 1,
             from: 2,
             to: 3,
-            peer_urls: Vec::new(),
+            ..Handshake::default()
         };
         let stream = connect(url).await.expect("a listener");
         shake_hands(

@@ -1,20 +1,26 @@
-//! The handshake of a peer connection: the sender sends its own id and that of the receiver, and the receiver checks
-//! them.
+//! The handshake of a peer connection: the sender sends its own id, that of its data directory and that of the
+//! receiver, and the receiver checks them.
 
 use std::fmt;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use metastore_core::member::DirectoryError;
 use metastore_core::raft::PEER_PROTOCOL;
+use metastore_core::storage::directories::Directories;
 use tonic::Status;
 
 /// What a sender says in the headers of its request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Handshake {
     pub(super) cluster_id: u64,
     pub(super) from: u64,
     pub(super) to: u64,
     /// Where to connect to the sender.
     pub(super) peer_urls: Vec<String>,
+    /// The id of the sender's data directory. Releases before cluster version 3 name none, and then it is 0.
+    pub(super) directory: u64,
+    /// The directories that the sender knows the other members by.
+    pub(super) known: Directories,
 }
 
 /// Why a receiver rejects a sender. Each text says what to change.
@@ -30,6 +36,12 @@ pub(super) enum HandshakeError {
     Receiver { ours: u64, theirs: u64 },
     /// The sender has the id of the receiver.
     SameId { ours: u64 },
+    /// The sender does not have the data directory that it is known by.
+    Directory {
+        member: u64,
+        directory: u64,
+        error: DirectoryError,
+    },
 }
 
 const PROTOCOL: HeaderName = HeaderName::from_static("metastore-protocol");
@@ -37,6 +49,12 @@ const CLUSTER: HeaderName = HeaderName::from_static("metastore-cluster");
 const FROM: HeaderName = HeaderName::from_static("metastore-from");
 const TO: HeaderName = HeaderName::from_static("metastore-to");
 const PEER_URLS: HeaderName = HeaderName::from_static("metastore-peer-urls");
+const DIRECTORY: HeaderName = HeaderName::from_static("metastore-directory");
+/// Pairs of a member id and a directory id, such as `2=20,3=30`.
+const KNOWN: HeaderName = HeaderName::from_static("metastore-known-directories");
+
+/// The most pairs that are written and read. No real cluster has so many members.
+const KNOWN_MAX: usize = 64;
 
 impl Handshake {
     pub(super) fn write(&self, headers: &mut HeaderMap) {
@@ -44,6 +62,11 @@ impl Handshake {
         headers.insert(CLUSTER, HeaderValue::from(self.cluster_id));
         headers.insert(FROM, HeaderValue::from(self.from));
         headers.insert(TO, HeaderValue::from(self.to));
+        headers.insert(DIRECTORY, HeaderValue::from(self.directory));
+        let known = self.known.iter().take(KNOWN_MAX);
+        let known: Vec<String> = known.map(|(member, id)| format!("{member}={id}")).collect();
+        let known = HeaderValue::from_str(&known.join(",")).expect("digits and separators");
+        headers.insert(KNOWN, known);
         // URLs are plain text. If one is not, nobody could connect to it anyway.
         if let Ok(urls) = HeaderValue::from_str(&self.peer_urls.join(",")) {
             headers.insert(PEER_URLS, urls);
@@ -57,16 +80,22 @@ impl Handshake {
             let ours = PEER_PROTOCOL;
             return Err(HandshakeError::Version { ours, theirs });
         }
-        let urls = headers.get(PEER_URLS).and_then(|urls| urls.to_str().ok());
-        let urls = urls
-            .unwrap_or_default()
-            .split(',')
-            .filter(|url| !url.is_empty());
+        let known = list(headers, &KNOWN).take(KNOWN_MAX).map(|pair| {
+            let (member, id) = pair.split_once('=')?;
+            Some((member.parse().ok()?, id.parse().ok().filter(|id| *id != 0)?))
+        });
         Ok(Self {
             cluster_id: number(headers, &CLUSTER)?,
             from: number(headers, &FROM)?,
             to: number(headers, &TO)?,
-            peer_urls: urls.map(str::to_owned).collect(),
+            peer_urls: list(headers, &PEER_URLS).map(str::to_owned).collect(),
+            directory: match headers.contains_key(DIRECTORY) {
+                true => number(headers, &DIRECTORY)?,
+                false => 0,
+            },
+            known: known
+                .collect::<Option<_>>()
+                .ok_or(HandshakeError::NotAMember)?,
         })
     }
 
@@ -95,6 +124,13 @@ fn number(headers: &HeaderMap, name: &HeaderName) -> Result<u64, HandshakeError>
     let value = headers.get(name).and_then(|value| value.to_str().ok());
     let number = value.and_then(|value| value.parse().ok());
     number.ok_or(HandshakeError::NotAMember)
+}
+
+/// The items of a header that is a list with commas. A missing header is an empty list.
+fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+    let value = headers.get(name).and_then(|value| value.to_str().ok());
+    let items = value.unwrap_or_default().split(',');
+    items.filter(|item| !item.is_empty())
 }
 
 impl From<HandshakeError> for Status {
@@ -131,6 +167,25 @@ impl fmt::Display for HandshakeError {
                 "two processes say that they are member {ours:x}: a data directory was copied, or two peer URLs lead to \
                  the same place; stop one of them"
             ),
+            Self::Directory {
+                member,
+                directory,
+                error: DirectoryError::Replaced { known },
+            } => write!(
+                f,
+                "data directory mismatch: member {member:x} had the data directory {known:x} and now has {directory:x}, so \
+                 it has lost its votes and the writes that it acknowledged; start it on its old data directory, or remove \
+                 it and add it anew without data: `member remove {member:x}`, then `member add`"
+            ),
+            Self::Directory {
+                member,
+                error: DirectoryError::Unnamed,
+                ..
+            } => write!(
+                f,
+                "member {member:x} does not name its data directory, so its release is older than the cluster version; \
+                 upgrade this member"
+            ),
         }
     }
 }
@@ -145,6 +200,8 @@ mod tests {
             from: 2,
             to: 3,
             peer_urls: vec!["http://a:1".into(), "http://b:2".into()],
+            directory: 20,
+            known: Directories::from([(3, 30), (4, u64::MAX)]),
         }
     }
 
@@ -153,6 +210,20 @@ mod tests {
         let mut headers = HeaderMap::new();
         handshake().write(&mut headers);
         assert_eq!(Handshake::read(&headers), Ok(handshake()));
+    }
+
+    #[test]
+    fn an_older_release_names_no_directories_and_a_malformed_list_is_rejected() {
+        let mut headers = HeaderMap::new();
+        handshake().write(&mut headers);
+        for malformed in ["3", "3=", "3=0", "x=30"] {
+            headers.insert(KNOWN, HeaderValue::from_static(malformed));
+            assert_eq!(Handshake::read(&headers), Err(HandshakeError::NotAMember));
+        }
+        headers.remove(KNOWN);
+        headers.remove(DIRECTORY);
+        let read = Handshake::read(&headers).expect("a handshake");
+        assert_eq!((read.directory, read.known.len()), (0, 0));
     }
 
     #[test]

@@ -214,16 +214,27 @@ fn deliver(
         ..
     } = transport.local;
     handshake.check(cluster_id, member_id)?;
-    transport.note_sender(handshake.from, &handshake.peer_urls);
+    let Handshake {
+        from,
+        directory,
+        known,
+        ..
+    } = handshake;
+    transport.check_directory(from, directory)?;
+    transport.note_sender(from, &handshake.peer_urls);
+    let calls = &transport.calls;
+    if calls.has_too_many_messages() || calls.send_handshake((from, directory), known).is_err() {
+        return Err(Status::unavailable("this member is busy or stopping"));
+    }
     let received = SharedProgress::default();
     let receiving = receive(
         request.into_body(),
-        handshake.from,
+        (from, directory),
         Rc::clone(shared),
         Rc::clone(&received),
     );
     Ok(PeerResponse::Acks(AckStream {
-        from: handshake.from,
+        from,
         received,
         acknowledged: 0,
         delay: None,
@@ -255,11 +266,11 @@ fn list_members(transport: &PeerTransport) -> Result<PeerResponse, Status> {
 /// Receives messages until the sender ends the stream.
 async fn receive(
     body: Incoming,
-    from: u64,
+    (from, directory): (u64, u64),
     transport: Rc<RefCell<PeerTransport>>,
     received: SharedProgress,
 ) {
-    let error = receive_messages(body, from, &transport, &received)
+    let error = receive_messages(body, (from, directory), &transport, &received)
         .await
         .err();
     if let Some(status) = &error {
@@ -276,7 +287,7 @@ async fn receive(
 
 async fn receive_messages(
     mut body: Incoming,
-    from: u64,
+    (from, directory): (u64, u64),
     transport: &RefCell<PeerTransport>,
     received: &SharedProgress,
 ) -> Result<(), Status> {
@@ -287,6 +298,8 @@ async fn receive_messages(
     // `serve` logs an error of the connection.
     while let Some(Ok(piece)) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         let Ok(data) = piece.into_data() else { break };
+        // The directory of the sender may have become known since its handshake.
+        transport.borrow().check_directory(from, directory)?;
         decoder.push(&data);
         let mut messages = Vec::new();
         let (mut frames, mut bytes) = (0, 0);
@@ -308,7 +321,11 @@ async fn receive_messages(
             }
             messages.extend(decoded);
         }
-        if !messages.is_empty() && calls.send_messages(from, messages, bytes).is_err() {
+        if !messages.is_empty()
+            && calls
+                .send_messages((from, directory), messages, bytes)
+                .is_err()
+        {
             break;
         }
         while calls.has_too_many_messages() {

@@ -51,6 +51,7 @@ impl TestMember {
             tls: None,
             cluster_id,
             member_id: id,
+            directory_id: 10 * id,
             peer_urls: vec![format!("http://{}", listener.local_addr().expect("bound"))],
             election_timeout: ELECTION_TIMEOUT,
         };
@@ -97,6 +98,7 @@ impl TestMember {
                     MemberCall::Undelivered(messages) => {
                         self.undelivered.extend(messages.into_iter().map(|it| it.0))
                     }
+                    MemberCall::Handshake { .. } => {}
                     _ => panic!("there are no other calls"),
                 }
             }
@@ -418,6 +420,32 @@ fn members_of_different_clusters_reject_each_other() {
 }
 
 #[test]
+fn a_sender_with_another_data_directory_is_rejected_and_told_why() {
+    let (second, address) = listener();
+    let mut two = TestMember::start(CLUSTER, 2, second, &[]);
+    two.outbound.set_directories(Arc::new(DirectoryCheck {
+        known: [(1, 10)].into(),
+        is_required: true,
+    }));
+    // The thread has taken the directories when it returns a later message.
+    two.send(9, urgent(1));
+    two.wait(TIMEOUT, |two| two.undelivered.len() == 1);
+    let error = async |directory| match connect_as(1, directory, &url(address)).await {
+        Ok(_) => String::new(),
+        Err(error) => format!("{error:?}"),
+    };
+    local_task::on_one_thread(async {
+        assert_eq!(error(10).await, "");
+        let (replaced, unnamed) = (error(11).await, error(0).await);
+        assert!(
+            replaced.contains("had the data directory a and now has b"),
+            "{replaced}"
+        );
+        assert!(unnamed.contains("upgrade this member"), "{unnamed}");
+    });
+}
+
+#[test]
 fn silent_connections_do_not_keep_members_out() {
     let (first, _) = listener();
     let (second, second_address) = listener();
@@ -449,23 +477,32 @@ fn connections_of_non_members_do_not_keep_members_out() {
 }
 
 async fn connect_as_non_member(from: u64, url: &crate::config::Url) -> dial::AcceptedStream {
+    let accepted = connect_as(from, 0, url).await;
+    accepted.expect("a sender that joins is accepted")
+}
+
+async fn connect_as(
+    from: u64,
+    directory: u64,
+    url: &crate::config::Url,
+) -> Result<dial::AcceptedStream, dial::DialError> {
     let handshake = handshake::Handshake {
+        directory,
         cluster_id: CLUSTER,
         from,
         to: 2,
-        peer_urls: Vec::new(),
+        ..Default::default()
     };
     let stream = dial::connect(url).await.expect("a listener");
     let queue = dial::send_queue();
-    let accepted = dial::shake_hands(
+    dial::shake_hands(
         (tokio_util::either::Either::Left(stream), ()),
         url,
         &handshake,
         queue,
         TIMEOUT,
     )
-    .await;
-    accepted.expect("a sender that joins is accepted")
+    .await
 }
 
 #[test]

@@ -52,6 +52,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
     MemberConfig {
         id: bootstrap.identity.member_id,
         version: VERSION,
+        directory_id: bootstrap.identity.directory_id(),
         attributes: Some(member_attributes(config, &bootstrap.identity)),
         initial_members: bootstrap.initial_members.clone(),
         known_members: known.map(|it| (it.id, it.peer_urls.clone())).collect(),
@@ -104,6 +105,7 @@ pub(super) fn local_member(
         admin,
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
+        directory_id: identity.directory_id(),
         peer_urls: urls.map(Url::to_string).collect(),
         election_timeout: config.election_timeout,
     }

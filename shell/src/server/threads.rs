@@ -54,13 +54,37 @@ pub(super) const REMOVED: &str = "the member has been permanently removed from t
 const LOG_FAILED: &str =
     "the log cannot be written; stopping before anything is acknowledged that is not durable";
 
+/// The choices of an operator whose cluster has lost writes that this member still has.
+const AFTER_LOST_WRITES: &str = "To go on without the lost writes, remove this member and add it anew with an empty data \
+                                 directory; to go on with them, stop all others, start this one with --force-new-cluster, \
+                                 and add the others anew";
+
 /// Logged when this member has applied an entry that its leader does not have.
 fn diverged(leader: u64, index: u64) -> String {
     format!(
         "entry {index}, which this member has applied, is missing in the log of its leader {leader:x}: a quorum of the \
-         members has lost acknowledged writes. Keep this data directory, it may be the only one that has them. To go on \
-         without them, remove this member and add it anew with an empty data directory; to go on with them, stop all \
-         others, start this one with --force-new-cluster, and add the others anew"
+         members has lost acknowledged writes. Keep this data directory, it may be the only one that has them. \
+         {AFTER_LOST_WRITES}"
+    )
+}
+
+/// Logged when this member's last entries may be committed, and its leader lacks them.
+fn disputed(leader: u64, index: u64, member: u64) -> String {
+    format!(
+        "the log of the leader {leader:x} lacks entries up to {index} of this member, which may be acknowledged writes: \
+         member {member:x} has lost its data directory and has voted without it. Keep this data directory, it may be the \
+         only one that has them. {AFTER_LOST_WRITES}"
+    )
+}
+
+/// Logged when this member was started without the data that it had.
+fn lost_directory(id: u64, known: u64, peer: Option<u64>) -> String {
+    let who = peer.map_or("the cluster".into(), |peer| format!("member {peer:x}"));
+    format!(
+        "member {id:x} has already been bootstrapped: {who} knows it with another data directory ({known:x}), and without \
+         that it could take back what it acknowledged; start it on that data directory, or remove the member and add it \
+         anew without data: `member remove {id:x}`, then `member add`. To go back to a snapshot, restore all members with \
+         a new --initial-cluster-token"
     )
 }
 
@@ -88,7 +112,7 @@ impl MemberThread {
         thread::Builder::new().name("member".into()).spawn(move || {
             let guard = PanicGuard(stopped);
             let stopped = &guard.0;
-            let queues = self.queues.clone();
+            let (id, queues) = (self.settings.id, self.queues.clone());
             let exit = self.run();
             // The queue of calls is closed by now, so no call begins to wait after this.
             queues.iter().for_each(|it| it.responses.close());
@@ -112,6 +136,20 @@ impl MemberThread {
                 Some(DriverExit::Diverged { leader, index }) => {
                     let reason = diverged(leader, index);
                     tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
+                    let _ = stopped.send(Stopped::Diverged(reason));
+                }
+                Some(DriverExit::Disputed {
+                    leader,
+                    index,
+                    member,
+                }) => {
+                    let reason = disputed(leader, index, member);
+                    tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
+                    let _ = stopped.send(Stopped::Diverged(reason));
+                }
+                Some(DriverExit::LostDirectory { known, peer }) => {
+                    let reason = lost_directory(id, known, peer);
+                    tracing::error!("{reason}");
                     let _ = stopped.send(Stopped::Diverged(reason));
                 }
             }

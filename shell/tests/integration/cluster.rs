@@ -3,6 +3,7 @@
 mod bootstrap;
 mod full_disk;
 mod hung_disk;
+mod lost_disk;
 mod membership;
 mod no_leader;
 mod peer_port;

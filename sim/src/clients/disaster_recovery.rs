@@ -25,7 +25,9 @@ pub(crate) fn force(cluster: &Cluster, id: u64, rng: &mut Rng) -> Result<(), Str
         .disk(id)
         .borrow()
         .copy(Rng::new(rng.next_u64(), "copy"));
-    let Recovered { checkpoint, log } = disk.open()?;
+    let Recovered {
+        checkpoint, log, ..
+    } = disk.open()?;
     let has_uncommitted = log.entries.last().map(|it| it.log_id) > log.committed;
     let expected = raft::replay(checkpoint, log).map_err(|it| it.to_string())?;
     disk.crash();

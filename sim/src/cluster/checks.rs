@@ -145,6 +145,17 @@ impl Cluster {
         self.fail_if_known(checked);
     }
 
+    /// A leader sends a member no snapshot, because some state differs.
+    pub(crate) fn withheld_snapshot(&self, process: &Process, target: u64) {
+        let words = format_args!("m{} withholds its snapshot from m{target}", process.id);
+        self.trace.tell(process.id, Kind::Storage, words);
+        self.sometimes.saw(Situation::SnapshotWithheld);
+        if self.divergence.reports.borrow().divergence.is_none() {
+            let details = format!("{words}, and all members have the same state");
+            self.fail(Failure::new("corruption", details));
+        }
+    }
+
     fn fail_if_known(&self, checked: Result<(), Failure>) {
         if let Some(failure) = checked.err().filter(|_| !self.divergence.is_unknown()) {
             self.fail(failure);

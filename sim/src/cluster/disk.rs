@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_core::member::Recovered;
+use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::{Record, SegmentHeader};
 use metastore_disk::checkpoint_file::{Checkpoints, Pace};
 use metastore_disk::data_dir::{DataDir, MemberIdentity, SNAP_DIR, WAL_DIR};
@@ -206,6 +207,11 @@ impl Disk {
         }
         let written = self.open_files().writer.write(now, ticket, records, sync);
         written.expect("only commits fail");
+    }
+
+    /// See [`LogWriter::set_directories`].
+    pub(crate) fn set_directories(&mut self, directories: Directories) {
+        self.open_files().writer.set_directories(directories);
     }
 
     /// Announces [`Disk::commit`].

@@ -145,7 +145,7 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
 /// The candidate, if this input requests a vote.
 fn asks_for_vote(input: &Input) -> Option<u64> {
     match input {
-        Input::Peer { from, message } if message.kind() == MessageKind::Vote => Some(*from),
+        Input::Peer { from, message, .. } if message.kind() == MessageKind::Vote => Some(*from),
         _ => None,
     }
 }
@@ -169,8 +169,12 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
             Output::Login { .. } | Output::AttributesPublished => {}
             Output::Removed => removed = true,
-            Output::Diverged { leader, index } => {
+            Output::Directories(check) => cluster.handshakes.set_known(process.id, &check.known),
+            Output::LostDirectory { .. } => cluster.lost_directory(process.id),
+            Output::SnapshotWithheld { target, .. } => cluster.withheld_snapshot(process, target),
+            Output::Diverged { leader, index } | Output::Disputed { leader, index, .. } => {
                 let id = process.id;
+                cluster.diverged.borrow_mut().insert(id);
                 let details =
                     format!("m{id} applied entry {index}, which its leader m{leader} lacks");
                 cluster.fail(Failure::new("one-history", details));
@@ -201,6 +205,7 @@ fn perform_disk(cluster: &Rc<Cluster>, process: &Process, op: DiskOp) {
                 sync,
             });
         }
+        DiskOp::Directories(directories) => process.log.push(LogOp::Directories(directories)),
         DiskOp::DropCovered { index } => process.log.push(LogOp::DropCovered { index }),
         DiskOp::Checkpoint(checkpoint) => {
             let before = process.unwritten_checkpoints.get();

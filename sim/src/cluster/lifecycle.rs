@@ -278,6 +278,30 @@ impl Cluster {
         }
     }
 
+    /// Crashes a member, which stays down until it is started.
+    pub(crate) fn power_off(&self, id: u64) {
+        if self.process(id).is_some() {
+            let what = self.disk(id).borrow_mut().crash();
+            self.trace.tell(
+                id,
+                Kind::Crashed,
+                format_args!("m{id} is switched off: {what}"),
+            );
+            self.end_process(id);
+        }
+    }
+
+    /// Deletes all data of a member that is down.
+    pub(crate) fn wipe(&self, id: u64) {
+        self.trace.tell(
+            id,
+            Kind::Storage,
+            format_args!("the disk of m{id} is wiped"),
+        );
+        self.nodes.borrow_mut().wipe(id);
+        self.handshakes.wiped.borrow_mut().insert(id);
+    }
+
     /// Ends the process of a member. Its disk has been told already.
     fn end_process(&self, id: u64) {
         let process = self.processes.borrow_mut().remove(&id);

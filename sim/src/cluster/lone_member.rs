@@ -37,6 +37,7 @@ impl<'a> LoneMember<'a> {
     ) -> Result<Self, String> {
         let settings = MemberConfig {
             known_members: Default::default(),
+            directory_id: disk.directory_id(),
             ..cluster.settings(id, 1, seed, false)
         };
         let member = Member::new(settings, recovered, Duration::ZERO);
@@ -112,6 +113,9 @@ impl<'a> LoneMember<'a> {
                     .begin_checkpoint(index, frames.collect::<Vec<_>>().concat());
                 let result = self.disk.write_checkpoint(false);
                 return Ok(Some(Input::Checkpointed { index, result }));
+            }
+            Output::Disk(DiskOp::Directories(directories)) => {
+                self.disk.set_directories(directories)
             }
             Output::Disk(DiskOp::DropCovered { index }) => _ = self.disk.drop_covered(index),
             Output::Response { result, .. } => self.response = Some(result),

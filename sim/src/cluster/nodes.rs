@@ -56,14 +56,26 @@ impl Nodes {
 
     /// Adds the node of a member, with an empty disk.
     pub(crate) fn add(&mut self, id: u64) {
-        let rng = Rng::new(self.seed, &format!("disk {id}"));
-        let disk = Disk::new(id, self.segment_bytes, rng);
         let node = Node {
-            disk: Rc::new(RefCell::new(disk)),
+            disk: Rc::new(RefCell::new(self.empty_disk(id, "disk"))),
             state: NodeState::InService,
         };
         let before = self.nodes.insert(id, node);
         assert!(before.is_none(), "a member has one node");
+    }
+
+    /// Gives the node of a member another disk, which is empty.
+    pub(crate) fn wipe(&mut self, id: u64) {
+        let disk = Rc::new(RefCell::new(self.empty_disk(id, "wiped disk")));
+        self.nodes.get_mut(&id).expect("it has a node").disk = disk;
+    }
+
+    fn empty_disk(&self, id: u64, stream: &str) -> Disk {
+        Disk::new(
+            id,
+            self.segment_bytes,
+            Rng::new(self.seed, &format!("{stream} {id}")),
+        )
     }
 
     /// The state of a member's node. None if it never had one.

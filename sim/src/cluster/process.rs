@@ -132,8 +132,10 @@ impl Cluster {
         let settings = MemberConfig {
             // In quiescence the state must not change.
             attributes: (!self.quiescent.get()).then(|| self.attributes(id)),
+            directory_id: self.disk(id).borrow().directory_id(),
             ..self.settings(id, incarnation, seed, bootstraps)
         };
+        self.handshakes.start(&settings, incarnation);
         let compacted = recovered.checkpoint.as_ref();
         let compacted = compacted.map_or(0, |(store, _)| store.compact_revision());
         let last = recovered.log.entries.last();
@@ -232,6 +234,7 @@ impl Cluster {
         MemberConfig {
             id,
             version: VERSION,
+            directory_id: 0,
             attributes: None,
             initial_members: initial_members
                 .map(|id| (id, vec![format!("http://m{id}")]))

@@ -67,7 +67,9 @@ pub(super) fn inputs(
             }
             Call::Peer { from, message } => {
                 coverage::receives(cluster, &message);
-                batch.push(Input::Peer { from, message });
+                cluster
+                    .handshakes
+                    .receive(process, from, message, &mut batch);
             }
             Call::Undelivered(message) => batch.push(Input::PeerUnreachable {
                 message,

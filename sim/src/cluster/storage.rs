@@ -8,6 +8,7 @@ use metastore_checkers::Failure;
 use metastore_core::raft::types::Vote;
 use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::codec;
+use metastore_core::storage::directories::Directories;
 use metastore_core::storage::snapshot::Encoder;
 use metastore_core::storage::wal::Record;
 
@@ -26,6 +27,7 @@ pub(crate) enum LogOp {
         records: Vec<Record>,
         sync: bool,
     },
+    Directories(Directories),
     DropCovered {
         index: u64,
     },
@@ -74,6 +76,7 @@ pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) -> Opt
                     "a write that somebody waits for is held back"
                 );
             }
+            Some(LogOp::Directories(directories)) => disk.borrow_mut().set_directories(directories),
             Some(LogOp::DropCovered { index }) => drop_covered(&cluster, &process, index),
             Some(LogOp::Stop { down }) => {
                 let hasty = cluster.world.injected_fault == Some(InjectedFault::StopsWithoutFlush);

@@ -6,10 +6,13 @@
 use std::cell::{Cell, RefCell};
 
 use metastore_checkers::corruption::Reports;
+use metastore_core::api::alarm::{Alarm, AlarmChange};
+use metastore_core::api::auth::AuthChange;
 use metastore_core::api::command::Request;
 use metastore_core::raft::{MessageKind, PeerMessage};
 use metastore_proto::etcdserverpb::compare::TargetUnion;
 use metastore_proto::etcdserverpb::{Compare, LeaseGrantRequest, PutRequest, TxnRequest};
+use metastore_proto::metastorepb::{PrefixQuota, Quotas};
 
 use crate::cluster::network::Route;
 
@@ -18,7 +21,7 @@ use crate::cluster::network::Route;
 pub(crate) struct Divergence {
     pub(crate) reports: RefCell<Reports>,
     flip: RefCell<Option<Flip>>,
-    /// A snapshot from that member spreads its state, and one to it repairs it. Then it is not known who differs.
+    /// A snapshot to that member repairs it. Then it is not known who differs.
     is_unknown: Cell<bool>,
 }
 
@@ -38,15 +41,24 @@ pub(crate) enum Difference {
     LeaseTtl,
     /// Whether the guard of a transaction holds. No branch writes anything.
     Branch,
+    /// The name of a new role.
+    Role,
+    /// The size of a quota.
+    Quota,
+    /// The member that an alarm is about.
+    Alarm,
 }
 
 impl Difference {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Key,
         Self::Value,
         Self::LeaseId,
         Self::LeaseTtl,
         Self::Branch,
+        Self::Role,
+        Self::Quota,
+        Self::Alarm,
     ];
 
     /// The command with this bit, which is 0 or 1. No other request is like it.
@@ -76,6 +88,22 @@ impl Difference {
                     ..Compare::default()
                 }],
                 ..TxnRequest::default()
+            }),
+            Self::Role => AuthChange::RoleAdd(format!("flipped{bit}")).into(),
+            Self::Quota => Request::Quotas(Quotas {
+                prefixes: vec![PrefixQuota {
+                    prefix: b"flipped".to_vec(),
+                    bytes: 1000 + u64::from(bit),
+                }],
+                ..Quotas::default()
+            }),
+            // This kind stops no request.
+            Self::Alarm => Request::Alarm(AlarmChange {
+                alarm: Alarm {
+                    member_id: LEASE.unsigned_abs() + u64::from(bit),
+                    ..Alarm::default()
+                },
+                is_active: true,
             }),
         }
     }
@@ -112,6 +140,11 @@ impl Divergence {
         self.is_unknown.get()
     }
 
+    /// From now on no state is compared with the history.
+    pub(crate) fn give_up(&self) {
+        self.is_unknown.set(true);
+    }
+
     /// The message as its receiver gets it.
     pub(crate) fn alter(&self, (from, to): Route, message: PeerMessage) -> PeerMessage {
         let flip = self.flip.borrow();
@@ -121,7 +154,9 @@ impl Divergence {
             _ => return message,
         };
         if message.kind() == MessageKind::Chunk {
-            self.is_unknown.set(true);
+            if flip.as_ref().is_some_and(|it| it.member == to) {
+                self.give_up();
+            }
             return message;
         }
         let mut bytes = Vec::new();

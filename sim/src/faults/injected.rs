@@ -92,6 +92,19 @@ impl Mutant {
             set: &[],
         }
     }
+
+    /// A fault of the core that only worlds with these parameters show.
+    const fn in_worlds(
+        set: &'static [(&'static str, u64)],
+        fault: CoreFault,
+        name: &'static str,
+        checkers: &'static [&'static str],
+    ) -> Self {
+        Self {
+            set,
+            ..Self::new(InjectedFault::Core(fault), name, 100, checkers)
+        }
+    }
 }
 
 impl InjectedFault {
@@ -471,6 +484,36 @@ impl InjectedFault {
             200,
             &["once"],
         ),
+        Mutant::in_worlds(
+            WIPES,
+            CoreFault::IgnoresDirectories,
+            "ignores-directories",
+            &["lost-disk"],
+        ),
+        Mutant::in_worlds(
+            WIPES,
+            CoreFault::ForgetsDirectories,
+            "forgets-directories",
+            &["lost-disk"],
+        ),
+        Mutant::in_worlds(
+            WIPES,
+            CoreFault::TruncatesDisputedEntries,
+            "truncates-disputed-entries",
+            &["lost-disk"],
+        ),
+        Mutant::in_worlds(
+            CORRUPTS,
+            CoreFault::ComparesOnlyEffects,
+            "compares-only-effects",
+            &["corruption"],
+        ),
+        Mutant::in_worlds(
+            CORRUPTS,
+            CoreFault::SendsUncheckedSnapshots,
+            "sends-unchecked-snapshots",
+            &["equal-states"],
+        ),
         Mutant::new(
             InjectedFault::IgnoresAlarms,
             "ignores-alarms",
@@ -521,6 +564,14 @@ const LEASES_RETURN: &[(&str, u64)] = &[
     ("message_ms_max", 40),
     ("pause_ms_max", 1),
     ("watch_clients", 0),
+];
+
+/// These faults show in the final phase, so the phase before it is short.
+const WIPES: &[(&str, u64)] = &[("wiped_members", 1), ("members", 3), ("fault_phase", 2000)];
+const CORRUPTS: &[(&str, u64)] = &[
+    ("corrupt_members", 1),
+    ("members", 3),
+    ("fault_phase", 2000),
 ];
 
 /// More keys than one step of a delete handles.

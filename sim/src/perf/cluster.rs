@@ -385,7 +385,11 @@ fn inputs(node: &mut Node, calls: Vec<Call>, puts: &mut u64) -> Vec<Input> {
                 index,
                 result: Ok(1),
             }),
-            Call::Peer(from, message) => batch.push(Input::Peer { from, message }),
+            Call::Peer(from, message) => batch.push(Input::Peer {
+                from,
+                directory: 0,
+                message,
+            }),
             Call::Transfer(to) => batch.request(0, ClientRequest::TransferLeader(to)),
             Call::Tick => {}
             Call::Client(client, ask) => {
@@ -419,6 +423,7 @@ fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
     MemberConfig {
         id,
         version: metastore_core::state::cluster::VERSION,
+        directory_id: 0,
         attributes: None,
         initial_members: (1..=members).map(urls).collect(),
         known_members: BTreeMap::new(),

@@ -2,7 +2,8 @@
 //! operator must be able to replace it.
 //!
 //! In some worlds so many voters are cut off at first that the healthy ones are no majority. Then a follower must give way
-//! to its leader, and the verdict must be corrected when the others are back.
+//! to its leader, and the verdict must be corrected when the others are back. In others the leader is corrupt while a
+//! follower needs a snapshot, which must not spread the leader's state.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -35,6 +36,8 @@ struct Plan {
     healthy: Vec<u64>,
     cut_off: BTreeSet<u64>,
     voters: usize,
+    /// A healthy voter that needs a snapshot from the corrupt leader.
+    lagging: Option<u64>,
 }
 
 /// Corrupts a member of a cluster that agrees, and checks all that follows.
@@ -42,7 +45,10 @@ pub(super) async fn is_contained(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let Some(plan) = Plan::draw(cluster) else {
         return Ok(());
     };
-    let verdict = follow(cluster, &plan).await;
+    let verdict = match plan.lagging {
+        Some(lagging) => does_not_spread(cluster, &plan, lagging).await,
+        None => follow(cluster, &plan).await,
+    };
     let is_unknown = cluster.divergence.is_unknown();
     cluster
         .sometimes
@@ -83,8 +89,35 @@ async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
     others_serve(&mut client, member).await?;
     match cluster.world.fixed {
         true => Ok(()),
-        false => replace(&mut client, member).await,
+        false => {
+            replace(&mut client, member).await?;
+            some.saw(Situation::CorruptMemberReplaced);
+            Ok(())
+        }
     }
+}
+
+/// Of three voters, one lags and one contradicts the corrupt leader. The operator does what the log of a server says:
+/// stop the member that is wrong, and restart the other.
+async fn does_not_spread(cluster: &Rc<Cluster>, plan: &Plan, lagging: u64) -> Result<(), String> {
+    let (world, healthy) = (&cluster.world, plan.healthy[0]);
+    let mut client = Client::new(Rc::clone(cluster), OPERATOR);
+    cluster.power_off(lagging);
+    for _ in
+        0..world.snapshot_entries + world.catch_up_entries + 2 * world.limits().compaction_entries
+    {
+        client.member = plan.member;
+        client.delete_missing_key().await;
+    }
+    diverge(cluster, plan).await?;
+    // By then the leader has given up the snapshots that it began while it was healthy.
+    sleep(16 * Duration::from_millis(world.election_ms)).await;
+    cluster.start(lagging);
+    sleep(CHECKS * COMPARISON_INTERVAL).await;
+    cluster.destroy(plan.member);
+    cluster.power_off(healthy);
+    cluster.start(healthy);
+    replace(&mut client, plan.member).await
 }
 
 async fn diverge(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
@@ -104,9 +137,9 @@ async fn diverge(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
     });
     let request = cluster.divergence.begin(member, difference);
     for _ in 0..TRIES {
-        // A second grant of a lease is rejected.
+        // A second grant of a lease is rejected, and so is a second role.
         let result = cluster.command(plan.healthy[0], request.clone()).await;
-        if let Some(Ok(_) | Err(RequestError::Lease(_))) = result {
+        if let Some(Ok(_) | Err(RequestError::Lease(_) | RequestError::Auth(_))) = result {
             return Ok(());
         }
         sleep(PAUSE).await;
@@ -167,7 +200,7 @@ async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
 }
 
 /// What the documents tell an operator: remove the member, delete its data, and add it anew.
-async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
+pub(super) async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
     let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
     let pause = async |what: &str| {
         sleep(PAUSE).await;
@@ -200,7 +233,6 @@ async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
         pause("its replacement does not come to vote").await?;
     }
     agreement(&cluster).await.map_err(|it| it.details)?;
-    cluster.sometimes.saw(Situation::CorruptMemberReplaced);
     Ok(())
 }
 
@@ -228,8 +260,12 @@ impl Plan {
             true => healthy.drain(voters.len() / 2..).collect(),
             false => BTreeSet::new(),
         };
+        let can_lag = member == leader && healthy.len() == 2 && voters.len() == 3;
+        let is_quick = cluster.world.snapshot_entries <= 100 && !cluster.world.fixed;
+        let lagging = healthy.pop_if(|_| can_lag && is_quick && rng.permille(700));
         Some(Self {
             member,
+            lagging,
             difference: Difference::ALL[rng.index(Difference::ALL.len())],
             healthy,
             cut_off,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use metastore_checkers::Failure;
 
 use super::run::agreement;
-use super::{constants, corruption, costs};
+use super::{constants, corruption, costs, wiped_member};
 use crate::cluster::Cluster;
 
 /// Runs the steps that the world has.
@@ -22,6 +22,11 @@ async fn steps(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     // The command line may have made the links slower than they were drawn.
     if cluster.world.measures_costs > 0 && cluster.world.message_ms_max == 1 {
         costs::are_bounded(cluster).await?;
+    }
+    if cluster.world.wiped_members > 0 {
+        agreement(cluster).await?;
+        wiped_member::is_refused(cluster).await?;
+        wiped_member::loses_no_write_silently(cluster).await?;
     }
     if cluster.world.corrupt_members > 0 {
         agreement(cluster).await?;

@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 49] = [
+pub(crate) const ALL: [Parameter; 50] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -72,6 +72,7 @@ pub(crate) const ALL: [Parameter; 49] = [
     number!(tenant_clients, Some(0)),
     number!(measures_costs, Some(0)),
     number!(corrupt_members, Some(0)),
+    number!(wiped_members, Some(0)),
     number!(clock_rate_ppm_max, Some(0)),
     Parameter {
         name: "quota_bytes",

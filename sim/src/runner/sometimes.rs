@@ -132,6 +132,9 @@ situations! {
     LeaseRequestWithoutQuorum = "a lease request was sent to a leader without a quorum",
     GaveWayToLeader = "a follower with another state than its leader gave way",
     CorruptLeaderFound = "a majority told its leader that it is corrupt",
+    SnapshotWithheld = "a leader withheld its snapshot because a voter had another state",
+    WipedMemberRefused = "a wiped member was refused",
+    WipedMemberUnknown = "a wiped member elected a leader with a member that had never heard of it",
     CorruptMemberReplaced = "a corrupt member was replaced",
     // Coincidences.
     ThreeFaults = "faults of three kinds began within an election timeout",
@@ -173,7 +176,7 @@ situations! {
     ForwardedTwice = "a second copy of forwarded proposals reached a later incarnation",
     CompactionReplayed = "a start replayed a compaction from its log",
     ResumedWithin = "a watcher resumed within a transaction",
-    SnapshotOfCorruptMember = "a corrupt member sent or received a snapshot, which left no verdict",
+    SnapshotOfCorruptMember = "a corrupt member received a snapshot, which left no verdict",
     ProgressWhileBehind = "progress was requested while a watcher of the stream lagged",
 }
 

@@ -126,6 +126,8 @@ pub(crate) struct World {
     pub(crate) measures_costs: u64,
     /// Members that get another state in the final phase. More than one count as one.
     pub(crate) corrupt_members: u64,
+    /// Members that lose their disks in the final phase. More than one count as one.
+    pub(crate) wiped_members: u64,
     /// The features that this seed omits.
     pub(crate) omitted: OmittedFeatures,
     /// The least duration of the run, in as many rounds as that takes. Zero for one round.
@@ -330,6 +332,7 @@ impl World {
         let mut last = Rng::new(self.seed, "final phase");
         self.corrupt_members = last.permille(300).into();
         self.measures_costs = (last.permille(700) && self.message_ms_max == 1).into();
+        self.wiped_members = Rng::new(self.seed, "wipes").permille(200).into();
         let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
         let scheduled = scheduled.max(SCHEDULED_MAX);
         let more = schedule::draw_more(self.seed, seats, self.fault_phase, scheduled);
@@ -449,7 +452,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} connections={} disk-restarts={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} invalid-clients={} tenant-clients={} measures-costs={} corrupt-members={} omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} connections={} disk-restarts={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} invalid-clients={} tenant-clients={} measures-costs={} corrupt-members={} wiped-members={} omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -496,6 +499,7 @@ impl fmt::Display for World {
             self.tenant_clients,
             self.measures_costs,
             self.corrupt_members,
+            self.wiped_members,
             self.omitted,
         )?;
         self.schedule
@@ -526,7 +530,7 @@ mod tests {
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_log_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients
-            tenant_clients measures_costs corrupt_members;
+            tenant_clients measures_costs corrupt_members wiped_members;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

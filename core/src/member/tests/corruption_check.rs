@@ -1,6 +1,9 @@
 //! Corruption checks, also with reordered messages.
 
 use super::*;
+use crate::api::auth::AuthChange;
+use crate::api::command::MemberAttributes;
+use crate::api::membership::MembershipChange;
 use crate::raft::types::command_in;
 use crate::state::State;
 
@@ -224,4 +227,127 @@ fn a_member_that_restarts_with_another_history_is_found_without_new_writes() {
     cluster.start(wrong, 3, 1);
     cluster.pass(Duration::from_secs(12));
     assert_eq!(cluster.corrupt, [wrong]);
+}
+
+impl Cluster {
+    /// Three members whose cluster has this version.
+    fn at_version(version: u32) -> (Self, u64) {
+        let mut cluster = Cluster::new(3);
+        cluster.pass(Duration::from_secs(5));
+        let leader = cluster.leader().expect("a leader");
+        let attributes = MemberAttributes {
+            member_id: leader,
+            version,
+            ..MemberAttributes::default()
+        };
+        let (token, command) = (1, Request::Publish(attributes).into());
+        cluster.handle(leader, client::propose(vec![Proposal { token, command }]));
+        cluster.pass(Duration::from_secs(12));
+        (cluster, leader)
+    }
+
+    /// Changes the state of one member, but not its digest.
+    fn damage(&mut self, id: u64, change: impl FnOnce(&mut StateView)) {
+        let mut data = self.members[&id].cx.state_machine.borrow_mut();
+        let mut view = data.state.view();
+        change(&mut view);
+        data.state = State::from_view(&view, data.applied().expect("something was applied"));
+    }
+}
+
+#[test]
+fn auth_quotas_alarms_and_attributes_are_compared_from_cluster_version_3_on() {
+    let changes: [fn(&mut StateView); 5] = [
+        |it| {
+            let add = AuthChange::RoleAdd("r".into());
+            Arc::make_mut(&mut it.auth).apply(&add).expect("a new role");
+        },
+        |it| {
+            Arc::make_mut(&mut it.quotas).users.push(Default::default());
+        },
+        |it| it.cluster.alarms.push(Default::default()),
+        |it| it.cluster.history_id = 9,
+        |it| it.members.values_mut().for_each(|it| it.name.push('x')),
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        for version in [2, 3] {
+            let (mut cluster, leader) = Cluster::at_version(version);
+            let wrong = a_follower(&cluster, leader);
+            cluster.damage(wrong, change);
+            cluster.pass(Duration::from_secs(12));
+            let expected = Vec::from_iter((version == 3).then_some(wrong));
+            assert_eq!(cluster.corrupt, expected, "change {number}");
+        }
+    }
+}
+
+/// One follower is so far behind that it needs a snapshot. Returns the leader, that follower and the other one.
+fn with_lagging_follower() -> (Cluster, [u64; 3]) {
+    let (mut cluster, leader) = Cluster::at_version(3);
+    let lagging = a_follower(&cluster, leader);
+    cluster.cut_off = vec![lagging];
+    cluster.pass(Duration::from_secs(3));
+    cluster.write_in_batches(leader, 1_000..1_600);
+    (cluster, [leader, lagging, 6 - leader - lagging])
+}
+
+#[test]
+fn the_snapshot_of_a_corrupt_leader_does_not_spread() {
+    let (mut cluster, [leader, lagging, healthy]) = with_lagging_follower();
+    cluster.damage(leader, |it| it.cluster.history_id = 9);
+    cluster.write_in_batches(leader, 3_000..3_010);
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(8));
+    assert!(cluster.snapshots.is_empty());
+    assert_eq!(cluster.withheld, [(lagging, healthy)]);
+    // The objection outlasts its voter.
+    cluster.cut_off = vec![healthy];
+    cluster.pass(Duration::from_secs(30));
+    assert!(cluster.snapshots.is_empty());
+    // The operator stops the corrupt member, and restarts the other.
+    cluster.members.remove(&leader);
+    cluster.start(healthy, 3, 1);
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(30));
+    let [one, other] = [lagging, healthy].map(|id| cluster.members[&id].state_hash());
+    assert_eq!(one, other);
+}
+
+#[test]
+fn a_leader_sends_its_snapshot_once_the_voter_that_differs_is_removed() {
+    let (mut cluster, [leader, lagging, wrong]) = with_lagging_follower();
+    cluster.damage(wrong, |it| it.cluster.history_id = 9);
+    cluster.write_in_batches(leader, 3_000..3_010);
+    cluster.cut_off.clear();
+    cluster.pass(Duration::from_secs(30));
+    assert!(cluster.snapshots.is_empty());
+    for id in [lagging, wrong] {
+        let attributes = MemberAttributes {
+            member_id: id,
+            name: format!("m{id}"),
+            version: 3,
+            ..MemberAttributes::default()
+        };
+        let (token, command) = (id, Request::Publish(attributes).into());
+        cluster.handle(leader, client::propose(vec![Proposal { token, command }]));
+    }
+    cluster.change(leader, 5, MembershipChange::Remove { id: wrong });
+    cluster.pass(Duration::from_secs(10));
+    assert!(
+        cluster.membership_answers[&5].is_ok(),
+        "{:?}",
+        cluster.membership_answers
+    );
+    let [one, other] = [leader, lagging].map(|id| cluster.members[&id].state_hash());
+    assert_eq!(one, other);
+}
+
+#[test]
+fn a_snapshot_is_sent_unchecked_if_the_quorum_needs_its_receiver() {
+    let (mut cluster, [leader, lagging, other]) = with_lagging_follower();
+    cluster.cut_off = vec![other];
+    cluster.pass(Duration::from_secs(10));
+    cluster.put(lagging, 9_000, "k");
+    assert!(matches!(cluster.answers.get(&9_000), Some(Ok(_))));
+    assert_eq!(cluster.leader(), Some(leader));
 }

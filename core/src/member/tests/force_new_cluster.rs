@@ -92,7 +92,9 @@ fn a_new_cluster_can_be_forced_on_a_member_whose_log_has_its_removal() {
     cluster.change(1, 2, MembershipChange::Remove { id: 1 });
     cluster.pass(Duration::from_secs(5));
     assert!(cluster.membership_answers[&2].is_ok());
-    let Recovered { checkpoint, log } = cluster.disks[&1].recovered();
+    let Recovered {
+        checkpoint, log, ..
+    } = cluster.disks[&1].recovered();
     let state = crate::raft::replay(checkpoint, log).expect("a state");
     assert!(state.removed().contains(&1));
     cluster.removed.clear();

@@ -120,6 +120,7 @@ fn a_duplicate_of_a_forwarded_change_is_ignored() {
             leader,
             Input::Peer {
                 from: follower,
+                directory: 0,
                 message,
             },
         );
@@ -133,6 +134,7 @@ fn a_duplicate_of_a_forwarded_change_is_ignored() {
             leader,
             Input::Peer {
                 from: follower,
+                directory: 0,
                 message,
             },
         );
@@ -154,7 +156,14 @@ fn a_change_sent_to_a_former_leader_is_made_by_the_next_one() {
     let lost = cluster.membership_answers.get(&1).cloned();
     assert_eq!(lost, Some(Err(RequestError::LeaderChanged)));
     let from = follower;
-    cluster.handle(leader, Input::Peer { from, message });
+    cluster.handle(
+        leader,
+        Input::Peer {
+            from,
+            directory: 0,
+            message,
+        },
+    );
     cluster.pass(Duration::from_secs(1));
     assert_eq!(
         cluster.lists(follower),
@@ -183,7 +192,14 @@ fn a_rejected_change_is_forwarded_to_the_new_leader() {
             call,
             ..refused.clone()
         };
-        cluster.handle(follower, Input::Peer { from, message });
+        cluster.handle(
+            follower,
+            Input::Peer {
+                from,
+                directory: 0,
+                message,
+            },
+        );
         cluster.pass(Duration::from_millis(50));
         assert_eq!(cluster.membership_answers.get(&1), None);
     }
@@ -192,6 +208,7 @@ fn a_rejected_change_is_forwarded_to_the_new_leader() {
         follower,
         Input::Peer {
             from,
+            directory: 0,
             message: refused,
         },
     );
@@ -203,6 +220,7 @@ fn a_rejected_change_is_forwarded_to_the_new_leader() {
         leader,
         Input::Peer {
             from: follower,
+            directory: 0,
             message,
         },
     );

@@ -175,7 +175,14 @@ fn a_read_index_of_an_earlier_term_is_rejected() {
     let term = cluster.members[&follower].published().term;
     for (from, term) in [(second, term - 1), (first, term), (second, term + 1)] {
         let message = response(term);
-        cluster.handle(follower, Input::Peer { from, message });
+        cluster.handle(
+            follower,
+            Input::Peer {
+                from,
+                directory: 0,
+                message,
+            },
+        );
         assert_eq!(cluster.reads.get(&3), None);
     }
     cluster.pass(Duration::from_secs(3));
@@ -196,7 +203,14 @@ fn a_read_index_request_from_before_a_pause_starts_again() {
         }
         let now = cluster.now;
         let member = cluster.members.get_mut(&to).expect("it runs");
-        member.handle(now, Input::Peer { from, message });
+        member.handle(
+            now,
+            Input::Peer {
+                from,
+                directory: 0,
+                message,
+            },
+        );
         cluster.drain(to);
     }
     assert!(!responses.is_empty());
@@ -209,7 +223,14 @@ fn a_read_index_request_from_before_a_pause_starts_again() {
     cluster.members.insert(first, paused);
     cluster.cut_off = vec![first];
     for (from, message) in responses {
-        cluster.handle(first, Input::Peer { from, message });
+        cluster.handle(
+            first,
+            Input::Peer {
+                from,
+                directory: 0,
+                message,
+            },
+        );
     }
     cluster.read(first, 3);
     cluster.pass(Duration::from_millis(500));
@@ -255,6 +276,7 @@ fn a_voter_does_not_respond_to_the_quorum_check_of_an_earlier_term() {
             now,
             Input::Peer {
                 from: first,
+                directory: 0,
                 message: message.clone(),
             },
         );
@@ -272,6 +294,7 @@ fn a_voter_does_not_respond_to_the_quorum_check_of_an_earlier_term() {
         cluster.now,
         Input::Peer {
             from: first,
+            directory: 0,
             message,
         },
     );
@@ -298,6 +321,7 @@ fn only_responses_to_its_own_quorum_check_count() {
             leader,
             Input::Peer {
                 from: follower,
+                directory: 0,
                 message,
             },
         );

@@ -116,6 +116,7 @@ fn the_response_of_an_entry_in_a_snapshot_is_unknown() {
         follower,
         Input::Peer {
             from: leader,
+            directory: 0,
             message,
         },
     );
@@ -149,6 +150,7 @@ fn applied_proposals_are_forgotten_once_their_clients_have_timed_out() {
             follower,
             Input::Peer {
                 from: leader,
+                directory: 0,
                 message,
             },
         );

@@ -14,6 +14,13 @@ pub struct LogIdentity {
     pub log_id: u32,
 }
 
+impl LogIdentity {
+    /// The id of the data directory that has this log. It is never 0.
+    pub fn directory_id(&self) -> u64 {
+        1 << 32 | u64::from(self.log_id)
+    }
+}
+
 /// The header of a segment. Its layout and checksum must never change, so that every version can tell a newer format
 /// from damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -31,9 +31,26 @@ impl CallBatch {
                 self.stepping_down = Some(done);
                 inputs.request(STEP_DOWN_TOKEN, ClientRequest::StepDown);
             }
-            MemberCall::Messages { from, messages } => {
+            MemberCall::Handshake {
+                from,
+                directory,
+                known,
+            } => inputs.push(Input::Handshake {
+                from,
+                directory,
+                known,
+            }),
+            MemberCall::Messages {
+                from,
+                directory,
+                messages,
+            } => {
                 for message in messages {
-                    inputs.push(Input::Peer { from, message });
+                    inputs.push(Input::Peer {
+                        from,
+                        directory,
+                        message,
+                    });
                 }
             }
             MemberCall::Undelivered(messages) => {

@@ -86,7 +86,7 @@ fn reading_from_members_goes_on_when_their_messages_are_taken() {
         let (queue, receiver) = new();
         let sending = queue.clone();
         let sender = thread::spawn(move || {
-            [2, 3].map(|from| sending.send_messages(from, Vec::new(), MESSAGE_BYTES_MAX))
+            [2, 3].map(|from| sending.send_messages((from, 0), Vec::new(), MESSAGE_BYTES_MAX))
         });
         let mut taken = 0;
         while taken < 2 {

@@ -53,6 +53,7 @@ fn settings() -> MemberConfig {
     MemberConfig {
         id: 1,
         version: VERSION,
+        directory_id: 0,
         attributes: Some(MemberAttributes {
             member_id: 1,
             version: VERSION,

@@ -148,6 +148,7 @@ fn settings(seed: u64) -> MemberConfig {
     MemberConfig {
         id: 1,
         version: metastore_core::state::cluster::VERSION,
+        directory_id: 0,
         attributes: None,
         initial_members: BTreeMap::from([(1, vec!["http://127.0.0.1:2380".to_owned()])]),
         known_members: BTreeMap::new(),
@@ -190,6 +191,7 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
                 )
             }
             Output::Login { index, .. } => writeln!(text, "login {index}"),
+            Output::Disk(DiskOp::Directories(ids)) => writeln!(text, "directories {ids:?}"),
             Output::Disk(DiskOp::DropCovered { index }) => writeln!(text, "drop {index}"),
             Output::Send { to, message } => writeln!(text, "send {to} {message:?}"),
             Output::Publish(published) => writeln!(
@@ -208,6 +210,10 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
             Output::Diverged { index, .. } => writeln!(text, "diverged {index}"),
             Output::AttributesPublished => writeln!(text, "attributes published"),
             Output::CorruptionCleared => writeln!(text, "corruption cleared"),
+            Output::Disputed { index, .. } => writeln!(text, "disputed {index}"),
+            Output::LostDirectory { known, .. } => writeln!(text, "lost directory {known}"),
+            Output::Directories(check) => writeln!(text, "{check:?}"),
+            Output::SnapshotWithheld { target, .. } => writeln!(text, "withheld {target}"),
         }
         .expect("a string takes it");
     }

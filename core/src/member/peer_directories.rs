@@ -1,0 +1,263 @@
+//! Peer directories: a member that has lost its data directory must not count as the member that it was.
+//!
+//! Its votes and the entries that it acknowledged are gone with the directory. If it voted again, it could elect a leader
+//! that lacks committed entries. So every directory has a random id, which its member names in each handshake, and
+//! members reject a peer that comes with another id than before. Nothing here depends on a timeout.
+//!
+//! A member learns the id of a peer from three sources:
+//!
+//! - The peer's own handshake. The peer's messages are held until the id is durable, so whoever has counted a vote or an
+//!   acknowledgement of a directory remembers that directory.
+//! - The handshakes of other peers, which list all ids that they know.
+//! - The attributes in the replicated state. Only these replace an id that is already known.
+//!
+//! A member stops when a handshake or the replicated state has another id for its own directory.
+//!
+//! Members of releases before cluster version 3 name no id. They are accepted until the cluster version rises.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Output;
+use super::context::Context;
+use super::kept::Kept;
+use super::member_discovery::is_removed;
+use crate::failpoint::Failpoint;
+use crate::raft::PeerMessage;
+use crate::raft::metrics;
+use crate::storage::directories::Directories;
+
+/// The cluster version from which on every member names its directory.
+const REQUIRED_FROM_VERSION: u32 = 3;
+
+/// Messages that are held for all peers together. Further ones count as lost.
+const HELD_MAX: usize = 256;
+
+/// Handshakes that are kept before those of unknown senders are dropped. No real cluster has so many members.
+const HANDSHAKES_MAX: usize = 64;
+
+/// What a member requires of the directories of its peers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DirectoryCheck {
+    /// The directories of the peers, as far as they are known. This member lists them in its own handshakes.
+    pub known: Directories,
+    /// Whether a peer has to name its directory.
+    pub is_required: bool,
+}
+
+/// Why a peer is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DirectoryError {
+    /// It has lost its data.
+    Replaced {
+        /// The id of the directory that it had.
+        known: u64,
+    },
+    /// It names no directory, so its release is older than the cluster version.
+    Unnamed,
+}
+
+impl DirectoryCheck {
+    /// Checks the directory that a member names. `directory` is 0 if it names none.
+    ///
+    /// # Errors
+    /// If none of its messages may count.
+    pub fn check(&self, member: u64, directory: u64) -> Result<(), DirectoryError> {
+        match self.known.get(&member) {
+            _ if directory == 0 && self.is_required => Err(DirectoryError::Unnamed),
+            Some(&known) if directory != 0 && directory != known => {
+                Err(DirectoryError::Replaced { known })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The directories of the peers, and the messages that wait until those are durable.
+pub(super) struct PeerDirectories {
+    /// The id of this member's directory. 0 if it has none, and then it checks nothing.
+    own: u64,
+    check: DirectoryCheck,
+    /// The peers whose ids are not durable yet, each with the ticket of its write.
+    unsaved: BTreeMap<u64, u64>,
+    /// Their messages in the order of arrival, each with the sender and its directory.
+    held: Vec<(u64, u64, PeerMessage)>,
+    /// The directories that each peer listed in its last handshake.
+    listed_by: BTreeMap<u64, Directories>,
+}
+
+impl PeerDirectories {
+    /// `saved` are the directories on this member's disk.
+    pub(super) fn new(cx: &mut Context, saved: Directories) -> Self {
+        let is_injected = cx.config.failpoints().is(Failpoint::IgnoresDirectories);
+        let has_id = cx.config.version >= REQUIRED_FROM_VERSION && !is_injected;
+        let mut this = Self {
+            own: if has_id { cx.config.directory_id } else { 0 },
+            check: DirectoryCheck::default(),
+            unsaved: BTreeMap::new(),
+            held: Vec::new(),
+            listed_by: BTreeMap::new(),
+        };
+        if this.own != 0 {
+            this.check.known = saved;
+            this.announce(cx);
+        }
+        this
+    }
+
+    /// A peer has opened a connection. `is_member` says whether this member knows an id as that of a member.
+    ///
+    /// # Errors
+    /// The last output of this member, if the peer knows it by another directory.
+    pub(super) fn handle_handshake(
+        &mut self,
+        cx: &mut Context,
+        (from, directory): (u64, u64),
+        listed: Directories,
+        is_member: impl Fn(&Context, u64) -> bool,
+    ) -> Result<(), Output> {
+        if self.own == 0 || from == cx.id || is_removed(cx, from) {
+            return Ok(());
+        }
+        if self.check.check(from, directory).is_err() {
+            return Ok(());
+        }
+        if let Some(&known) = listed.get(&cx.id).filter(|it| **it != self.own)
+            && (is_member(cx, from) || has_bootstrapped_alone(cx))
+        {
+            let peer = Some(from);
+            return Err(Output::LostDirectory { known, peer });
+        }
+        if self.listed_by.len() >= HANDSHAKES_MAX {
+            self.listed_by.retain(|id, _| is_member(cx, *id));
+        }
+        if is_member(cx, from) {
+            let mut known = self.check.known.clone();
+            for (&id, &directory) in [(&from, &directory)].into_iter().chain(&listed) {
+                if id != cx.id && directory != 0 && is_member(cx, id) && !is_removed(cx, id) {
+                    known.entry(id).or_insert(directory);
+                }
+            }
+            self.save(cx, known);
+        }
+        self.listed_by.insert(from, listed);
+        Ok(())
+    }
+
+    /// Returns the message of a peer if it may be handled now. Otherwise it is held or dropped.
+    pub(super) fn admit(
+        &mut self,
+        cx: &mut Context,
+        (from, directory): (u64, u64),
+        message: PeerMessage,
+        is_member: impl Fn(&Context, u64) -> bool,
+    ) -> Option<PeerMessage> {
+        if self.own == 0 || from == cx.id {
+            return Some(message);
+        }
+        self.check.check(from, directory).ok()?;
+        let is_new = directory != 0 && !self.check.known.contains_key(&from);
+        // Nothing that other senders say counts for a quorum.
+        if is_new && is_member(cx, from) && !is_removed(cx, from) {
+            let mut known = self.check.known.clone();
+            known.insert(from, directory);
+            self.save(cx, known);
+        }
+        if !self.unsaved.contains_key(&from) {
+            return Some(message);
+        }
+        if self.held.len() < HELD_MAX {
+            self.held.push((from, directory, message));
+        }
+        None
+    }
+
+    /// All writes up to this ticket are durable. Returns the held messages, which have to be admitted again.
+    pub(super) fn handle_synced(&mut self, up_to: u64) -> Vec<(u64, u64, PeerMessage)> {
+        if self.unsaved.is_empty() && self.held.is_empty() {
+            return Vec::new();
+        }
+        self.unsaved.retain(|_, ticket| *ticket > up_to);
+        std::mem::take(&mut self.held)
+    }
+
+    /// Takes over what the replicated state says about the members.
+    ///
+    /// # Errors
+    /// The last output of this member, if the state has another directory for it.
+    pub(super) fn handle_state(
+        &mut self,
+        cx: &mut Context,
+        is_member: impl Fn(&Context, u64) -> bool,
+    ) -> Result<(), Output> {
+        if self.own == 0 {
+            return Ok(());
+        }
+        let data = cx.state_machine.borrow();
+        // An entry of an earlier term may be followed by a forced new cluster, which resets the ids.
+        let term = data.last_applied.map(|id| id.committed_leader_id().term);
+        let is_current = term == Some(cx.term());
+        let mut known = self.check.known.clone();
+        for (id, directory) in data.state.directories() {
+            if id != cx.id && (is_current || !known.contains_key(&id)) {
+                known.insert(id, directory);
+            } else if id == cx.id && is_current && directory != self.own {
+                let (known, peer) = (directory, None);
+                return Err(Output::LostDirectory { known, peer });
+            }
+        }
+        // A sender may also be no member because the entry that added it was truncated.
+        let stays = |id: u64| !is_removed(cx, id) && (!is_current || is_member(cx, id));
+        known.retain(|id, _| stays(*id));
+        self.listed_by.retain(|id, _| !is_removed(cx, *id));
+        let is_required = data.state.cluster().version >= REQUIRED_FROM_VERSION;
+        drop(data);
+        if std::mem::replace(&mut self.check.is_required, is_required) != is_required {
+            self.announce(cx);
+        }
+        self.save(cx, known);
+        Ok(())
+    }
+
+    /// A member that this peer knows by another directory than this member does. One of the two has then counted the
+    /// votes of a member without its data.
+    pub(super) fn disputed_with(&self, peer: u64) -> Option<u64> {
+        let mut listed = self.listed_by.get(&peer)?.iter();
+        let differs = |(id, directory): &(&u64, &u64)| self.check.check(**id, **directory).is_err();
+        listed.find(differs).map(|(id, _)| *id)
+    }
+
+    /// Adds what this keeps about members.
+    pub(super) fn list_kept(&self, kept: &mut Kept) {
+        kept.add("the id of a directory", self.check.known.keys().copied());
+        kept.add("a held message", self.held.iter().map(|it| it.0));
+    }
+
+    /// Makes these the known directories, and writes them if they have changed.
+    fn save(&mut self, cx: &mut Context, known: Directories) {
+        if known == self.check.known {
+            return;
+        }
+        if !cx.config.failpoints().is(Failpoint::ForgetsDirectories) {
+            let ticket = cx.outbox.borrow_mut().write_directories(known.clone());
+            let is_new = |(id, it): &(&u64, &u64)| self.check.known.get(id) != Some(it);
+            let new = known.iter().filter(is_new);
+            self.unsaved.extend(new.map(|(id, _)| (*id, ticket)));
+        }
+        self.check.known = known;
+        self.announce(cx);
+    }
+
+    fn announce(&self, cx: &mut Context) {
+        cx.output(Output::Directories(Arc::new(self.check.clone())));
+    }
+}
+
+/// Whether this member has been the only one since its first start. If the cluster that it once bootstrapped has grown,
+/// and it has lost its data, it does not know the members that can tell it so.
+fn has_bootstrapped_alone(cx: &Context) -> bool {
+    let membership = cx.newest_membership();
+    let is_first = |index| index <= crate::raft::RESTORED_INDEX;
+    metrics::is_only_voter(&membership, cx.id)
+        && membership.log_id().is_some_and(|id| is_first(id.index()))
+}

@@ -1,0 +1,203 @@
+//! Snapshot check: a leader compares its state with that of other voters before it sends a snapshot.
+//!
+//! The receiver of a snapshot has the leader's state and the leader's hash from then on. If the leader were corrupt, the
+//! two would be a majority of three, and the corruption check would blame the only healthy member.
+//!
+//! A snapshot is sent as soon as a majority of the voters has the leader's hash at its index or a later one. Without
+//! such a majority it is withheld if any voter disagrees, or while a voter that could answer has not. If all voters that
+//! have the entries are down, nobody can check the state, and the cluster needs the receiver for its quorum. Then the
+//! snapshot is sent unchecked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Output;
+use super::context::Context;
+use super::corruption_check::Comparison;
+use crate::failpoint::Failpoint;
+use crate::raft::metrics;
+use crate::raft::outbox::SnapshotRequest;
+
+/// Election timeouts after which a waiting snapshot is dropped, so that it does not keep old keys and entries in memory.
+/// Raft then asks again with a newer one.
+const WAIT_TIMEOUTS: u32 = 3;
+
+/// The snapshots that wait for a comparison.
+#[derive(Default)]
+pub(super) struct SnapshotCheck {
+    /// Each with the time of its request, by receiver.
+    waiting: BTreeMap<u64, (Duration, SnapshotRequest)>,
+    /// The members that have sent anything since snapshots began to wait.
+    heard: BTreeSet<u64>,
+    /// When they are looked at again.
+    next_poll: Option<Duration>,
+    /// Whether the operator was told that snapshots are withheld, since one was last sent.
+    is_reported: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Send,
+    /// Voters have to be asked, or have yet to answer.
+    Wait,
+    /// This voter has another state.
+    Withhold(u64),
+}
+
+impl SnapshotCheck {
+    /// A member has sent a message.
+    pub(super) fn handle_message(&mut self, cx: &Context, from: u64) {
+        if !self.waiting.is_empty() && cx.published.members.iter().any(|it| it.id == from) {
+            self.heard.insert(from);
+        }
+    }
+
+    /// Lets snapshots go that have passed. Returns whether the others need a new comparison.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context,
+        comparisons: &BTreeMap<u64, Comparison>,
+        is_corrupt: bool,
+    ) -> bool {
+        while let Some(request) = cx.outbox.borrow_mut().next_snapshot_request() {
+            let since = self.waiting.get(&request.target).map_or(cx.now, |it| it.0);
+            self.waiting.insert(request.target, (since, request));
+        }
+        self.next_poll = None;
+        if self.waiting.is_empty() {
+            return false;
+        }
+        let (timeout, mut needs_comparison) = (cx.config.election_timeout, false);
+        for (target, (since, request)) in std::mem::take(&mut self.waiting) {
+            let verdict = match is_corrupt {
+                _ if !is_checked(cx) => Verdict::Send,
+                true => Verdict::Withhold(cx.id),
+                false => {
+                    Voters::of(cx, &request, since, &self.heard).verdict(comparisons, request.index)
+                }
+            };
+            if verdict == Verdict::Send {
+                self.is_reported = false;
+                cx.executor.enter(|| request.allow());
+                continue;
+            }
+            // Raft also asks for members that are down. Those are no reason to compare or to alarm anybody.
+            let is_up = self.heard.contains(&target);
+            needs_comparison |= is_up && verdict == Verdict::Wait;
+            if let Verdict::Withhold(differs) = verdict
+                && is_up
+                && !std::mem::replace(&mut self.is_reported, true)
+            {
+                cx.output(Output::SnapshotWithheld { target, differs });
+            }
+            if cx.now < since + timeout * WAIT_TIMEOUTS && metrics::leads(&cx.raft) {
+                self.waiting.insert(target, (since, request));
+            } else {
+                cx.executor.enter(|| drop(request));
+            }
+        }
+        match self.waiting.is_empty() {
+            true => self.heard.clear(),
+            false => self.next_poll = Some(cx.now + timeout / 4),
+        }
+        needs_comparison
+    }
+
+    pub(super) fn deadline(&self) -> Option<Duration> {
+        self.next_poll
+    }
+}
+
+fn is_checked(cx: &Context) -> bool {
+    let failpoints = cx.config.failpoints();
+    cx.config.comparison_interval.is_some() && !failpoints.is(Failpoint::SendsUncheckedSnapshots)
+}
+
+/// The voters, as far as they matter for one snapshot.
+struct Voters {
+    /// Without a voter that is being removed: that is how an operator says that its state is the wrong one.
+    count: usize,
+    /// Whether the leader is one of them.
+    includes_leader: bool,
+    others: BTreeSet<u64>,
+    /// The others whose answer is awaited.
+    awaited: BTreeSet<u64>,
+}
+
+impl Voters {
+    fn of(cx: &Context, request: &SnapshotRequest, since: Duration, heard: &BTreeSet<u64>) -> Self {
+        let membership = cx.newest_membership();
+        let voters = membership.membership().get_joint_config().last();
+        let mut others = voters.cloned().unwrap_or_default();
+        let (count, includes_leader) = (others.len(), others.remove(&cx.id));
+        let followers = cx.followers();
+        // The other voters have not been asked for long enough to be taken for down.
+        let is_early =
+            cx.now < since + cx.config.election_timeout || !heard.contains(&request.target);
+        let can_answer = |id: &u64| {
+            (heard.contains(id) || followers.active.contains(id))
+                && followers.matched.get(id) >= Some(&request.index)
+        };
+        let awaited = others.iter().copied();
+        let awaited = awaited.filter(|id| *id != request.target && (is_early || can_answer(id)));
+        Self {
+            count,
+            includes_leader,
+            awaited: awaited.collect(),
+            others,
+        }
+    }
+
+    /// The verdict on a snapshot at this index.
+    fn verdict(&self, comparisons: &BTreeMap<u64, Comparison>, index: u64) -> Verdict {
+        let agrees = |id: &&u64| {
+            let comparison = comparisons.get(id);
+            comparison.is_some_and(|it| it.is_equal && it.index >= index)
+        };
+        let differs = |id: &&u64| comparisons.get(id).is_some_and(|it| !it.is_equal);
+        let agreeing = self.others.iter().filter(agrees).count();
+        if 2 * (agreeing + usize::from(self.includes_leader)) > self.count {
+            Verdict::Send
+        } else if let Some(id) = self.others.iter().find(differs) {
+            Verdict::Withhold(*id)
+        } else if self.awaited.iter().all(|id| agrees(&id)) {
+            Verdict::Send
+        } else {
+            Verdict::Wait
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdict of leader 1 on a snapshot at index 10. Each comparison is a voter, an index and whether it agrees.
+    fn verdict(count: u64, awaited: &[u64], comparisons: &[(u64, u64, bool)]) -> Verdict {
+        let voters = Voters {
+            count: count as usize,
+            includes_leader: true,
+            others: (2..=count).collect(),
+            awaited: awaited.iter().copied().collect(),
+        };
+        let comparisons = comparisons.iter();
+        let comparisons =
+            comparisons.map(|&(id, index, is_equal)| (id, Comparison { index, is_equal }));
+        voters.verdict(&comparisons.collect(), 10)
+    }
+
+    #[test]
+    fn a_majority_decides_and_without_one_any_voter_can_object() {
+        assert_eq!(verdict(1, &[], &[]), Verdict::Send);
+        assert_eq!(verdict(3, &[2], &[]), Verdict::Wait);
+        assert_eq!(verdict(3, &[2], &[(2, 9, true)]), Verdict::Wait);
+        assert_eq!(verdict(3, &[2], &[(2, 10, true)]), Verdict::Send);
+        assert_eq!(verdict(3, &[], &[]), Verdict::Send);
+        // The objection stands when its voter has gone down.
+        assert_eq!(verdict(3, &[], &[(2, 9, false)]), Verdict::Withhold(2));
+        let outvoted = [(2, 10, false), (3, 10, true)];
+        assert_eq!(verdict(3, &[3], &outvoted), Verdict::Send);
+        assert_eq!(verdict(5, &[3, 4], &outvoted), Verdict::Withhold(2));
+        assert_eq!(verdict(5, &[3, 4], &outvoted[1..]), Verdict::Wait);
+    }
+}

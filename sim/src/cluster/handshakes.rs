@@ -1,0 +1,104 @@
+//! The handshakes between members: the data directory that a sender names, and those that it knows the others by.
+//!
+//! A server sends one with each connection. Here it precedes the first message between two processes. Unlike a server,
+//! the simulator rejects none, so the core alone has to keep a wiped member out.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use metastore_checkers::Failure;
+use metastore_core::config::MemberConfig;
+use metastore_core::member::{Input, InputBatch};
+use metastore_core::raft::PeerMessage;
+use metastore_core::storage::directories::Directories;
+
+use super::{Cluster, Process};
+use crate::story::event::Kind;
+
+/// What the members name in their handshakes, and which of them were refused.
+#[derive(Default)]
+pub(crate) struct Handshakes {
+    /// That of the newest process of each member.
+    senders: RefCell<BTreeMap<u64, Sender>>,
+    /// By receiver and sender: the incarnations of both at their last handshake.
+    done: RefCell<BTreeMap<(u64, u64), (u32, u32)>>,
+    /// The members whose disks were wiped.
+    pub(super) wiped: RefCell<BTreeSet<u64>>,
+    /// Those of them that have found it out.
+    refused: RefCell<BTreeSet<u64>>,
+}
+
+struct Sender {
+    incarnation: u32,
+    directory: u64,
+    known: Directories,
+}
+
+impl Handshakes {
+    /// A process starts. An older release names no directory.
+    pub(super) fn start(&self, config: &MemberConfig, incarnation: u32) {
+        let sender = Sender {
+            incarnation,
+            directory: if config.version >= 3 {
+                config.directory_id
+            } else {
+                0
+            },
+            known: Directories::new(),
+        };
+        self.senders.borrow_mut().insert(config.id, sender);
+    }
+
+    pub(super) fn set_known(&self, id: u64, known: &Directories) {
+        if let Some(sender) = self.senders.borrow_mut().get_mut(&id) {
+            sender.known.clone_from(known);
+        }
+    }
+
+    /// Adds a message to the inputs of its receiver, after a handshake if it needs one.
+    pub(super) fn receive(
+        &self,
+        to: &Process,
+        from: u64,
+        message: PeerMessage,
+        batch: &mut InputBatch,
+    ) {
+        let senders = self.senders.borrow();
+        // A sender that is no member makes up a directory.
+        let directory = senders.get(&from).map_or(from, |it| it.directory);
+        if let Some(sender) = senders.get(&from) {
+            let incarnations = (to.incarnation, sender.incarnation);
+            if self.done.borrow_mut().insert((to.id, from), incarnations) != Some(incarnations) {
+                let known = sender.known.clone();
+                batch.push(Input::Handshake {
+                    from,
+                    directory,
+                    known,
+                });
+            }
+        }
+        batch.push(Input::Peer {
+            from,
+            directory,
+            message,
+        });
+    }
+
+    /// Whether a wiped member has stopped because it is known by another directory.
+    pub(crate) fn is_refused(&self, id: u64) -> bool {
+        self.refused.borrow().contains(&id)
+    }
+}
+
+impl Cluster {
+    /// A member has stopped because it had another data directory before.
+    pub(super) fn lost_directory(&self, id: u64) {
+        let words = format_args!("m{id} learns that it had another data directory, and stops");
+        self.trace.tell(id, Kind::Left, words);
+        self.handshakes.refused.borrow_mut().insert(id);
+        if !self.handshakes.wiped.borrow().contains(&id) {
+            let details = format!("m{id} is refused, and it has always had this disk");
+            self.fail(Failure::new("lost-disk", details));
+        }
+    }
+}
