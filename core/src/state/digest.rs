@@ -101,8 +101,12 @@ impl StateHasher {
             quotas,
             members,
             digest,
+            // The digest has the changes of these.
             kv: _,
             removed: _,
+            // These follow from the membership and the attributes, or are local.
+            learners: _,
+            limits: _,
             applied: _,
             work: _,
         } = state;

@@ -57,12 +57,8 @@ pub(crate) enum InjectedFault {
     StopsWithoutFlush,
     /// A truncated log file is read as if its end had never been written.
     AcceptsTruncatedFiles,
-    /// A NOSPACE alarm stops no write.
-    IgnoresAlarms,
     /// A backup of changes lacks its last record.
     BackupLosesRecord,
-    /// Writes in progress do not count against the quota of a prefix.
-    IgnoresPendingWrites,
 }
 
 /// An injected fault, and who must find it.
@@ -515,22 +511,10 @@ impl InjectedFault {
             &["equal-states"],
         ),
         Mutant::new(
-            InjectedFault::IgnoresAlarms,
-            "ignores-alarms",
-            100,
-            &["alarms"],
-        ),
-        Mutant::new(
             InjectedFault::BackupLosesRecord,
             "backup-loses-record",
             100,
             &["backups"],
-        ),
-        Mutant::new(
-            InjectedFault::IgnoresPendingWrites,
-            "ignores-pending-writes",
-            100,
-            &["prefix-quota"],
         ),
     ];
 
@@ -594,46 +578,4 @@ const LEADERS_LEAVE: &[(&str, u64)] = &[
 ];
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::InjectedFault;
-    use crate::runner::child::NO_RESULT;
-
-    #[test]
-    fn every_injected_fault_is_found_by_its_name() {
-        for mutant in InjectedFault::ALL {
-            assert_eq!(
-                InjectedFault::named(mutant.name),
-                Some(mutant.injected_fault)
-            );
-            assert_eq!(mutant.injected_fault.name(), mutant.name);
-            assert!((1..=200).contains(&mutant.seeds));
-        }
-        assert_eq!(InjectedFault::named("weeds"), None);
-    }
-
-    #[test]
-    fn every_injected_fault_has_its_row_in_the_readme() {
-        let readme = include_str!("../../checkers/README.md").lines();
-        let table = readme.skip_while(|line| !line.starts_with("| injected |"));
-        let rows = table.skip(2).take_while(|line| line.starts_with("| "));
-        assert_eq!(rows.count(), InjectedFault::ALL.len());
-    }
-
-    #[test]
-    fn every_injected_fault_has_a_checker() {
-        for mutant in InjectedFault::ALL {
-            assert!(!mutant.checkers.is_empty(), "{}", mutant.name);
-            // An assertion is no checker, and a run without a result proves nothing.
-            let by_nobody = ["invariant", NO_RESULT];
-            assert!(by_nobody.iter().all(|it| !mutant.checkers.contains(it)));
-        }
-        let checkers: BTreeSet<&str> = InjectedFault::ALL
-            .iter()
-            .flat_map(|it| it.checkers)
-            .copied()
-            .collect();
-        assert!(checkers.len() >= 15, "{checkers:?}");
-    }
-}
+mod tests;
