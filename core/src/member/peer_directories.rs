@@ -33,8 +33,8 @@ const REQUIRED_FROM_VERSION: u32 = 3;
 /// Messages that are held for all peers together. Further ones count as lost.
 const HELD_MAX: usize = 256;
 
-/// Handshakes that are kept before those of unknown senders are dropped. No real cluster has so many members.
-const HANDSHAKES_MAX: usize = 64;
+/// Disputes that are kept before those of unknown senders are dropped. No real cluster has so many members.
+const DISPUTES_MAX: usize = 64;
 
 /// What a member requires of the directories of its peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -82,8 +82,9 @@ pub(super) struct PeerDirectories {
     unsaved: BTreeMap<u64, u64>,
     /// Their messages in the order of arrival, each with the sender and its directory.
     held: Vec<(u64, u64, PeerMessage)>,
-    /// The directories that each peer listed in its last handshake.
-    listed_by: BTreeMap<u64, Directories>,
+    /// By peer: a member for which its last handshake listed another directory than the one known then. It stays if
+    /// that peer's log replaces the known one.
+    disputes: BTreeMap<u64, u64>,
 }
 
 impl PeerDirectories {
@@ -96,7 +97,7 @@ impl PeerDirectories {
             check: DirectoryCheck::default(),
             unsaved: BTreeMap::new(),
             held: Vec::new(),
-            listed_by: BTreeMap::new(),
+            disputes: BTreeMap::new(),
         };
         if this.own != 0 {
             this.check.known = saved;
@@ -128,9 +129,14 @@ impl PeerDirectories {
             let peer = Some(from);
             return Err(Output::LostDirectory { known, peer });
         }
-        if self.listed_by.len() >= HANDSHAKES_MAX {
-            self.listed_by.retain(|id, _| is_member(cx, *id));
+        if self.disputes.len() >= DISPUTES_MAX {
+            self.disputes.retain(|id, _| is_member(cx, *id));
         }
+        let differs = |(id, it): &(&u64, &u64)| self.check.check(**id, **it).is_err();
+        match listed.iter().find(differs) {
+            Some((member, _)) => self.disputes.insert(from, *member),
+            None => self.disputes.remove(&from),
+        };
         if is_member(cx, from) {
             let mut known = self.check.known.clone();
             for (&id, &directory) in [(&from, &directory)].into_iter().chain(&listed) {
@@ -140,7 +146,6 @@ impl PeerDirectories {
             }
             self.save(cx, known);
         }
-        self.listed_by.insert(from, listed);
         Ok(())
     }
 
@@ -209,7 +214,8 @@ impl PeerDirectories {
         // A sender may also be no member because the entry that added it was truncated.
         let stays = |id: u64| !is_removed(cx, id) && (!is_current || is_member(cx, id));
         known.retain(|id, _| stays(*id));
-        self.listed_by.retain(|id, _| !is_removed(cx, *id));
+        self.disputes
+            .retain(|peer, member| !is_removed(cx, *peer) && !is_removed(cx, *member));
         let is_required = data.state.cluster().version >= REQUIRED_FROM_VERSION;
         drop(data);
         if std::mem::replace(&mut self.check.is_required, is_required) != is_required {
@@ -222,9 +228,7 @@ impl PeerDirectories {
     /// A member that this peer knows by another directory than this member does. One of the two has then counted the
     /// votes of a member without its data.
     pub(super) fn disputed_with(&self, peer: u64) -> Option<u64> {
-        let mut listed = self.listed_by.get(&peer)?.iter();
-        let differs = |(id, directory): &(&u64, &u64)| self.check.check(**id, **directory).is_err();
-        listed.find(differs).map(|(id, _)| *id)
+        self.disputes.get(&peer).copied()
     }
 
     /// Adds what this keeps about members.

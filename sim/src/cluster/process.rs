@@ -130,8 +130,9 @@ impl Cluster {
             clock.suspend(now());
         }
         let bootstraps = id <= self.world.members && is_blank(&recovered);
-        // In quiescence the state must not change.
-        let attributes = (!self.quiescent.get()).then(|| self.draw_attributes(id, incarnation));
+        // In quiescence a restart must not change the state.
+        let publishes = !self.quiescent.get() || incarnation == 1;
+        let attributes = publishes.then(|| self.draw_attributes(id, incarnation));
         let version = attributes.as_ref().map_or(VERSION, |it| it.version);
         let settings = MemberConfig {
             version,

@@ -33,6 +33,14 @@ struct Inner {
 }
 
 impl Trace {
+    /// What a second cluster of the same run tells. It has no story of its own.
+    pub(crate) fn telling_beside(&self) -> Telling {
+        match self.0.borrow().out {
+            Some(_) => Telling::Full,
+            None => Telling::Brief,
+        }
+    }
+
     /// A trace without events.
     pub(crate) fn new(telling: Telling) -> Self {
         Self(RefCell::new(Inner {

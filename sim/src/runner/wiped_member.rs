@@ -20,7 +20,7 @@ use super::corruption::replace;
 use super::majority::voters;
 use super::rng::Rng;
 use super::sometimes::Situation;
-use super::trace::{Telling, now};
+use super::trace::now;
 use super::world::World;
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
@@ -99,14 +99,16 @@ pub(super) async fn loses_no_write_silently(outer: &Cluster) -> Result<(), Failu
         flight_recorder: 0,
         ..outer.world.clone()
     };
-    let cluster = Cluster::new(world, Telling::Brief);
+    let cluster = Cluster::new(world, outer.trace.telling_beside());
     cluster.faults_enabled.set(false);
     cluster.network.borrow_mut().stop_losses();
     // Two histories are what this is about, so what the other checkers say does not count.
     cluster.divergence.give_up();
     let words = format_args!("in another cluster, m2 is wiped before m3 has heard of it");
     outer.trace.tell(None, Kind::Phase, words);
+    outer.trace.flush();
     let verdict = fork(&cluster).await;
+    cluster.trace.flush();
     (1..=3).for_each(|id| cluster.destroy(id));
     outer.sometimes.saw(Situation::WipedMemberUnknown);
     verdict.map_err(|why| {
