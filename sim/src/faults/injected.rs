@@ -508,7 +508,7 @@ impl InjectedFault {
             CORRUPTS,
             CoreFault::SendsUncheckedSnapshots,
             "sends-unchecked-snapshots",
-            &["equal-states"],
+            &["corruption"],
         ),
         Mutant::new(
             InjectedFault::BackupLosesRecord,
