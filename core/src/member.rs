@@ -142,8 +142,7 @@ impl Member {
         let (machine_data, log) =
             with_recovery_faults(settings.failpoints(), machine_data, recovered.log);
         let is_new = machine_data.last_applied.is_none() && log.entries.is_empty();
-        let checkpoint_index = machine_data.last_applied.map_or(0, |id| id.index());
-        let checkpoints = Checkpoints::new(log.bytes(), checkpoint_index);
+        let checkpoints = Checkpoints::new(log.bytes(), machine_data.applied().unwrap_or(0));
         let state_machine = Rc::new(RefCell::new(machine_data));
         let log = LogStorage::new(log, Rc::clone(&outbox), settings.limits.read_bytes);
         let retention = SharedLogRetention::default();
@@ -198,7 +197,6 @@ impl Member {
             snapshot_install: SnapshotInstall::new(&cx),
             cx,
         };
-        member.cx.executor.run_until_idle(now);
         member.bootstrap(is_new);
         member.step();
         Ok(member)
@@ -284,6 +282,7 @@ impl Member {
 
     /// Creates the cluster if this is one of its first members. A single voter is elected at once.
     fn bootstrap(&mut self, is_new: bool) {
+        self.cx.executor.run_until_idle(self.cx.now);
         let (cx, raft) = (&self.cx, self.cx.raft.clone());
         if is_new && !cx.config.initial_members.is_empty() {
             let peer = |urls: &Vec<String>| Peer {
