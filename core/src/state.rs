@@ -34,6 +34,7 @@ mod reserve;
 mod space;
 
 pub use digest::Digest;
+pub(crate) use digest::StateHasher;
 pub(crate) use large_delete::LargeDelete;
 
 /// A change of a role may merge thousands of permissions, so it counts like a large transaction.
@@ -253,6 +254,7 @@ impl State {
                 })
             }
             Request::Publish(attributes) => Ok(self.publish(attributes)?),
+            Request::NewHistory(history) => Ok(self.begin_history(history.id)),
             Request::LeaseGrant(grant) => self.grant_lease(index, grant, command.caller()),
             Request::LeaseRevoke(revoke) => Ok(CommandResponse::LeaseRevoked(
                 self.kv.revoke_lease(revoke.id, changes)?,
@@ -292,6 +294,15 @@ impl State {
         if self.removed.contains(&attributes.member_id) {
             return Err(MembershipError::NotFound);
         }
+        let before = self.attributes(attributes.member_id);
+        let ids = [
+            attributes.directory_id,
+            before.map_or(0, |it| it.directory_id),
+        ];
+        // The member has lost its data. It stops when it finds another directory than its own in the state.
+        if !ids.contains(&0) && ids[0] != ids[1] {
+            return Err(MembershipError::IdExists);
+        }
         let mut attributes = attributes.clone();
         // A member that lags does not know yet that it may send these fields. It publishes them with its next entry.
         if let Some(before) = self.members.get(&attributes.member_id)
@@ -307,6 +318,15 @@ impl State {
         self.cluster.raise_version(&self.members);
         self.update_limits();
         Ok(CommandResponse::MemberAnnounced)
+    }
+
+    /// The survivor of a forced new cluster publishes its directory again, whichever it had before.
+    fn begin_history(&mut self, id: u64) -> CommandResponse {
+        self.cluster.history_id = id;
+        for attributes in self.members.values_mut() {
+            attributes.directory_id = 0;
+        }
+        CommandResponse::HistoryBegun
     }
 
     fn change_auth(&mut self, request: &AuthRequest) -> Result<CommandResponse, AuthError> {
@@ -370,6 +390,15 @@ impl State {
     /// What a member has published last.
     pub fn attributes(&self, member_id: u64) -> Option<&MemberAttributes> {
         self.members.get(&member_id)
+    }
+
+    /// The members that have published the id of their data directory, each with that id.
+    pub fn directories(&self) -> impl Iterator<Item = (u64, u64)> {
+        let ids = self
+            .members
+            .values()
+            .map(|it| (it.member_id, it.directory_id));
+        ids.filter(|(_, directory)| *directory != 0)
     }
 
     /// The ids of all removed members.

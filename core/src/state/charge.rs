@@ -22,6 +22,7 @@ pub(super) fn of(request: &Request, view: &View) -> u64 {
         Request::DeleteRange(_)
         | Request::Compact(_)
         | Request::Publish(_)
+        | Request::NewHistory(_)
         | Request::Auth(_)
         | Request::Login(_)
         | Request::Alarm(_)

@@ -294,6 +294,15 @@ impl<F: Files> Wal<F> {
         }
     }
 
+    pub(crate) fn files(&self) -> &F {
+        &self.files
+    }
+
+    /// Its directory, and the id of the data directory that it belongs to.
+    pub(crate) fn location(&self) -> (&Path, u64) {
+        (&self.dir, self.identity.directory_id())
+    }
+
     /// Writes the pending records, and closes the log.
     pub fn close(mut self) -> Result<(), WalError> {
         self.commit()?;

@@ -130,14 +130,17 @@ impl Cluster {
             clock.suspend(now());
         }
         let bootstraps = id <= self.world.members && is_blank(&recovered);
-        // In quiescence the state must not change.
-        let attributes = (!self.quiescent.get()).then(|| self.draw_attributes(id, incarnation));
+        // In quiescence a restart must not change the state.
+        let publishes = !self.quiescent.get() || incarnation == 1;
+        let attributes = publishes.then(|| self.draw_attributes(id, incarnation));
         let version = attributes.as_ref().map_or(VERSION, |it| it.version);
         let settings = MemberConfig {
             version,
             attributes,
+            directory_id: self.disk(id).borrow().directory_id(),
             ..self.settings(id, incarnation, seed, bootstraps)
         };
+        self.handshakes.start(&settings, incarnation);
         let compacted = recovered.checkpoint.as_ref();
         let compacted = compacted.map_or(0, |(store, _)| store.compact_revision());
         let last = recovered.log.entries.last();
@@ -227,6 +230,7 @@ impl Cluster {
         MemberConfig {
             id,
             version: VERSION,
+            directory_id: 0,
             attributes: None,
             initial_members: initial_members
                 .map(|id| (id, vec![format!("http://m{id}")]))

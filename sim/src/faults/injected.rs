@@ -92,6 +92,19 @@ impl Mutant {
     const fn of_backups(fault: CoreFault, name: &'static str) -> Self {
         Self::new(InjectedFault::Core(fault), name, 100, &["backup-histories"])
     }
+
+    /// A fault of the core that only worlds with these parameters show.
+    const fn in_worlds(
+        set: &'static [(&'static str, u64)],
+        fault: CoreFault,
+        name: &'static str,
+        checkers: &'static [&'static str],
+    ) -> Self {
+        Self {
+            set,
+            ..Self::new(InjectedFault::Core(fault), name, 100, checkers)
+        }
+    }
 }
 
 impl InjectedFault {
@@ -471,6 +484,36 @@ impl InjectedFault {
             200,
             &["once"],
         ),
+        Mutant::in_worlds(
+            WIPES,
+            CoreFault::IgnoresDirectories,
+            "ignores-directories",
+            &["lost-disk"],
+        ),
+        Mutant::in_worlds(
+            WIPES,
+            CoreFault::ForgetsDirectories,
+            "forgets-directories",
+            &["lost-disk"],
+        ),
+        Mutant::in_worlds(
+            WIPES,
+            CoreFault::TruncatesDisputedEntries,
+            "truncates-disputed-entries",
+            &["lost-disk"],
+        ),
+        Mutant::in_worlds(
+            CORRUPTS,
+            CoreFault::ComparesOnlyEffects,
+            "compares-only-effects",
+            &["corruption"],
+        ),
+        Mutant::in_worlds(
+            CORRUPTS,
+            CoreFault::SendsUncheckedSnapshots,
+            "sends-unchecked-snapshots",
+            &["corruption"],
+        ),
         Mutant::new(
             InjectedFault::BackupLosesRecord,
             "backup-loses-record",
@@ -523,6 +566,14 @@ const LEASES_RETURN: &[(&str, u64)] = &[
     ("watch_clients", 0),
 ];
 
+/// These faults show in the final phase, so the phase before it is short.
+const WIPES: &[(&str, u64)] = &[("wiped_members", 1), ("members", 3), ("fault_phase", 2000)];
+const CORRUPTS: &[(&str, u64)] = &[
+    ("corrupt_members", 1),
+    ("members", 3),
+    ("fault_phase", 2000),
+];
+
 /// More keys than one step of a delete handles.
 const MANY_KEYS: &[(&str, u64)] = &[("keys", 150), ("pause_ms_max", 10), ("size_seed", 3)];
 
@@ -543,46 +594,4 @@ const LEADERS_LEAVE: &[(&str, u64)] = &[
 ];
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::InjectedFault;
-    use crate::runner::child::NO_RESULT;
-
-    #[test]
-    fn every_injected_fault_is_found_by_its_name() {
-        for mutant in InjectedFault::ALL {
-            assert_eq!(
-                InjectedFault::named(mutant.name),
-                Some(mutant.injected_fault)
-            );
-            assert_eq!(mutant.injected_fault.name(), mutant.name);
-            assert!((1..=200).contains(&mutant.seeds));
-        }
-        assert_eq!(InjectedFault::named("weeds"), None);
-    }
-
-    #[test]
-    fn every_injected_fault_has_its_row_in_the_readme() {
-        let readme = include_str!("../../checkers/README.md").lines();
-        let table = readme.skip_while(|line| !line.starts_with("| injected |"));
-        let rows = table.skip(2).take_while(|line| line.starts_with("| "));
-        assert_eq!(rows.count(), InjectedFault::ALL.len());
-    }
-
-    #[test]
-    fn every_injected_fault_has_a_checker() {
-        for mutant in InjectedFault::ALL {
-            assert!(!mutant.checkers.is_empty(), "{}", mutant.name);
-            // An assertion is no checker, and a run without a result proves nothing.
-            let by_nobody = ["invariant", NO_RESULT];
-            assert!(by_nobody.iter().all(|it| !mutant.checkers.contains(it)));
-        }
-        let checkers: BTreeSet<&str> = InjectedFault::ALL
-            .iter()
-            .flat_map(|it| it.checkers)
-            .copied()
-            .collect();
-        assert!(checkers.len() >= 15, "{checkers:?}");
-    }
-}
+mod tests;

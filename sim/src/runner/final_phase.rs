@@ -5,7 +5,7 @@ use std::rc::Rc;
 use metastore_checkers::Failure;
 
 use super::run::agreement;
-use super::{constants, corruption, costs, full_store};
+use super::{constants, corruption, costs, full_store, wiped_member};
 use crate::cluster::Cluster;
 
 /// Runs the steps that the world has.
@@ -29,6 +29,11 @@ async fn steps(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     }
     if has_quota && cluster.world.message_ms_max == 1 {
         full_store::stays_within_quotas(cluster).await?;
+    }
+    if cluster.world.wiped_members > 0 {
+        agreement(cluster).await?;
+        wiped_member::is_refused(cluster).await?;
+        wiped_member::loses_no_write_silently(cluster).await?;
     }
     if cluster.world.corrupt_members > 0 {
         agreement(cluster).await?;

@@ -11,7 +11,7 @@ use crate::storage::wal::Record;
 fn force_new_cluster_on_member_1(cluster: &mut Cluster) {
     let mut recovered = cluster.disks[&1].recovered();
     let urls = vec!["http://127.0.0.1:1".to_owned()];
-    let records = force_new_cluster(&mut recovered.log, 1, urls);
+    let records = force_new_cluster(&mut recovered.log, 1, urls, 7);
     cluster.disks.get_mut(&1).expect("a disk").write(records);
     cluster.members.clear();
     let mut alone = settings(1, 3, 9);
@@ -51,6 +51,7 @@ fn a_forced_new_cluster_keeps_all_data_over_restarts() {
     cluster.start_with(again);
     cluster.pass(Duration::from_secs(1));
     assert_serves_alone(&mut cluster, 101);
+    assert_eq!(cluster.members[&1].published().cluster.history_id, 7);
     assert_eq!(cluster.members[&1].published().view.revision(), 23);
 }
 
@@ -91,7 +92,9 @@ fn a_new_cluster_can_be_forced_on_a_member_whose_log_has_its_removal() {
     cluster.change(1, 2, MembershipChange::Remove { id: 1 });
     cluster.pass(Duration::from_secs(5));
     assert!(cluster.membership_answers[&2].is_ok());
-    let Recovered { checkpoint, log } = cluster.disks[&1].recovered();
+    let Recovered {
+        checkpoint, log, ..
+    } = cluster.disks[&1].recovered();
     let state = crate::raft::replay(checkpoint, log).expect("a state");
     assert!(state.removed().contains(&1));
     cluster.removed.clear();
