@@ -1,7 +1,7 @@
 //! Usage: the space that the retained records take, in all and under the prefixes with a quota.
 //!
 //! Apply refuses entries by these numbers, so they must be equal on all members. They therefore drop at the entry of a
-//! compaction, however long its records stay in memory afterwards. To make that cheap, each write notes in a ledger
+//! compaction, however long its records stay in memory afterwards. To make that cheap, each write notes in a queue
 //! which compaction will free the record that it replaces.
 
 use std::collections::VecDeque;
@@ -29,19 +29,19 @@ pub(super) struct Amount {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Usage {
     pub(super) total: Amount,
-    ledger: Ledger,
+    queue: GarbageQueue,
     pub(super) prefix_sizes: PrefixSizes,
     /// One for each prefix, in the same order.
-    prefix_ledgers: Vec<Ledger>,
+    prefix_queues: Vec<GarbageQueue>,
 }
 
 /// What future compactions will free, in the order of their revisions.
 #[derive(Clone, Debug, Default)]
-struct Ledger(VecDeque<Release>);
+struct GarbageQueue(VecDeque<Garbage>);
 
 /// A compaction at this revision or a later one frees so many bytes. There is one for most overwrites, so it is small.
 #[derive(Clone, Copy, Debug)]
-struct Release {
+struct Garbage {
     revision: i64,
     record_bytes: u32,
     index_bytes: u32,
@@ -50,10 +50,10 @@ struct Release {
 impl Usage {
     /// Counts a whole store, without any prefix.
     pub(super) fn of(view: &View) -> Self {
-        let (total, ledger) = count(view, b"");
+        let (total, queue) = count(view, b"");
         Self {
             total,
-            ledger,
+            queue,
             ..Self::default()
         }
     }
@@ -64,19 +64,19 @@ impl Usage {
         view: &View,
         prefixes: impl Iterator<Item = &'a [u8]>,
     ) {
-        let mut old_ledgers = std::mem::take(&mut self.prefix_ledgers);
+        let mut old_queues = std::mem::take(&mut self.prefix_queues);
         let sizes = prefixes.map(|prefix| {
-            let (bytes, ledger) = match self.prefix_sizes.position(prefix) {
+            let (bytes, queue) = match self.prefix_sizes.position(prefix) {
                 Some(at) => (
                     self.prefix_sizes.at(at).1,
-                    std::mem::take(&mut old_ledgers[at]),
+                    std::mem::take(&mut old_queues[at]),
                 ),
                 None => {
-                    let (amount, ledger) = count(view, prefix);
-                    (amount.record_bytes, ledger)
+                    let (amount, queue) = count(view, prefix);
+                    (amount.record_bytes, queue)
                 }
             };
-            self.prefix_ledgers.push(ledger);
+            self.prefix_queues.push(queue);
             (prefix, bytes)
         });
         self.prefix_sizes = PrefixSizes::new(sizes);
@@ -90,59 +90,59 @@ impl Usage {
         if previous.is_none() {
             self.total.index_bytes += KEY_INDEX_BYTES;
         }
-        self.ledger.add_change(record, previous);
-        if !self.prefix_ledgers.is_empty() {
+        self.queue.add_change(record, previous);
+        if !self.prefix_queues.is_empty() {
             self.prefix_sizes.update(record.key(), |at, bytes| {
                 *bytes += record.size();
-                self.prefix_ledgers[at].add_change(record, previous);
+                self.prefix_queues[at].add_change(record, previous);
             });
         }
     }
 
     /// Stops counting what a compaction at this revision frees.
     pub(super) fn compact(&mut self, revision: i64) {
-        let freed = self.ledger.take_until(revision);
+        let freed = self.queue.take_until(revision);
         self.total.record_bytes -= freed.record_bytes;
         self.total.index_bytes -= freed.index_bytes;
         let sizes = self.prefix_sizes.bytes_mut().iter_mut();
-        for (bytes, ledger) in sizes.zip(&mut self.prefix_ledgers) {
-            *bytes -= ledger.take_until(revision).record_bytes;
+        for (bytes, queue) in sizes.zip(&mut self.prefix_queues) {
+            *bytes -= queue.take_until(revision).record_bytes;
         }
     }
 
-    /// A copy for further changes, without the cost of copying the ledgers. [`Usage::join`] takes it back.
+    /// A copy for further changes, without the cost of copying the queues. [`Usage::join`] takes it back.
     pub(super) fn fork(&self) -> Self {
         Self {
             total: self.total,
-            ledger: Ledger::default(),
+            queue: GarbageQueue::default(),
             prefix_sizes: self.prefix_sizes.clone(),
-            prefix_ledgers: vec![Ledger::default(); self.prefix_ledgers.len()],
+            prefix_queues: vec![GarbageQueue::default(); self.prefix_queues.len()],
         }
     }
 
     /// Adds the changes of a fork. This usage must not have changed since.
     pub(super) fn join(&mut self, fork: Self) {
         (self.total, self.prefix_sizes) = (fork.total, fork.prefix_sizes);
-        let ledgers = self.prefix_ledgers.iter_mut().zip(fork.prefix_ledgers);
-        for (ledger, later) in ledgers.chain([(&mut self.ledger, fork.ledger)]) {
-            later.0.into_iter().for_each(|it| ledger.add(it));
+        let queues = self.prefix_queues.iter_mut().zip(fork.prefix_queues);
+        for (queue, later) in queues.chain([(&mut self.queue, fork.queue)]) {
+            later.0.into_iter().for_each(|it| queue.add(it));
         }
     }
 
     /// Panics if a number is not that of the records, now or after any compaction.
     pub(super) fn validate(&self, view: &View) {
-        let (total, ledger) = count(view, b"");
+        let (total, queue) = count(view, b"");
         assert_eq!(self.total, total, "the usage is that of the records");
-        assert!(self.ledger.sums() == ledger.sums(), "the ledger is right");
-        for ((prefix, bytes), kept) in self.prefix_sizes.iter().zip(&self.prefix_ledgers) {
-            let (amount, ledger) = count(view, prefix.as_bytes());
+        assert!(self.queue.sums() == queue.sums(), "the garbage is right");
+        for ((prefix, bytes), kept) in self.prefix_sizes.iter().zip(&self.prefix_queues) {
+            let (amount, queue) = count(view, prefix.as_bytes());
             assert_eq!(bytes, amount.record_bytes, "the size of {prefix:?}");
-            assert!(kept.sums() == ledger.sums(), "the ledger of {prefix:?}");
+            assert!(kept.sums() == queue.sums(), "the garbage of {prefix:?}");
         }
     }
 }
 
-impl Release {
+impl Garbage {
     /// A compaction keeps all records of its own revision, because a watcher may start there.
     fn of_replaced(put: &Record, next: &Record) -> Self {
         let revision = next.mod_revision().max(put.mod_revision() + 1);
@@ -175,32 +175,32 @@ impl Release {
 }
 
 impl Amount {
-    fn add(&mut self, release: Release) {
-        self.record_bytes += u64::from(release.record_bytes);
-        self.index_bytes += u64::from(release.index_bytes);
+    fn add(&mut self, garbage: Garbage) {
+        self.record_bytes += u64::from(garbage.record_bytes);
+        self.index_bytes += u64::from(garbage.index_bytes);
     }
 }
 
-impl Ledger {
+impl GarbageQueue {
     #[inline]
     fn add_change(&mut self, record: &Record, previous: Option<&Record>) {
         if let Some(previous) = previous {
-            self.add(Release::of_replaced(previous, record));
+            self.add(Garbage::of_replaced(previous, record));
         }
         if record.is_tombstone() {
-            self.add(Release::of_tombstone(record));
+            self.add(Garbage::of_tombstone(record));
         }
     }
 
-    /// The releases of a write have its revision or the next, so their place is near the end.
-    fn add(&mut self, release: Release) {
+    /// The garbage of a write has its revision or the next, so its place is near the end.
+    fn add(&mut self, garbage: Garbage) {
         let mut at = self.0.len();
-        while at > 0 && self.0[at - 1].revision > release.revision {
+        while at > 0 && self.0[at - 1].revision > garbage.revision {
             at -= 1;
         }
-        match at.checked_sub(1).and_then(|it| self.0[it].merged(release)) {
+        match at.checked_sub(1).and_then(|it| self.0[it].merged(garbage)) {
             Some(merged) => self.0[at - 1] = merged,
-            None => self.0.insert(at, release),
+            None => self.0.insert(at, garbage),
         }
     }
 
@@ -217,19 +217,19 @@ impl Ledger {
     /// One amount for each revision.
     fn sums(&self) -> Vec<(i64, Amount)> {
         let mut sums = Vec::<(i64, Amount)>::new();
-        for release in &self.0 {
-            if sums.last().is_none_or(|it| it.0 != release.revision) {
-                sums.push((release.revision, Amount::default()));
+        for garbage in &self.0 {
+            if sums.last().is_none_or(|it| it.0 != garbage.revision) {
+                sums.push((garbage.revision, Amount::default()));
             }
-            sums.last_mut().expect("one was pushed").1.add(*release);
+            sums.last_mut().expect("one was pushed").1.add(*garbage);
         }
         sums
     }
 }
 
 /// Reads the retained records under a prefix.
-fn count(view: &View, prefix: &[u8]) -> (Amount, Ledger) {
-    let (mut amount, mut releases) = (Amount::default(), Vec::new());
+fn count(view: &View, prefix: &[u8]) -> (Amount, GarbageQueue) {
+    let (mut amount, mut all) = (Amount::default(), Vec::new());
     let histories = view.histories(KeyRange::From(prefix));
     for history in histories.take_while(|it| it.key().starts_with(prefix)) {
         let mut live = None;
@@ -237,17 +237,17 @@ fn count(view: &View, prefix: &[u8]) -> (Amount, Ledger) {
             amount.record_bytes += record.size();
             amount.index_bytes += RECORD_INDEX_BYTES;
             match live.take() {
-                Some(previous) => releases.push(Release::of_replaced(previous, record)),
+                Some(previous) => all.push(Garbage::of_replaced(previous, record)),
                 None => amount.index_bytes += KEY_INDEX_BYTES,
             }
             match record.is_tombstone() {
-                true => releases.push(Release::of_tombstone(record)),
+                true => all.push(Garbage::of_tombstone(record)),
                 false => live = Some(record),
             }
         }
     }
-    releases.sort_unstable_by_key(|it| it.revision);
-    releases.dedup_by(|later, first| first.merged(*later).map(|sum| *first = sum).is_some());
-    releases.shrink_to_fit();
-    (amount, Ledger(releases.into()))
+    all.sort_unstable_by_key(|it| it.revision);
+    all.dedup_by(|later, first| first.merged(*later).map(|sum| *first = sum).is_some());
+    all.shrink_to_fit();
+    (amount, GarbageQueue(all.into()))
 }

@@ -276,7 +276,7 @@ pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) 
     let description = SnapshotMetadata {
         meta: codec::encode(meta),
         members: view.members.values().cloned().collect(),
-        leases: view.leases,
+        leases: view.leases.into(),
         auth: view.auth,
         cluster: view.cluster.into(),
         quotas: view.quotas,

@@ -33,7 +33,7 @@ pub struct Checkpoint {
 pub struct SnapshotMetadata {
     pub(crate) meta: Vec<u8>,
     pub(crate) members: Vec<MemberAttributes>,
-    pub(crate) leases: Leases,
+    pub(crate) leases: Box<Leases>,
     pub(crate) auth: Arc<AuthStore>,
     pub(crate) cluster: Box<ClusterState>,
     pub(crate) quotas: Arc<Quotas>,

@@ -176,7 +176,7 @@ impl Filler<'_> {
         }
         for id in (FIRST_LEASE..).take(1 + usize::try_from(quota / 8 / 64).expect("few")) {
             let process = self.cluster.process(self.leader).ok_or(Stop::Unknown)?;
-            let caller = Caller::User(format!("stranger {id}").into(), Credential::Certificate);
+            let caller = Caller::User(format!("visitor {id}").into(), Credential::Certificate);
             let (grant, answer) = (
                 Op::Grant {
                     id,

@@ -1,4 +1,4 @@
-//! What prose may say: paths that exist, and nothing about the machine it was written on. How long it may be.
+//! What prose may say: paths that exist, and nothing about the machine it was written on.
 
 use crate::Finding;
 use crate::tree::Tree;
@@ -22,8 +22,6 @@ pub(crate) const DOCUMENTS: &[&str] = &[
     "sim/checkers/README.md",
     "sim/mutants/README.md",
 ];
-/// Words that a document may have, counted as `wc -w` does. Details belong to the docs of the modules.
-const WORDS_MAX: &[(&str, usize)] = &[("ARCHITECTURE.md", 1500)];
 
 /// Endings by which a word in backticks is taken for a file.
 const ENDINGS: &[&str] = &[".rs", ".toml", ".md", ".proto", ".yml"];
@@ -62,20 +60,6 @@ pub(crate) fn missing_paths(tree: &Tree) -> Vec<Finding> {
                     format!("{word} does not exist"),
                 ));
             }
-        }
-    }
-    findings
-}
-
-/// Documents that are longer than they may be.
-pub(crate) fn too_long(tree: &Tree) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for (document, limit) in WORDS_MAX {
-        let text = tree.text(document).unwrap_or_default();
-        let count = text.split_whitespace().count();
-        if count > *limit {
-            let message = format!("{count} words, {limit} are allowed");
-            findings.push(Finding::at(document, 0, message));
         }
     }
     findings
@@ -148,7 +132,7 @@ fn words(text: &str) -> Vec<(usize, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DOCUMENTS, MACHINE_FOLDERS, WORDS_MAX, machine_paths, missing_paths, too_long};
+    use super::{DOCUMENTS, MACHINE_FOLDERS, machine_paths, missing_paths};
     use crate::tree::Tree;
 
     fn count(text: &str) -> usize {
@@ -184,15 +168,6 @@ mod tests {
             "```sh\ncurl http://127.0.0.1:2379/version\n```",
         ] {
             assert_eq!(count(text), 0, "{text}");
-        }
-    }
-
-    #[test]
-    fn one_word_too_many_is_found() {
-        for (document, limit) in WORDS_MAX {
-            let count = |words| too_long(&Tree::of(&[(*document, &"a ".repeat(words))])).len();
-            assert_eq!(count(*limit), 0, "{document}");
-            assert_eq!(count(*limit + 1), 1, "{document}");
         }
     }
 

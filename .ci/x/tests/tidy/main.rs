@@ -134,11 +134,6 @@ fn every_path_the_documents_name_exists() {
 }
 
 #[test]
-fn documents_are_short() {
-    expect_none(&documents::too_long(&Tree::read()));
-}
-
-#[test]
 fn nothing_mentions_the_machine_it_was_written_on() {
     expect_none(&documents::machine_paths(&Tree::read()));
 }

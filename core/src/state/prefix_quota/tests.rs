@@ -26,7 +26,7 @@ fn apply(state: &mut State, request: Request) -> Option<CommandResponse> {
 
 /// The prefix that has no room for a request. The request is applied if there is none.
 fn full(state: &mut State, request: Request) -> Option<String> {
-    match state.refusal(request)? {
+    match state.space_error(request)? {
         SpaceError::Prefix(full) => String::from_utf8(full.prefix).ok(),
         other => panic!("{other:?}"),
     }

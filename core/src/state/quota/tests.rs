@@ -72,7 +72,10 @@ impl State {
     }
 
     /// Why there is no space for a command. It is applied if there is.
-    pub(in crate::state) fn refusal(&mut self, command: impl Into<Command>) -> Option<SpaceError> {
+    pub(in crate::state) fn space_error(
+        &mut self,
+        command: impl Into<Command>,
+    ) -> Option<SpaceError> {
         match self.run(command) {
             Ok(_) => None,
             Err(ApplyError::NoSpace(error)) => Some(error),
@@ -84,7 +87,10 @@ impl State {
     pub(in crate::state) fn fill(&mut self, prefix: &str) {
         for bytes in [10_000, 0] {
             let key = |state: &Self| format!("{prefix}{}", state.kv().revision());
-            while self.refusal(Request::Put(put(&key(self), bytes))).is_none() {}
+            while self
+                .space_error(Request::Put(put(&key(self), bytes)))
+                .is_none()
+            {}
         }
     }
 
@@ -125,10 +131,10 @@ fn small_requests_that_write_large_values_again_stay_within_the_memory() {
         state.run(Request::Put(put(key, 100_000))).unwrap();
     }
     let again = txn(&keys.map(keep_value), &[]);
-    let refusals: Vec<_> = (0..90)
-        .filter_map(|_| state.refusal(again.clone()))
+    let errors: Vec<_> = (0..90)
+        .filter_map(|_| state.space_error(again.clone()))
         .collect();
-    assert_eq!(refusals, vec![SpaceError::Memory; 87]);
+    assert_eq!(errors, vec![SpaceError::Memory; 87]);
     assert!(state.kv().memory_bytes() < QUOTA + QUOTA / 4);
 }
 
@@ -136,10 +142,10 @@ fn small_requests_that_write_large_values_again_stay_within_the_memory() {
 fn below_version_3_apply_refuses_nothing() {
     let mut state = State::new();
     state.publish_limits(1, 2, 0, 1000);
-    assert_eq!(state.refusal(Request::Put(put("a", 5000))), None);
+    assert_eq!(state.space_error(Request::Put(put("a", 5000))), None);
     state.publish_limits(1, VERSION, 0, 1000);
     assert_eq!(
-        state.refusal(Request::Put(put("b", 0))),
+        state.space_error(Request::Put(put("b", 0))),
         Some(SpaceError::Memory)
     );
 }
@@ -161,7 +167,7 @@ fn nospace_is_raised_by_a_refused_entry_and_ends_with_a_compaction_or_a_higher_q
     let mut state = State::with_quota(QUOTA);
     assert!(
         state
-            .refusal(Request::Put(put("huge", 2_000_000)))
+            .space_error(Request::Put(put("huge", 2_000_000)))
             .is_some()
     );
     assert_eq!(state.cluster().alarms, [], "the store is not full");
@@ -177,7 +183,7 @@ fn nospace_is_raised_by_a_refused_entry_and_ends_with_a_compaction_or_a_higher_q
     // Background compaction has removed nothing yet, as on a member that is slower than the others.
     assert!(state.kv().bytes_in_use() > QUOTA);
     assert_eq!(state.cluster().alarms, []);
-    assert_eq!(state.refusal(Request::Put(put("new", 1_500_000))), None);
+    assert_eq!(state.space_error(Request::Put(put("new", 1_500_000))), None);
     state.validate();
 }
 
@@ -187,10 +193,10 @@ fn overwrites_that_grow_little_pass_from_a_bounded_reserve() {
     state.run(Request::Put(put("pod", 20_000))).unwrap();
     state.fill("k");
     let update = |bytes| txn(&[put("pod", bytes)], &[]);
-    assert_eq!(state.refusal(update(40_000)), Some(SpaceError::Backend));
+    assert_eq!(state.space_error(update(40_000)), Some(SpaceError::Backend));
     let with_new_key = txn(&[put("pod", 1), put("new", 1)], &[]);
-    assert_eq!(state.refusal(with_new_key), Some(SpaceError::Backend));
-    let passed = (0..100).filter(|_| state.refusal(update(21_000)).is_none());
+    assert_eq!(state.space_error(with_new_key), Some(SpaceError::Backend));
+    let passed = (0..100).filter(|_| state.space_error(update(21_000)).is_none());
     assert_eq!(passed.count(), 12);
     assert!(state.used() <= QUOTA + QUOTA / 4);
 }
@@ -201,8 +207,16 @@ fn no_other_key_can_block_the_write_before_a_compaction() {
     let announce = |key: &str| txn(&[put(key, 9)], &[]);
     state.run(announce("/old/compact_rev_key")).unwrap();
     state.fill("k");
-    assert!(state.refusal(announce("/new/compact_rev_key")).is_some());
-    let passed = (0..1000).filter(|_| state.refusal(announce("/old/compact_rev_key")).is_none());
+    assert!(
+        state
+            .space_error(announce("/new/compact_rev_key"))
+            .is_some()
+    );
+    let passed = (0..1000).filter(|_| {
+        state
+            .space_error(announce("/old/compact_rev_key"))
+            .is_none()
+    });
     assert!((1..64).contains(&passed.count()));
     state.run(delete_all()).unwrap();
     assert!(
@@ -211,10 +225,10 @@ fn no_other_key_can_block_the_write_before_a_compaction() {
     );
     assert!(
         state
-            .refusal(txn(&[put("compact_rev_key", 400)], &[]))
+            .space_error(txn(&[put("compact_rev_key", 400)], &[]))
             .is_some()
     );
-    let passed = (0..1000).filter(|_| state.refusal(announce("compact_rev_key")).is_none());
+    let passed = (0..1000).filter(|_| state.space_error(announce("compact_rev_key")).is_none());
     assert_eq!(passed.count(), 64, "this exception is bounded, too");
 }
 
@@ -237,10 +251,10 @@ fn callers_without_a_permission_share_an_eighth_of_the_quota_for_their_leases() 
         Command::new(request, Caller::User(name.into(), Credential::Certificate))
     };
     let grant = |name: &str, id| by(name, Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 }));
-    let refusals = (1..=100).filter_map(|id| state.refusal(grant(&format!("stranger {id}"), id)));
-    assert_eq!(refusals.collect::<Vec<_>>(), vec![SpaceError::Leases; 90]);
+    let errors = (1..=100).filter_map(|id| state.space_error(grant(&format!("visitor {id}"), id)));
+    assert_eq!(errors.collect::<Vec<_>>(), vec![SpaceError::Leases; 90]);
     assert_eq!(state.cluster().alarms, []);
-    assert!((101..120).all(|id| state.refusal(grant(ROOT, id)).is_none()));
+    assert!((101..120).all(|id| state.space_error(grant(ROOT, id)).is_none()));
 
     let terms: Vec<_> = state.kv().leases().terms().collect();
     let mut restored = Leases::default();
@@ -252,5 +266,5 @@ fn callers_without_a_permission_share_an_eighth_of_the_quota_for_their_leases() 
     );
     let revoke = Request::LeaseRevoke(LeaseRevokeRequest { id: 1 });
     state.run(by(ROOT, revoke)).unwrap();
-    assert_eq!(state.refusal(grant("stranger", 1)), None);
+    assert_eq!(state.space_error(grant("visitor", 1)), None);
 }
