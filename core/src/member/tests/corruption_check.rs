@@ -286,8 +286,11 @@ fn with_lagging_follower() -> (Cluster, [u64; 3]) {
     let (mut cluster, leader) = Cluster::at_version(3);
     let lagging = a_follower(&cluster, leader);
     cluster.cut_off = vec![lagging];
+    cluster.write_in_batches(leader, 1_000..2_000);
     cluster.pass(Duration::from_secs(3));
-    cluster.write_in_batches(leader, 1_000..1_600);
+    cluster.write_in_batches(leader, 2_000..3_000);
+    let next = cluster.members[&lagging].published().applied + 1;
+    assert!(!cluster.members[&leader].cx.log.holds(next));
     (cluster, [leader, lagging, 6 - leader - lagging])
 }
 
@@ -328,7 +331,7 @@ fn a_leader_sends_its_snapshot_once_the_voter_that_differs_is_removed() {
             version: 3,
             ..MemberAttributes::default()
         };
-        let (token, command) = (id, Request::Publish(attributes).into());
+        let (token, command) = (100 + id, Request::Publish(attributes).into());
         cluster.handle(leader, client::propose(vec![Proposal { token, command }]));
     }
     cluster.change(leader, 5, MembershipChange::Remove { id: wrong });
