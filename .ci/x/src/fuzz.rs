@@ -9,13 +9,23 @@ use crate::command::{Child, Failure, Outcome, at_root};
 use crate::tools;
 use crate::verbs::{misuse, words};
 
+/// The one target that needs the server, whose instrumented build takes longer than all the others together.
+const SERVER_TARGET: &str = "client_requests";
+
 pub(crate) fn fuzz(arguments: &[String]) -> Outcome {
     let (name, each) = task(arguments)?;
     let bin = tools::CARGO_FUZZ.path()?;
     let known = cargo_fuzz(&bin, "list").output()?;
     let targets: Vec<&str> = known.lines().map(str::trim).collect();
     match name {
-        "all" if !targets.is_empty() => all(&bin, &targets, each),
+        "all" | "core" => {
+            let core = targets.into_iter().filter(|it| *it != SERVER_TARGET);
+            all(&bin, &Vec::from_iter(core), each)?;
+            match name {
+                "all" => run(&bin, SERVER_TARGET, each).run(),
+                _ => Ok(()),
+            }
+        }
         name if targets.contains(&name) => run(&bin, name, each).run(),
         _ => {
             let message = format!("no fuzz target {name:?}; there is: {}", targets.join(" "));
@@ -32,13 +42,13 @@ fn task(arguments: &[String]) -> Result<(&str, Duration), Failure> {
         [name, "--minutes", minutes] => Ok((name, 60 * parse_seconds(minutes)?)),
         [name] => Ok((name, SECONDS)),
         [name, seconds] => Ok((name, parse_seconds(seconds)?)),
-        _ => Err(misuse("expected the name of a target, or all")),
+        _ => Err(misuse("expected the name of a target, core, or all")),
     }
 }
 
 /// Each target has a processor of its own while it runs, and a log; the failure of one leaves the others alone.
 fn all(bin: &Path, targets: &[&str], each: Duration) -> Outcome {
-    cargo_fuzz(bin, "build --features server --target-dir target/fuzz").run()?;
+    cargo_fuzz(bin, "build --target-dir target/fuzz").run()?;
     std::fs::create_dir_all(at_root(LOGS))
         .map_err(|error| Failure::new(format!("cannot make {LOGS}: {error}")))?;
     let waiting = Mutex::new(targets.iter());
@@ -95,14 +105,16 @@ fn last_word(log: &str) -> &str {
 }
 
 fn run(bin: &Path, target: &str, each: Duration) -> Child {
-    cargo_fuzz(bin, "run --features server --target-dir target/fuzz")
+    let (features, flags) = match target {
+        // It covers so much code that naming new functions and ranking rare features would take most of its time.
+        SERVER_TARGET => ("--features server", "-print_funcs=0 -entropic=0"),
+        _ => ("", ""),
+    };
+    cargo_fuzz(bin, "run --target-dir target/fuzz")
+        .arguments(&words(features))
         .argument(target)
         .argument("--")
-        .arguments(&words(match target {
-            // It covers so much code that naming new functions and ranking rare features would take most of its time.
-            "client_requests" => "-print_funcs=0 -entropic=0",
-            _ => "",
-        }))
+        .arguments(&words(flags))
         .argument(format!("-max_total_time={}", each.as_secs()))
 }
 

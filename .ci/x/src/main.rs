@@ -79,7 +79,7 @@ const VERBS: &[Verb] = &[
     verb("clients", "[name]", "minutes: the suites of real clients against this server, all or one", clients::clients),
     verb("sim", "[test|argument…]", "the simulator or its own tests, in its own workspace and target directory", verbs::sim),
     verb("mutants", "[--seeds N] [--every N] [name…]", "minutes: faults in a copy of the code, and which of them the simulator finds", mutants::mutants),
-    verb("fuzz", "NAME|all [time]", "one fuzz target, or all on all processors: so many seconds, or --minutes N each", fuzz::fuzz),
+    verb("fuzz", "NAME|core|all [time]", "one fuzz target, those of the core, or all, on all processors: so many seconds, or --minutes N each", fuzz::fuzz),
     verb("fmt", "", "is everything formatted?", verbs::fmt),
     verb("lint", "", "clippy over every workspace that is there, warnings are errors", verbs::lint),
     verb("docs", "", "do the docs build without a warning?", verbs::docs),

@@ -114,7 +114,7 @@ pub(crate) fn lint(arguments: &[String]) -> Outcome {
     in_sim("clippy")
         .arguments(&["--all-targets", "--", "-D", "warnings"].map(str::to_owned))
         .run()?;
-    Child::cargo("clippy --target-dir target/fuzz --manifest-path")
+    Child::cargo("clippy --features server --target-dir target/fuzz --manifest-path")
         .argument(FUZZ)
         .arguments(&["--", "-D", "warnings"].map(str::to_owned))
         .run()
