@@ -87,8 +87,7 @@ fn a_vote_counts_only_when_the_directory_of_the_voter_is_durable() {
     let mut cluster = Cluster::new(0);
     cluster.start_on_own_directory(1);
     let mut member = cluster.members.remove(&1).expect("it runs");
-    let request = openraft::raft::VoteRequest::new(Vote::new(9, 2), None);
-    let body = Body::Request(PeerRequest::Vote(request));
+    let [_, body, _] = Body::with_vote(Vote::new(9, 2));
     let (from, directory, message) = (2, 20, PeerMessage { call: 77, body });
     member.handle(
         cluster.now,
