@@ -31,6 +31,8 @@ pub struct Series {
     pub files: Vec<BackupFile>,
     /// The number of later files that do not count, because two processes wrote them.
     pub conflicting_files: usize,
+    /// The number of later files that do not count, because they have no marker.
+    pub unverified_files: usize,
     member: (String, String),
     after_legacy: Option<Position>,
 }
@@ -148,6 +150,7 @@ impl Catalog {
                     path: folder.path.clone(),
                     files: files[start..end].to_vec(),
                     conflicting_files: files.len() - end,
+                    unverified_files: count_after(&folder.objects, &files[files.len() - 1]),
                     member: (folder.cluster.clone(), folder.member.clone()),
                     after_legacy: folder.series.and_then(|it| it.after_legacy),
                 });
@@ -244,6 +247,12 @@ impl Catalog {
         let exact = exact.into_iter().max_by_key(Selected::progress);
         exact.or_else(|| beyond.into_iter().min_by_key(nearest))
     }
+}
+
+/// The number of backups in a folder that follow its newest verified one.
+fn count_after(objects: &[Object], newest: &BackupFile) -> usize {
+    let is_later = |it: &&Object| matches!(it, Object::Data(file) if file.number > newest.number);
+    objects.iter().filter(is_later).count()
 }
 
 /// Whether two neighbours in a folder are of different series. Earlier releases wrote all histories of a member into one

@@ -43,7 +43,7 @@ pub(crate) enum BootstrapError {
     NoOtherMember,
     #[error(
         "error validating peerURLs: member count is unequal: --initial-cluster lists {listed} members, the cluster has {}; \
-         list exactly the members that `member list` shows",
+         list exactly the members that `member list` shows, and if this member is not among them, run `member add` first",
         describe(members)
     )]
     CountDiffers {
@@ -62,10 +62,15 @@ pub(crate) enum BootstrapError {
     },
     #[error(
         "member {id:x} has already been bootstrapped: the cluster knows it as {name:?}, but its data is not in --data-dir, \
-         and without it this member could take back what it acknowledged; restore the data directory, or remove the \
-         member and add it anew: `member remove {id:x}`, then `member add`"
+         and without it this member could take back what it acknowledged; {}",
+        after_lost_data(*id)
     )]
     AlreadyBootstrapped { id: u64, name: String },
+    #[error(
+        "the cluster has a new member {id:x} at this peer URL, and the flags are those of its former self; start it with \
+         --initial-cluster-state existing"
+    )]
+    AddedAnew { id: u64 },
     #[error(
         "the other members have gone on since an earlier restore of this snapshot with this --initial-cluster-token; to go back \
          to the snapshot, restore all members with a new token; to replace only this member, remove it and add it anew without data"
@@ -73,6 +78,14 @@ pub(crate) enum BootstrapError {
     RestoredTwice,
     #[error("cannot ask other members: {0}; raise the limit on open files or memory")]
     System(#[from] io::Error),
+}
+
+/// What an operator does with a member that has lost its data directory.
+pub(crate) fn after_lost_data(id: u64) -> String {
+    format!(
+        "if its data directory still exists, start it on that. Otherwise replace it, and do not restore a backup: \
+         `member remove {id:x}`, then `member add`, then start it on an empty --data-dir with --initial-cluster-state existing"
+    )
 }
 
 /// How long a founding member asks the other initial members whether the cluster is new. Members that start together do
@@ -147,10 +160,12 @@ impl Bootstrap {
             .flatten()
             .flat_map(|url| url.parse())
             .collect();
-        check_first_start(&others, self.identity.member_id, tls).map_err(|error| match error {
-            BootstrapError::AlreadyBootstrapped { .. } => BootstrapError::RestoredTwice,
-            other => other,
-        })
+        check_first_start(&others, self.identity.member_id, tls)
+            .map(drop)
+            .map_err(|error| match error {
+                BootstrapError::AlreadyBootstrapped { .. } => BootstrapError::RestoredTwice,
+                other => other,
+            })
     }
 
     /// Repeats the first start of a member that has an identity and an empty log. The last process ended between the
@@ -187,17 +202,33 @@ impl Bootstrap {
 /// older releases.
 fn found_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
     let bootstrap = from_flags(config)?;
-    check_first_start(&other_peer_urls(config), bootstrap.identity.member_id, tls)?;
-    Ok(bootstrap)
+    let MemberIdentity {
+        cluster_id,
+        member_id,
+        ..
+    } = bootstrap.identity;
+    let clusters = check_first_start(&other_peer_urls(config), member_id, tls)?;
+    let own_cluster = clusters.iter().filter(|it| it.cluster_id == cluster_id);
+    let mut listed = own_cluster.filter_map(|it| find_own_id(config, it).ok());
+    match listed.find(|id| *id != member_id) {
+        Some(id) => Err(BootstrapError::AddedAnew { id }),
+        None => Ok(bootstrap),
+    }
 }
 
-fn check_first_start(others: &[Url], id: u64, tls: Option<&Tls>) -> Result<(), BootstrapError> {
-    if !others.is_empty() {
-        let results = discovery::discover(others, tls, INITIAL_MEMBERS_TIMEOUT)?;
-        let clusters: Vec<_> = results.into_iter().flatten().collect();
-        reject_if_started(&clusters, id)?;
+/// Returns what the members that responded know.
+fn check_first_start(
+    others: &[Url],
+    id: u64,
+    tls: Option<&Tls>,
+) -> Result<Vec<DiscoveredCluster>, BootstrapError> {
+    if others.is_empty() {
+        return Ok(Vec::new());
     }
-    Ok(())
+    let results = discovery::discover(others, tls, INITIAL_MEMBERS_TIMEOUT)?;
+    let clusters: Vec<_> = results.into_iter().flatten().collect();
+    reject_if_started(&clusters, id)?;
+    Ok(clusters)
 }
 
 fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {

@@ -47,6 +47,12 @@ impl BackupSource {
                 selected.series.conflicting_files
             );
         }
+        if selected.series.unverified_files > 0 {
+            say!(
+                "note: the last {} files of this series are left out, because they have no .verified file beside them",
+                selected.series.unverified_files
+            );
+        }
         if let RecoveryPoint::Time { .. } = point {
             self.compare_clocks(selected).await?;
         }
@@ -112,9 +118,11 @@ impl BackupSource {
         )
     }
 
-    /// One line for each series.
+    /// One line for each series, in the order of their first files.
     fn choices(&self) -> String {
-        let lines = self.catalog.series().iter().map(|series| {
+        let mut all = Vec::from_iter(self.catalog.series());
+        all.sort_by_key(|series| series.files[0].time_ms);
+        let lines = all.into_iter().map(|series| {
             let (first, last) = (&series.files[0], series.newest());
             let history = match last.position.history_id {
                 0 => "unknown".into(),

@@ -250,6 +250,9 @@ impl Destination {
             false => say!("auth is disabled: every client can read and write all keys"),
         }
         say!(
+            "note: snapshots have no quotas of prefixes and no rate limits; set yours again with `metastore quota`"
+        );
+        say!(
             "it is member {} of the new cluster {:x}",
             config.name,
             ids.cluster_id

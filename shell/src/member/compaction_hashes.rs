@@ -1,7 +1,8 @@
 //! Hashes of the last compactions, with which `HashKV` answers. Members are compared by them.
 //!
 //! The history that a hash covers is freed soon after the compaction. A hash reads all keys, so a thread of its own
-//! computes it; a client that asks earlier waits for it. The hashes live as long as the process.
+//! computes it; a client that asks earlier waits for it. The hashes live as long as the process. If compactions come
+//! faster than they are hashed, the older ones are forgotten, because their views keep compacted values in memory.
 
 use std::collections::VecDeque;
 use std::io;
@@ -29,6 +30,8 @@ struct CompactionHash {
     compaction: Compaction,
     /// The history as it was before the compaction, until it is hashed.
     view: Mutex<Option<View>>,
+    /// [`Published::removed_bytes`] of that view. It keeps at most what was removed since.
+    removed_bytes: u64,
     hash: OnceLock<HashKvResponse>,
 }
 
@@ -74,12 +77,18 @@ impl CompactionHasher {
         if Arc::ptr_eq(&before.compactions, &now.compactions) {
             return;
         }
+        let kept_bytes_max = now.limits.memory.map_or(u64::MAX, |it| it.bytes / 4);
+        self.hashes.lock().retain(|it| {
+            it.hash.get().is_some()
+                || now.removed_bytes.saturating_sub(it.removed_bytes) <= kept_bytes_max
+        });
         let seen = before.view.compact_revision();
         let new = now.compactions.iter().filter(|it| it.revision > seen);
         for compaction in new {
             let hash = Arc::new(CompactionHash {
                 compaction: *compaction,
                 view: Mutex::new(Some(now.view.clone())),
+                removed_bytes: now.removed_bytes,
                 hash: OnceLock::new(),
             });
             // If the thread has ended, the first client that asks computes the hash.
@@ -106,6 +115,7 @@ impl CompactionHash {
 #[cfg(test)]
 mod tests {
     use metastore_core::mvcc::{Changes, CompactionProgress, Store};
+    use metastore_core::state::quota::Limit;
     use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
 
     use super::*;
@@ -149,5 +159,42 @@ mod tests {
             assert_eq!(found, (number >= 2).then_some(expected), "{number}");
         }
         assert_eq!(hashes.get(0), None);
+    }
+
+    #[test]
+    fn compactions_that_wait_for_their_hashes_keep_a_bounded_amount_of_memory() {
+        // No thread takes these, as if it were starved.
+        let (hashes, (to_hash, _waiting)) = (CompactionHashes::default(), channel());
+        let hasher = CompactionHasher {
+            hashes: hashes.clone(),
+            to_hash,
+        };
+        let mut store = Store::new();
+        let mut before = Published::at_start(store.view(), 0);
+        for revision in 2..12 {
+            let (key, value) = (b"k".to_vec(), vec![0; 1000]);
+            let put = PutRequest {
+                key,
+                value,
+                ..PutRequest::default()
+            };
+            store.put(&put, &mut Changes::new()).expect("a put");
+            let physical = false;
+            store
+                .compact(&CompactionRequest { revision, physical })
+                .expect("a compaction");
+            let mut now = Published::at_start(store.view(), 0);
+            now.compactions = Arc::clone(store.compactions());
+            now.removed_bytes = store.removed_bytes();
+            now.limits.memory = Some(Limit {
+                member: 1,
+                bytes: 10_000,
+            });
+            hasher.record(&before, &now);
+            while store.remove_compacted(9) == CompactionProgress::More {}
+            before = now;
+        }
+        let kept = Vec::from_iter(hashes.lock().iter().map(|it| it.compaction.revision));
+        assert_eq!(kept, [9, 10, 11]);
     }
 }

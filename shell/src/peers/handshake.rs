@@ -160,7 +160,8 @@ impl fmt::Display for HandshakeError {
             Self::Receiver { ours, theirs } => write!(
                 f,
                 "member ID mismatch: the receiver is member {ours:x}, the messages are for member {theirs:x}; \
-                 correct the peer URLs of one of them with a member update"
+                 if a member was just replaced at this URL, this ends when all have learned that. Otherwise correct the \
+                 peer URLs of one of them with a member update"
             ),
             Self::SameId { ours } => write!(
                 f,

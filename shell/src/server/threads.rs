@@ -20,6 +20,7 @@ use super::Stopped;
 use super::connections::ThreadQueues;
 use crate::auth::Tokens;
 use crate::background;
+use crate::cluster::bootstrap::after_lost_data;
 use crate::disk::checkpoint_thread;
 use crate::disk::log_thread::{LogLimits, LogOp, LogThread};
 use crate::disk::segment_thread::SegmentThread;
@@ -47,8 +48,8 @@ const DROP_PAUSE: Duration = Duration::from_millis(5);
 const LAST_WORDS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Logged when this member was removed.
-pub(super) const REMOVED: &str = "the member has been permanently removed from the cluster; remove its data directory and add it anew \
-                                  to bring it back";
+pub(super) const REMOVED: &str = "the member has been permanently removed from the cluster; to bring it back, run `member add` \
+                                  unless you have done so, and start it on an empty --data-dir with --initial-cluster-state existing";
 
 /// Logged when the log cannot be written.
 const LOG_FAILED: &str =
@@ -82,9 +83,9 @@ fn lost_directory(id: u64, known: u64, peer: Option<u64>) -> String {
     let who = peer.map_or("the cluster".into(), |peer| format!("member {peer:x}"));
     format!(
         "member {id:x} has already been bootstrapped: {who} knows it with another data directory ({known:x}), and without \
-         that it could take back what it acknowledged; start it on that data directory, or remove the member and add it \
-         anew without data: `member remove {id:x}`, then `member add`. To go back to a snapshot, restore all members with \
-         a new --initial-cluster-token"
+         that it could take back what it acknowledged; {}. To take the whole cluster back to a snapshot, restore all \
+         members with a new --initial-cluster-token",
+        after_lost_data(id)
     )
 }
 

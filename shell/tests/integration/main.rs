@@ -10,3 +10,12 @@ mod operations;
 mod process;
 mod security;
 mod snapshots;
+
+use metastore_disk::data_dir::{DataDir, MemberIdentity};
+use metastore_test_support::server_process::ServerProcess;
+
+/// The ids in the data directory of a member that has started.
+fn identity_of(member: &ServerProcess) -> MemberIdentity {
+    let (identity, _) = DataDir::inspect(&member.data_dir()).expect("a data directory");
+    identity.expect("an owner")
+}

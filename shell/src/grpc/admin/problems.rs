@@ -95,7 +95,7 @@ fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
         "NOSPACE" => critical(
             format!("The store is full (NOSPACE on {name}). What adds to it is rejected."),
             format!(
-                "See under Space what has grown. Delete keys, then {}. The alarm ends by itself.",
+                "See under Space what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies. The alarm ends by itself.",
                 compaction(overview)
             ),
         ),

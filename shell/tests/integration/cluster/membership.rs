@@ -390,6 +390,35 @@ fn a_member_that_lost_its_disk_is_rejected_until_it_is_added_again() {
 }
 
 #[test]
+fn a_replacement_that_is_started_with_its_former_flags_is_told_the_right_one() {
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.start();
+    single_threaded_runtime().block_on(async {
+        let leader = cluster.leader().await;
+        let index = (leader + 1) % 3;
+        let id = own_id(&cluster.members[index]).await;
+        let mut connection = cluster.members[leader].connect().await;
+        let lost = &mut cluster.members[index];
+        lost.kill();
+        eventually("it is removed", async || connection.remove_member(id).await).await;
+        let url = lost.peer_url();
+        eventually("it is added", async || {
+            connection.add_member(&url, false).await
+        })
+        .await;
+        // A peer that is slow to respond leaves it to the later checks, whose message has the same advice.
+        lost.wipe();
+        lost.spawn();
+        lost.wait_for_exit();
+        let reported = lost.stderr();
+        assert!(
+            reported.contains("--initial-cluster-state existing"),
+            "{reported}"
+        );
+    });
+}
+
+#[test]
 fn a_member_moves_to_another_peer_url() {
     let mut cluster = Cluster::of(3, &[]);
     cluster.start();

@@ -15,11 +15,11 @@ use metastore_test_support::{
 use tonic::Request;
 use tonic::transport::Endpoint;
 
-/// The id of no member.
-const NON_MEMBER: u64 = 99;
+/// The ids of no member and of no data directory.
+const NON_MEMBER: (u64, u64) = (99, 99);
 
-/// Sends these messages to a member with `from` as their sender, and waits until they have arrived.
-async fn send(member: &ServerProcess, from: u64, messages: Vec<Vec<u8>>) {
+/// Sends these messages to a member from a sender with these ids, and waits until they have arrived.
+async fn send(member: &ServerProcess, (from, directory): (u64, u64), messages: Vec<Vec<u8>>) {
     let endpoint = Endpoint::from_shared(member.peer_url()).expect("a URL");
     let mut peer = PeerClient::new(endpoint.connect().await.expect("a peer port"));
     let known = peer.list_members(ListMembersRequest {}).await;
@@ -32,6 +32,7 @@ async fn send(member: &ServerProcess, from: u64, messages: Vec<Vec<u8>>) {
         ("metastore-protocol", PEER_PROTOCOL.into()),
         ("metastore-cluster", cluster_id),
         ("metastore-from", from),
+        ("metastore-directory", directory),
         ("metastore-to", to),
     ] {
         let value = value.to_string().parse().expect("a number is plain text");
@@ -59,8 +60,8 @@ fn removal_notices_of_non_members_are_ignored() {
     cluster.start();
     single_threaded_runtime().block_on(async {
         let member = cluster.leader().await;
-        let other = status(&cluster.members[(member + 1) % 3]).await;
-        let other = other.expect("a status").header.expect("a header").member_id;
+        let other = crate::identity_of(&cluster.members[(member + 1) % 3]);
+        let other = (other.member_id, other.directory_id());
         for member in &cluster.members {
             send(member, NON_MEMBER, removal_notices()).await;
         }

@@ -208,7 +208,11 @@ async fn one_port_serves_both_schemes_and_a_silent_client_is_closed() {
 }
 
 /// Whether a member accepts a stream of messages that claims to come from another member.
-async fn delivers(to: &ServerProcess, ids: &[Value; 2], tls: Option<ClientTlsConfig>) -> bool {
+async fn delivers(
+    to: &ServerProcess,
+    (ids, directory): &([Value; 2], u64),
+    tls: Option<ClientTlsConfig>,
+) -> bool {
     let endpoint = match tls {
         Some(tls) => Endpoint::from_shared(to.peer_url()).and_then(|it| it.tls_config(tls)),
         None => Endpoint::from_shared(format!("http://{}", to.peer_address())),
@@ -217,6 +221,9 @@ async fn delivers(to: &ServerProcess, ids: &[Value; 2], tls: Option<ClientTlsCon
     request
         .metadata_mut()
         .insert("metastore-protocol", PEER_PROTOCOL.into());
+    request
+        .metadata_mut()
+        .insert("metastore-directory", (*directory).into());
     for (name, id) in [
         ("metastore-cluster", &ids[0]["cluster_id"]),
         ("metastore-to", &ids[0]["member_id"]),
@@ -255,7 +262,9 @@ async fn the_id_of_a_real_member_gets_nobody_past_tls() {
             .unwrap()["header"]
             .take()
     };
-    let (ids, member) = ([header(0).await, header(1).await], &cluster.members[0]);
+    let directory = crate::identity_of(&cluster.members[1]).directory_id();
+    let ids = ([header(0).await, header(1).await], directory);
+    let member = &cluster.members[0];
     for (tls, reason) in [
         (None, "speaks plain text"),
         (Some(ca.trust()), "has no certificate"),
