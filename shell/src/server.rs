@@ -204,7 +204,7 @@ impl Server {
         let (memory, origin) = (MemoryBudget::find(), Instant::now());
         let mut data = DataDir::open(&config.data_dir)?;
         let (auth, client_tls, peer_tls) = load_keys(config).map_err(StartError::Security)?;
-        let (bootstrap, opened) = open_data(config, &mut data, peer_tls.as_ref())?;
+        let (bootstrap, opened) = open_data(config, &mut data, memory, peer_tls.as_ref())?;
         let identity = &bootstrap.identity;
         let backups =
             Backups::new(config, identity, &data.wal_dir()).map_err(StartError::Backup)?;
@@ -437,6 +437,7 @@ fn load_keys(config: &Config) -> Result<(Authenticator, Option<Tls>, Option<Tls>
 fn open_data(
     config: &Config,
     data: &mut DataDir,
+    memory: MemoryBudget,
     tls: Option<&Tls>,
 ) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
     let fresh = data.identity().is_none();
@@ -451,7 +452,7 @@ fn open_data(
     let mut opened = recovery::open(
         data,
         &identity,
-        options::wal_options(config),
+        options::wal_options(config, memory),
         Loading::Parallel,
     )?;
     if fresh {

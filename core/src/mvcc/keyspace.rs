@@ -165,6 +165,9 @@ impl Keyspace {
             if leaf.histories.len() <= leaf_keys() / 4 {
                 self.join(&bound);
             }
+            if bound.as_bytes().len() > LONG_BOUND_BYTES {
+                self.shorten(&bound);
+            }
         }
         Some(result)
     }
@@ -254,6 +257,23 @@ impl Keyspace {
         };
         let (bound, leaf) = found.expect("the first bound is before every key");
         (bound, leaf)
+    }
+
+    /// Replaces a bound that is longer than the first key of its leaf. A bound is a copy of the beginning of a key, and
+    /// nothing counts its memory once that key is removed.
+    fn shorten(&mut self, bound: &LeafBound) {
+        let Some(first) = self.leaves.get(bound).and_then(|it| it.histories.first()) else {
+            return;
+        };
+        if bound.as_bytes().len() <= first.key().len() {
+            return;
+        }
+        let before = (Bound::Unbounded, Bound::Excluded(bound.as_bytes()));
+        let left = self.leaves.range::<_, [u8]>(before).next_back();
+        let last = left.and_then(|(_, leaf)| leaf.histories.last());
+        let shorter = LeafBound::between(last.map_or(&[], History::key), first.key());
+        let leaf = self.leaves.remove(bound).expect("it was just found");
+        self.leaves.insert(shorter, leaf);
     }
 
     /// Merges a small leaf with a neighbour if the result leaves room for more keys.
@@ -540,6 +560,9 @@ fn leaf_keys() -> usize {
 /// Maximum number of keys in a leaf. Most puts copy a leaf and increment a reference count for each key, each in its
 /// own cache line. Smaller leaves make puts faster, larger ones need less memory.
 const LEAF_KEYS: usize = 16;
+
+/// Shorter bounds are left as they are: the memory that is counted for the keys of their leaf covers them.
+const LONG_BOUND_BYTES: usize = 64;
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Reads the log back from its directory, segment by segment.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use metastore_core::storage::wal::{
@@ -137,6 +137,17 @@ struct SegmentReader<'a, F> {
 }
 
 impl<F: Files> SegmentReader<'_, F> {
+    /// Reads a file into the buffer. Growing the buffer by doubling would need up to three times the size of the file.
+    fn read(&mut self, path: &Path) -> io::Result<usize> {
+        let length = usize::try_from(self.files.metadata(path)?.bytes).map_err(io::Error::other)?;
+        if length > self.buffer.capacity() {
+            self.buffer = Vec::new();
+        }
+        self.buffer.clear();
+        self.buffer.try_reserve_exact(length)?;
+        self.files.read(path)?.read_to_end(&mut self.buffer)
+    }
+
     /// Reads a segment. `keep` gets its bytes, its contents and the highest index in it, and returns what is needed
     /// later.
     fn segment<T>(
@@ -146,11 +157,7 @@ impl<F: Files> SegmentReader<'_, F> {
         keep: impl FnOnce(&[u8], &SegmentContents<'_>, Option<u64>) -> T,
     ) -> Result<T, WalError> {
         let path = segment_path(self.dir, segment);
-        self.buffer.clear();
-        self.files
-            .read(&path)
-            .and_then(|mut file| file.read_to_end(&mut self.buffer))
-            .map_err(WalError::io("read", &path))?;
+        self.read(&path).map_err(WalError::io("read", &path))?;
         let bytes = self.buffer.as_slice();
         let contents = self.chain.read(segment, bytes, last);
         let contents = contents.map_err(|error| chain_error(self.dir, error))?;

@@ -111,8 +111,10 @@ pub(super) fn local_member(
     }
 }
 
-pub(super) fn wal_options(config: &Config) -> WalOptions {
+/// A start reads one segment at a time into memory, so a segment is no larger than the budget of the log.
+pub(super) fn wal_options(config: &Config, memory: MemoryBudget) -> WalOptions {
     WalOptions {
+        segment_bytes: memory.log_bytes,
         sync: !config.unsafe_no_fsync,
         ..WalOptions::default()
     }

@@ -246,6 +246,13 @@ impl Cluster {
         (cluster, leader)
     }
 
+    /// Ends the cut once the snapshots from before this call have failed. Those are sound, and may be sent.
+    fn reconnect_after_write(&mut self, leader: u64) {
+        self.write_in_batches(leader, 3_000..3_010);
+        self.pass(Duration::from_secs(20));
+        self.cut_off.clear();
+    }
+
     /// Changes the state of one member, but not its digest.
     fn damage(&mut self, id: u64, change: impl FnOnce(&mut StateView)) {
         let mut data = self.members[&id].cx.state_machine.borrow_mut();
@@ -298,8 +305,7 @@ fn with_lagging_follower() -> (Cluster, [u64; 3]) {
 fn the_snapshot_of_a_corrupt_leader_does_not_spread() {
     let (mut cluster, [leader, lagging, healthy]) = with_lagging_follower();
     cluster.damage(leader, |it| it.cluster.history_id = 9);
-    cluster.write_in_batches(leader, 3_000..3_010);
-    cluster.cut_off.clear();
+    cluster.reconnect_after_write(leader);
     cluster.pass(Duration::from_secs(8));
     assert!(cluster.snapshots.is_empty());
     assert_eq!(cluster.withheld, [(lagging, healthy)]);
@@ -320,8 +326,7 @@ fn the_snapshot_of_a_corrupt_leader_does_not_spread() {
 fn a_leader_sends_its_snapshot_once_the_voter_that_differs_is_removed() {
     let (mut cluster, [leader, lagging, wrong]) = with_lagging_follower();
     cluster.damage(wrong, |it| it.cluster.history_id = 9);
-    cluster.write_in_batches(leader, 3_000..3_010);
-    cluster.cut_off.clear();
+    cluster.reconnect_after_write(leader);
     cluster.pass(Duration::from_secs(30));
     assert!(cluster.snapshots.is_empty());
     for id in [lagging, wrong] {

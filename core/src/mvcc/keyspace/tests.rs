@@ -179,3 +179,30 @@ fn keys_that_differ_in_one_digit_mostly_have_different_tags() {
         assert!(tags.len() >= 8, "byte {at} of {len}: {tags:?}");
     }
 }
+
+#[test]
+fn no_bound_keeps_a_copy_of_a_long_key_that_was_removed() {
+    let mut keyspace = Keyspace::new();
+    let short = |group: u8| (0..14).map(move |number| vec![group, 0, number]);
+    let long = |group: u8| [0, 1].map(|last| [&[group, 1][..], &[7; 1000], &[last]].concat());
+    keyspace.push(record(&[0], 2, false));
+    // Each leaf ends between two long keys.
+    for group in 1..10 {
+        short(group).for_each(|key| keyspace.push(record(&key, 2, false)));
+        long(group)
+            .iter()
+            .for_each(|key| keyspace.push(record(key, 2, true)));
+    }
+    let longest = |it: &Keyspace| it.leaves.keys().map(|it| it.as_bytes().len()).max();
+    assert!(longest(&keyspace) > Some(1000));
+    for key in (1..10).flat_map(long) {
+        keyspace.edit(&key, |_| (false, ()));
+        keyspace.validate();
+    }
+    assert!(longest(&keyspace) <= Some(3));
+    assert!(
+        (1..10)
+            .flat_map(short)
+            .all(|key| keyspace.get(&key).is_some())
+    );
+}
