@@ -24,9 +24,11 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    fn diverged(self, index: Option<u64>) -> Result<(), Output> {
+    fn diverged(self, index: Option<u64>) -> Result<(), Box<Output>> {
         let leader = self.id;
-        index.map_or(Ok(()), |index| Err(Output::Diverged { leader, index }))
+        index.map_or(Ok(()), |index| {
+            Err(Box::new(Output::Diverged { leader, index }))
+        })
     }
 
     /// If there is a dispute, `conflict` gets the last entry of the log and returns one that the leader would replace.
@@ -35,7 +37,7 @@ impl Leader {
         cx: &Context,
         vote: Vote,
         conflict: impl FnOnce(LogId) -> Option<u64>,
-    ) -> Result<(), Output> {
+    ) -> Result<(), Box<Output>> {
         let Some(member) = self.disputed else {
             return Ok(());
         };
@@ -50,11 +52,11 @@ impl Leader {
         let index = conflict(last).or(is_second_leader.then_some(last.index()));
         let leader = self.id;
         index.map_or(Ok(()), |index| {
-            Err(Output::Disputed {
+            Err(Box::new(Output::Disputed {
                 leader,
                 index,
                 member,
-            })
+            }))
         })
     }
 }
@@ -63,7 +65,11 @@ impl Leader {
 ///
 /// # Errors
 /// The last output of this member.
-pub(super) fn check_append(cx: &Context, leader: Leader, append: &Append) -> Result<(), Output> {
+pub(super) fn check_append(
+    cx: &Context,
+    leader: Leader,
+    append: &Append,
+) -> Result<(), Box<Output>> {
     let committed = committed_before(cx, append.vote);
     leader.diverged(committed.and_then(|it| conflict_with_append(cx, it, append)))?;
     leader.check_dispute(cx, append.vote, |last| {
@@ -77,7 +83,7 @@ pub(super) fn check_snapshot(
     leader: Leader,
     vote: Vote,
     snapshot: &Snapshot,
-) -> Result<(), Output> {
+) -> Result<(), Box<Output>> {
     leader.diverged(conflict_with_snapshot(cx, vote, snapshot))?;
     // A snapshot does not show whether it includes the entries that are not applied here.
     let is_in_log = || {

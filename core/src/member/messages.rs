@@ -30,7 +30,7 @@ impl Member {
         if let Err(last) =
             directories.handle_handshake(&mut self.cx, (from, directory), known, is_member)
         {
-            self.stop(last);
+            self.stop(*last);
         }
     }
 
@@ -67,7 +67,7 @@ impl Member {
         let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
         match self.peer_directories.handle_state(&mut self.cx, is_member) {
             Ok(()) => self.flush_outbox(),
-            Err(last) => self.stop(last),
+            Err(last) => self.stop(*last),
         }
     }
 
@@ -144,7 +144,7 @@ impl Member {
         }
         if let Request::Append(append) | Request::AppendInOrder(append) = &request {
             if let Err(last) = check_append(&self.cx, self.sender(from), append) {
-                return self.stop(last);
+                return self.stop(*last);
             }
             self.check_quorum
                 .handle_leader_message(&self.cx, append.vote);
@@ -160,7 +160,7 @@ impl Member {
         let (cx, leader) = (&self.cx, self.sender(from));
         self.check_quorum.handle_leader_message(cx, chunk.vote());
         if let Err(last) = self.snapshot_install.handle_chunk(cx, leader, call, chunk) {
-            self.stop(last);
+            self.stop(*last);
         }
     }
 

@@ -116,7 +116,7 @@ impl PeerDirectories {
         (from, directory): (u64, u64),
         listed: Directories,
         is_member: impl Fn(&Context, u64) -> bool,
-    ) -> Result<(), Output> {
+    ) -> Result<(), Box<Output>> {
         if self.own == 0 || from == cx.id || is_removed(cx, from) {
             return Ok(());
         }
@@ -127,7 +127,7 @@ impl PeerDirectories {
             && (is_member(cx, from) || has_bootstrapped_alone(cx))
         {
             let peer = Some(from);
-            return Err(Output::LostDirectory { known, peer });
+            return Err(Box::new(Output::LostDirectory { known, peer }));
         }
         if self.disputes.len() >= DISPUTES_MAX {
             self.disputes.retain(|id, _| is_member(cx, *id));
@@ -194,7 +194,7 @@ impl PeerDirectories {
         &mut self,
         cx: &mut Context,
         is_member: impl Fn(&Context, u64) -> bool,
-    ) -> Result<(), Output> {
+    ) -> Result<(), Box<Output>> {
         if self.own == 0 {
             return Ok(());
         }
@@ -208,7 +208,7 @@ impl PeerDirectories {
                 known.insert(id, directory);
             } else if id == cx.id && is_current && directory != self.own {
                 let (known, peer) = (directory, None);
-                return Err(Output::LostDirectory { known, peer });
+                return Err(Box::new(Output::LostDirectory { known, peer }));
             }
         }
         // A sender may also be no member because the entry that added it was truncated.

@@ -175,7 +175,7 @@ mod tests {
     /// The verdict of leader 1 on a snapshot at index 10. Each comparison is a voter, an index and whether it agrees.
     fn verdict(count: u64, awaited: &[u64], comparisons: &[(u64, u64, bool)]) -> Verdict {
         let voters = Voters {
-            count: count as usize,
+            count: usize::try_from(count).expect("a few voters"),
             includes_leader: true,
             others: (2..=count).collect(),
             awaited: awaited.iter().copied().collect(),

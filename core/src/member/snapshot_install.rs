@@ -40,7 +40,7 @@ impl SnapshotInstall {
         leader: Leader,
         call: u64,
         chunk: Chunk,
-    ) -> Result<(), Output> {
+    ) -> Result<(), Box<Output>> {
         let (from, own) = (leader.id, metrics::vote(&cx.raft));
         if own > chunk.vote() {
             let mut outbox = cx.outbox.borrow_mut();

@@ -80,8 +80,14 @@ impl Cluster {
             wrong = (state.history_id != 0 || has_own_alarm).then(|| format!("{state:?}"));
         } else if !operator.has_current_version.replace(true) {
             let upgraded = operator.upgraded.borrow();
-            let mut members = published.committed_members.iter();
-            let older = members.find(|it| !it.name.is_empty() && !upgraded.contains(&it.id));
+            // A member that starts for the first time may publish its release just after the version has risen.
+            let before = process.published.borrow();
+            let mut started = before
+                .committed_members
+                .iter()
+                .filter(|it| !it.name.is_empty());
+            let stays = |id| published.committed_members.iter().any(|it| it.id == id);
+            let older = started.find(|it| stays(it.id) && !upgraded.contains(&it.id));
             wrong = older.map(|it| format!("version {VERSION}, and m{} was never upgraded", it.id));
             let is_upgrade = self.world.older_release_permille > 0 && self.faults_enabled.get();
             self.sometimes

@@ -2,7 +2,11 @@
 //! core are behind its feature `failpoints`, which does not compile in release builds. A checker is never told which fault
 //! is injected.
 
+mod worlds;
+
 use metastore_core::failpoint::{Failpoint as CoreFault, Failpoints};
+
+use self::worlds::{CORRUPTS, LEADERS_LEAVE, LEASES_RETURN, MANY_KEYS, WIPES};
 
 /// An injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -556,42 +560,6 @@ impl InjectedFault {
         })
     }
 }
-
-const LEASES_RETURN: &[(&str, u64)] = &[
-    ("key_clients", 12),
-    ("crash_permille", 0),
-    ("lease_clients", 12),
-    ("message_ms_max", 40),
-    ("pause_ms_max", 1),
-    ("watch_clients", 0),
-];
-
-/// These faults show in the final phase, so the phase before it is short.
-const WIPES: &[(&str, u64)] = &[("wiped_members", 1), ("members", 3), ("fault_phase", 2000)];
-const CORRUPTS: &[(&str, u64)] = &[
-    ("corrupt_members", 1),
-    ("members", 3),
-    ("fault_phase", 2000),
-];
-
-/// More keys than one step of a delete handles.
-const MANY_KEYS: &[(&str, u64)] = &[("keys", 150), ("pause_ms_max", 10), ("size_seed", 3)];
-
-const LEADERS_LEAVE: &[(&str, u64)] = &[
-    ("membership_clients", 5),
-    ("key_clients", 1),
-    ("crash_permille", 60),
-    ("down_ms_max", 20),
-    ("loss_permille", 0),
-    ("members", 3),
-    ("message_ms_max", 5),
-    ("pause_ms_max", 400),
-    ("fault_phase", 40_000),
-    ("size_seed", 0),
-    ("constants_seed", 0),
-    ("start_crash_permille", 0),
-    ("sync_ms_max", 25),
-];
 
 #[cfg(test)]
 mod tests;

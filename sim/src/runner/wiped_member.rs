@@ -37,7 +37,12 @@ pub(super) async fn is_refused(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let behind: Vec<u64> = (0..quorum.len() / 2)
         .map(|_| quorum.swap_remove(rng.index(quorum.len())))
         .collect();
-    let wiped = quorum[rng.index(quorum.len())];
+    // The only initial member would bootstrap a new cluster, since nothing tells that from its first start.
+    let candidates = quorum
+        .iter()
+        .filter(|id| cluster.world.members > 1 || **id != 1);
+    let candidates: Vec<u64> = candidates.copied().collect();
+    let wiped = candidates[rng.index(candidates.len())];
     let verdict = wipe(cluster, &mut rng, wiped, &quorum, &behind).await;
     verdict.map_err(|why| Failure::new("lost-disk", format!("m{wiped} was wiped: {why}")))
 }

@@ -329,7 +329,8 @@ fn a_leader_sends_its_snapshot_once_the_voter_that_differs_is_removed() {
     cluster.reconnect_after_write(leader);
     cluster.pass(Duration::from_secs(30));
     assert!(cluster.snapshots.is_empty());
-    for id in [lagging, wrong] {
+    // A removal needs a quorum of members that have published their names.
+    for id in [leader, lagging, wrong] {
         let attributes = MemberAttributes {
             member_id: id,
             name: format!("m{id}"),
@@ -339,6 +340,7 @@ fn a_leader_sends_its_snapshot_once_the_voter_that_differs_is_removed() {
         let (token, command) = (100 + id, Request::Publish(attributes).into());
         cluster.handle(leader, client::propose(vec![Proposal { token, command }]));
     }
+    cluster.pass(Duration::from_secs(1));
     cluster.change(leader, 5, MembershipChange::Remove { id: wrong });
     cluster.pass(Duration::from_secs(10));
     assert!(

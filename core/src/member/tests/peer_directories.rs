@@ -20,7 +20,7 @@ fn with_directory(id: u64, directory_id: u64, version: u32) -> MemberConfig {
             directory_id,
             ..MemberAttributes::default()
         }),
-        ..settings(id, 3, directory_id as u32)
+        ..settings(id, 3, u32::try_from(directory_id).expect("a small id"))
     }
 }
 
