@@ -108,9 +108,11 @@ impl Cluster {
         !is_too_old
     }
 
-    /// Restarts the members of the older release with the current one, one by one.
+    /// Restarts the members of the older release with the current one, one by one. That includes removed members that
+    /// still run: once the version has risen, the others refuse their handshakes and tell them to upgrade.
     pub(crate) async fn finish_upgrade(self: &Rc<Self>) {
-        for id in self.serving() {
+        let nodes = self.nodes.borrow().all();
+        for id in nodes {
             if self.process(id).is_some_and(|it| it.version < VERSION) {
                 self.crash(id, "for its upgrade", Duration::from_millis(10));
                 sleep(Duration::from_millis(500)).await;
