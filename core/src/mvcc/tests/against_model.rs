@@ -195,7 +195,7 @@ fn merged(chunks: Vec<RangeResponse>) -> RangeResponse {
             chunk.header.is_none() && !chunk.more && chunk.count == 0,
             "only the last chunk has totals"
         );
-        assert!(!chunk.kvs.is_empty(), "only the last chunk may be empty");
+        // A chunk may be empty, because it ends after a bounded number of deleted keys.
         kvs.extend(chunk.kvs.iter().cloned());
     }
     kvs.extend(last.kvs.iter().cloned());
