@@ -155,6 +155,15 @@ fn settings(id: u64, of: u64, incarnation: u32) -> MemberConfig {
     }
 }
 
+/// A message of a peer that names no data directory.
+fn from_peer(from: u64, message: PeerMessage) -> Input {
+    Input::Peer {
+        from,
+        directory: 0,
+        message,
+    }
+}
+
 impl Cluster {
     fn new(size: u64) -> Self {
         let mut cluster = Self {

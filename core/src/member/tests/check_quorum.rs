@@ -323,14 +323,7 @@ fn a_message_with_an_impossible_term_is_dropped() {
                 body: body.clone(),
             };
             let from = follower;
-            cluster.handle(
-                leader,
-                Input::Peer {
-                    from,
-                    directory: 0,
-                    message,
-                },
-            );
+            cluster.handle(leader, from_peer(from, message));
         }
     }
     cluster.pass(Duration::from_secs(3));
@@ -361,14 +354,7 @@ fn a_message_whose_entries_leave_a_gap_is_dropped() {
             body: Body::blank_append(vote, last, &indexes),
         };
         let from = leader;
-        cluster.handle(
-            follower,
-            Input::Peer {
-                from,
-                directory: 0,
-                message,
-            },
-        );
+        cluster.handle(follower, from_peer(from, message));
         cluster.pass(Duration::from_secs(1));
     }
     cluster.put(follower, 7, "k");

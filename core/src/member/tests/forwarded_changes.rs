@@ -116,28 +116,14 @@ fn a_duplicate_of_a_forwarded_change_is_ignored() {
     let before = cluster.memberships_on_disk(leader);
     for _ in 0..2 {
         let message = message.clone();
-        cluster.handle(
-            leader,
-            Input::Peer {
-                from: follower,
-                directory: 0,
-                message,
-            },
-        );
+        cluster.handle(leader, from_peer(follower, message));
     }
     let not_found = Err(RequestError::Membership(MembershipError::NotFound));
     assert_eq!(cluster.membership_answers[&1], not_found);
     let message = cluster.forward_change(follower, 2, learner(4));
     for _ in 0..2 {
         let message = message.clone();
-        cluster.handle(
-            leader,
-            Input::Peer {
-                from: follower,
-                directory: 0,
-                message,
-            },
-        );
+        cluster.handle(leader, from_peer(follower, message));
     }
     cluster.pass(Duration::from_secs(1));
     assert!(cluster.membership_answers[&2].is_ok());
@@ -156,14 +142,7 @@ fn a_change_sent_to_a_former_leader_is_made_by_the_next_one() {
     let lost = cluster.membership_answers.get(&1).cloned();
     assert_eq!(lost, Some(Err(RequestError::LeaderChanged)));
     let from = follower;
-    cluster.handle(
-        leader,
-        Input::Peer {
-            from,
-            directory: 0,
-            message,
-        },
-    );
+    cluster.handle(leader, from_peer(from, message));
     cluster.pass(Duration::from_secs(1));
     assert_eq!(
         cluster.lists(follower),
@@ -192,38 +171,17 @@ fn a_rejected_change_is_forwarded_to_the_new_leader() {
             call,
             ..refused.clone()
         };
-        cluster.handle(
-            follower,
-            Input::Peer {
-                from,
-                directory: 0,
-                message,
-            },
-        );
+        cluster.handle(follower, from_peer(from, message));
         cluster.pass(Duration::from_millis(50));
         assert_eq!(cluster.membership_answers.get(&1), None);
     }
     let from = leader;
-    cluster.handle(
-        follower,
-        Input::Peer {
-            from,
-            directory: 0,
-            message: refused,
-        },
-    );
+    cluster.handle(follower, from_peer(from, refused));
     assert_eq!(cluster.membership_answers.get(&1), None);
     cluster.pass(Duration::from_millis(100));
     assert!(cluster.membership_answers[&1].is_ok());
     // The first request arrives late, after the change was made.
-    cluster.handle(
-        leader,
-        Input::Peer {
-            from: follower,
-            directory: 0,
-            message,
-        },
-    );
+    cluster.handle(leader, from_peer(follower, message));
     cluster.pass(Duration::from_millis(100));
     assert_eq!(cluster.lists(follower), [1, 2, 3, 4]);
 }

@@ -296,14 +296,7 @@ fn a_renewal_that_is_committed_late_is_not_confirmed_by_who_led_before() {
     assert!(cluster.keys(second).is_empty(), "the lease is over");
 
     for (_, from, _, message) in confirmations {
-        asleep.handle(
-            asleep_since,
-            Input::Peer {
-                from,
-                directory: 0,
-                message,
-            },
-        );
+        asleep.handle(asleep_since, from_peer(from, message));
     }
     asleep.handle(asleep_since + Duration::from_millis(1), Input::Tick);
     while let Some(output) = asleep.poll_output() {

@@ -10,14 +10,7 @@ const NON_MEMBER: u64 = 99;
 impl Cluster {
     fn say(&mut self, from: u64, to: u64, call: u64, body: Body) {
         let message = PeerMessage { call, body };
-        self.handle(
-            to,
-            Input::Peer {
-                from,
-                directory: 0,
-                message,
-            },
-        );
+        self.handle(to, from_peer(from, message));
     }
 
     /// Sends every message that could stop a member or change its state.

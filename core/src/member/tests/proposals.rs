@@ -47,14 +47,7 @@ impl Cluster {
         for _ in 0..copies {
             let message = message.clone();
             let member = self.members.get_mut(&to).expect("it runs");
-            member.handle(
-                now,
-                Input::Peer {
-                    from,
-                    directory: 0,
-                    message,
-                },
-            );
+            member.handle(now, from_peer(from, message));
         }
         self.drain(to);
     }
@@ -116,14 +109,7 @@ fn a_response_waits_until_the_receiving_member_has_applied_the_entry() {
     assert_eq!(ends.len(), 1, "the leader says what came of it");
     for (from, to, message) in ends {
         let member = cluster.members.get_mut(&to).expect("it runs");
-        member.handle(
-            now,
-            Input::Peer {
-                from,
-                directory: 0,
-                message,
-            },
-        );
+        member.handle(now, from_peer(from, message));
         cluster.drain(to);
     }
     assert!(!cluster.is_answered(1), "its own state is not there yet");
@@ -433,14 +419,7 @@ fn a_request_to_the_leader_of_another_term_is_rejected() {
     for id in 1..=3 {
         let message = message.clone();
         if id != from {
-            cluster.handle(
-                id,
-                Input::Peer {
-                    from,
-                    directory: 0,
-                    message,
-                },
-            );
+            cluster.handle(id, from_peer(from, message));
         }
     }
     cluster.pass(Duration::from_secs(1));
@@ -492,14 +471,7 @@ fn only_the_incarnation_that_led_says_that_it_appended_nothing() {
     // The restarted leader has the entry on its disk and does not know that it came in this request.
     cluster.start(leader, 3, 1);
     let (from, _, message) = copy;
-    cluster.handle(
-        leader,
-        Input::Peer {
-            from,
-            directory: 0,
-            message,
-        },
-    );
+    cluster.handle(leader, from_peer(from, message));
     cluster.pass(Duration::from_secs(10));
     assert!(cluster.is_answered(1), "{:?}", cluster.answers.get(&1));
     assert!((1..=3).all(|id| cluster.revision(id) == 2), "written once");

@@ -175,14 +175,7 @@ fn a_read_index_of_an_earlier_term_is_rejected() {
     let term = cluster.members[&follower].published().term;
     for (from, term) in [(second, term - 1), (first, term), (second, term + 1)] {
         let message = response(term);
-        cluster.handle(
-            follower,
-            Input::Peer {
-                from,
-                directory: 0,
-                message,
-            },
-        );
+        cluster.handle(follower, from_peer(from, message));
         assert_eq!(cluster.reads.get(&3), None);
     }
     cluster.pass(Duration::from_secs(3));
@@ -203,14 +196,7 @@ fn a_read_index_request_from_before_a_pause_starts_again() {
         }
         let now = cluster.now;
         let member = cluster.members.get_mut(&to).expect("it runs");
-        member.handle(
-            now,
-            Input::Peer {
-                from,
-                directory: 0,
-                message,
-            },
-        );
+        member.handle(now, from_peer(from, message));
         cluster.drain(to);
     }
     assert!(!responses.is_empty());
@@ -223,14 +209,7 @@ fn a_read_index_request_from_before_a_pause_starts_again() {
     cluster.members.insert(first, paused);
     cluster.cut_off = vec![first];
     for (from, message) in responses {
-        cluster.handle(
-            first,
-            Input::Peer {
-                from,
-                directory: 0,
-                message,
-            },
-        );
+        cluster.handle(first, from_peer(from, message));
     }
     cluster.read(first, 3);
     cluster.pass(Duration::from_millis(500));
@@ -290,14 +269,7 @@ fn a_voter_does_not_respond_to_the_quorum_check_of_an_earlier_term() {
     let body = Body::Forwarded(Forwarded::LeadershipCheck { term });
     let message = PeerMessage { call: 7, body };
     let member = cluster.members.get_mut(&follower).expect("it runs");
-    member.handle(
-        cluster.now,
-        Input::Peer {
-            from: first,
-            directory: 0,
-            message,
-        },
-    );
+    member.handle(cluster.now, from_peer(first, message));
     let answered = std::iter::from_fn(|| member.poll_output()).any(|output| {
         matches!(output, Output::Send { message, .. }
             if matches!(message.body, Body::Forwarded(Forwarded::LeadershipConfirmed { .. })))
@@ -317,14 +289,7 @@ fn only_responses_to_its_own_quorum_check_count() {
     let respond = |cluster: &mut Cluster, call, term| {
         let body = Body::Forwarded(Forwarded::LeadershipConfirmed { term });
         let message = PeerMessage { call, body };
-        cluster.handle(
-            leader,
-            Input::Peer {
-                from: follower,
-                directory: 0,
-                message,
-            },
-        );
+        cluster.handle(leader, from_peer(follower, message));
     };
     let number = request.call;
     for (number, term) in [

@@ -112,14 +112,7 @@ fn the_response_of_an_entry_in_a_snapshot_is_unknown() {
         call: 0,
         body: Body::Forwarded(Forwarded::ProposalResults(vec![end])),
     };
-    cluster.handle(
-        follower,
-        Input::Peer {
-            from: leader,
-            directory: 0,
-            message,
-        },
-    );
+    cluster.handle(follower, from_peer(leader, message));
     assert_eq!(cluster.answers.get(&1), Some(&Err(RequestError::TimedOut)));
     assert_eq!(cluster.members[&follower].proposals.counts().0, 0);
 }
@@ -146,14 +139,7 @@ fn applied_proposals_are_forgotten_once_their_clients_have_timed_out() {
         assert_eq!(ends.len(), 16_000);
         let body = Body::Forwarded(Forwarded::ProposalResults(ends));
         let message = PeerMessage { call: 0, body };
-        cluster.handle(
-            follower,
-            Input::Peer {
-                from: leader,
-                directory: 0,
-                message,
-            },
-        );
+        cluster.handle(follower, from_peer(leader, message));
         cluster.pass(Duration::from_secs(8));
     }
     assert!(cluster.answers.values().all(|answer| answer.is_err()));
