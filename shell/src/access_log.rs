@@ -1,11 +1,11 @@
-//! The access log: who has read or changed which key. It has no values.
+//! The access log, which records who has read or changed which key. It never contains values.
 //!
-//! A handler only copies a record of a fixed size into a buffer. The thread `access-log` writes that to a ring of files,
-//! without a sync. Changes have a ring of their own, so that reads never push them out. A disk that is too slow loses
-//! records, and delays no call.
+//! A handler only copies a fixed-size record into a buffer. The thread `access-log` writes the buffer to a ring of
+//! files, without fsync. Changes have a ring of their own, so that reads never push them out. If the disk is too slow,
+//! records are lost and no call is delayed.
 //!
-//! Slow and expensive calls are also kept in memory, for the console. Without files only calls with a range of keys are
-//! looked at for that, so a get and a put cost nothing.
+//! Slow and expensive calls are also kept in memory for the console. While there are no files, only calls on a key
+//! range are considered for that, so a get and a put cost nothing.
 
 mod entry;
 mod record;
@@ -41,7 +41,7 @@ const KEPT_BYTES_MIN: usize = 256 << 10;
 /// The slow calls that are kept.
 const SLOW_MAX: usize = 256;
 
-/// Cloning gives another handle. The default records nothing.
+/// A handle to the access log. Clones share the log, and the default records nothing.
 #[derive(Clone, Default)]
 pub(crate) struct AccessLog {
     files: Option<Arc<Files>>,
@@ -84,7 +84,7 @@ impl AccessLog {
         })
     }
 
-    /// Writes the records that wait.
+    /// Writes the buffered records.
     pub(crate) fn flush(&self) {
         if let Some(files) = &self.files {
             files.flush();

@@ -18,19 +18,20 @@ use tonic::body::Body;
 pub(crate) use self::access::{FOREIGN_ORIGIN, HttpAccess};
 use crate::auth::ConnectionAuth;
 use crate::config;
-use crate::grpc::{Context, Services};
+use crate::dispatch::Dispatcher;
 use crate::overload::Call;
 use crate::transport::incoming::Incoming;
 
 /// What the requests of one connection share.
 pub(crate) struct Client {
-    pub(crate) services: Services,
+    pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) access: Arc<HttpAccess>,
     pub(crate) is_tls: bool,
     pub(crate) grpc_auth: ConnectionAuth,
-    /// As in etcd, a certificate is no user here: a browser would show it for any page.
+    /// As in etcd, a client certificate does not identify a user here, because a browser would present it for any web
+    /// page.
     pub(crate) gateway_auth: ConnectionAuth,
-    /// What goes on with the socket after an upgrade has ended HTTP.
+    /// The WebSocket session that takes over the socket after an HTTP upgrade.
     pub(crate) upgraded: Mutex<Option<BoxFuture<'static, ()>>>,
 }
 
@@ -56,7 +57,7 @@ pub(crate) async fn serve(
     }
     let (path, method) = (request.uri().path(), gateway::method_of(&request));
     let is_console = matches!(path, "/console" | "/console/");
-    let is_for_operators = is_console || method.is_some_and(|it| it.is_admin);
+    let is_for_operators = is_console || method.is_some_and(|it| it.is_admin());
     let origin = client
         .access
         .allowed_origin(request.headers(), is_for_operators);
@@ -73,7 +74,7 @@ pub(crate) async fn serve(
         }
         _ if is_console => console::serve(client, &request),
         _ if is_gateway => gateway::serve(client, call, request).await,
-        _ => serve_monitoring(client.services.context(), call, request).await,
+        _ => serve_monitoring(&client.dispatcher, call, request).await,
     };
     if let Some(origin) = origin {
         access::allow_origin(response.headers_mut(), origin);
@@ -83,13 +84,16 @@ pub(crate) async fn serve(
 
 /// Responds on a URL of `--listen-metrics-urls`.
 pub(crate) async fn serve_monitoring(
-    context: &Context,
+    dispatcher: &Arc<Dispatcher>,
     call: &Call,
     request: Request<Incoming>,
 ) -> Response<Body> {
     match request.uri().path() {
-        "/metrics" => scrape::serve(context, call).await,
-        _ => probes::serve(context, &request.map(drop)).await,
+        "/metrics" => scrape::serve(dispatcher, call).await,
+        _ => {
+            let is_draining = dispatcher.admin.clients.drain().is_some();
+            probes::serve(&dispatcher.context, is_draining, &request.map(drop)).await
+        }
     }
 }
 

@@ -4,7 +4,12 @@
 //! |---|---|---|
 //! | `commands` | the commands, which serve no client | all but `server` |
 //! | `server` | start and stop, the threads, the connections of clients | all |
-//! | `grpc`, `http` | the services for clients | all below but `backup` |
+//! | `http` | the JSON gateway, the console page, probes and `/metrics` | all below but `backup` |
+//! | `dispatch` | gives an admitted call to its service | all below but `backup` |
+//! | `admin` | the Admin service, behind the console and the operator commands | all below but `backup` |
+//! | `services` | etcd's gRPC services, one module for each | all below but `backup` |
+//! | `admission` | whether a call may run, and when | `rpc`, `member`, `auth`, `access_log`, `overload` |
+//! | `rpc` | the gRPC wire format, and the table of methods | `overload`, `transport` |
 //! | `backup` | backups by interval | `member`, `snapshot` |
 //! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
 //! | `peers` | the connections from and to other members | `member`, `transport`, `tls` |
@@ -15,7 +20,7 @@
 //! | `tls` | certificates and handshakes | `transport`, `disk` |
 //! | `access_log` | who has read or changed which key | `overload`, `disk` |
 //! | `clients` | the open connections of clients, and their drain | `overload` |
-//! | `overload` | the shares of each connection and call | `transport` |
+//! | `overload` | the budgets and permits of each connection and call | `transport` |
 //! | `disk` | the threads of the log and of checkpoints; their files are in `shell/disk/` | |
 //! | `transport` | sockets and their limits | |
 //! | `metrics` | what all other parts count | |
@@ -35,21 +40,25 @@ pub mod signals;
 pub mod transport;
 
 mod access_log;
+mod admin;
+mod admission;
 mod auth;
 mod background;
 mod backup;
 mod clients;
 mod cluster;
+mod dispatch;
 mod flight_recorder;
-mod grpc;
 mod http;
 mod member;
 mod memory;
 mod metrics;
 mod overload;
 mod peers;
+mod rpc;
+mod services;
 mod snapshot;
 mod sync;
 mod tls;
 
-pub use grpc::methods;
+pub use rpc::methods;

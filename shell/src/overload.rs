@@ -1,7 +1,7 @@
-//! Limits that keep one client from slowing or filling the server for others. The README lists them for operators.
+//! The accounting that keeps one client from slowing the server down or filling its memory. `admission` applies it.
 //!
-//! The server has a [`budget::Budget`] for each resource. A [`ConnectionLoad`] is one connection's part of them. A
-//! [`Call`] holds its part from its first header until its last byte is written, and until the member has answered it.
+//! The server has a [`budget::Budget`] for each resource, and a [`ConnectionLoad`] is one connection's share of them. A
+//! [`Call`] is charged from its first header until its last byte is written and the member has answered it.
 
 mod budget;
 mod call;

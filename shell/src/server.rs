@@ -16,7 +16,7 @@
 //! | `hashes` | hashes the history before each compaction, see `member/compaction_hashes.rs` |
 //! | `access-log` | writes the access log, see `access_log.rs` |
 //! | `conn-N` | serve the connections of clients, see `server/connections.rs` |
-//! | tokio's own | run expensive reads, see `grpc/blocking_read.rs`, and DNS lookups |
+//! | tokio's own | run expensive reads, see `admission/blocking_read.rs`, and DNS lookups |
 //! | `peers` | has the connections from and to other members, see `peers.rs` |
 //! | `tls-client`, `tls-peer` | do the TLS handshakes, see `tls.rs` |
 //! | `bcrypt`, `jwt` | hash one password, or sign one token, see `auth/worker.rs` |
@@ -31,6 +31,7 @@ mod http2;
 mod http2_response;
 mod options;
 mod router;
+mod tasks;
 mod threads;
 
 use std::io;
@@ -49,6 +50,8 @@ use metastore_disk::recovery::{self, Loading, OpenedData, RecoveryError};
 use self::connections::{Connections, ThreadQueues};
 use self::threads::MemberThread;
 use crate::access_log::AccessLog;
+use crate::admin::AdminState;
+use crate::admission::{Context, HeaderIds};
 use crate::auth::Authenticator;
 use crate::backup::location::Location;
 use crate::backup::{Backups, PendingReadiness};
@@ -57,10 +60,9 @@ use crate::cluster::discovery;
 use crate::config::{Config, Side, Url};
 use crate::disk::log_stats::LogStats;
 use crate::disk::log_thread::LogThread;
+use crate::dispatch::Dispatcher;
 use crate::flight_recorder::FlightRecorder;
 use crate::flight_recorder::ring::Recording;
-use crate::grpc::admin::AdminState;
-use crate::grpc::{Context, HeaderIds, KeyCleanup};
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::driver::Readiness;
@@ -83,7 +85,7 @@ pub enum StartError {
     /// A listener cannot be opened.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The configuration does not describe a cluster that can be founded or joined.
+    /// The configuration does not describe a cluster that can be bootstrapped or joined.
     #[error("{0}")]
     Bootstrap(String),
     /// A certificate or a key cannot be used.
@@ -92,10 +94,10 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The data in it cannot be used.
+    /// The WAL or the checkpoint cannot be used.
     #[error("{0}")]
     Data(String),
-    /// The place of backups cannot be used.
+    /// The backup location cannot be used.
     #[error("--backup-url: {0:#}")]
     Backup(anyhow::Error),
     /// The directory of the flight recorder cannot be used.
@@ -124,17 +126,17 @@ impl From<BadMetadata> for StartError {
     }
 }
 
-/// Why a running server ended.
+/// Why a running server stopped.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Stopped {
-    /// By this signal.
+    /// It received this signal.
     Signal(i32),
     /// The disk failed, so nothing more could be acknowledged.
     DiskFailed(String),
     /// The member was removed from its cluster.
     Removed,
-    /// The member's data do not fit its cluster: it has lost them, its leader lacks some, or they are of a newer release.
-    /// The text says what to do.
+    /// The member's data do not fit its cluster: it has lost data, its leader lacks data, or the data are from a newer
+    /// release. The text says what to do.
     Diverged(String),
     /// The member thread panicked. Only builds whose panics unwind get here; a release build ends at once.
     Panicked,
@@ -209,9 +211,9 @@ impl Server {
         let backups =
             Backups::new(config, identity, &data.wal_dir()).map_err(StartError::Backup)?;
         let shared = Shared::new(config, identity.member_id, auth, peer_tls.clone())?;
-        let (calls, receiver) = queue::new();
+        let ((calls, receiver), queries) = (queue::new(), AdminQueue::default());
         let peers = PeerThread::start(
-            options::local_member(config, identity, peer_tls, shared.questions.clone()),
+            options::local_member(config, identity, peer_tls, queries.clone()),
             peer_listeners,
             limits.peers,
             calls.clone(),
@@ -240,10 +242,19 @@ impl Server {
         .spawn(stop)?;
         let (published, unready) = wait_until_ready(config, readiness, &stopped)?;
         let handle = MemberHandle::new(calls.clone(), published);
-        let context = shared.into_context(config, &bootstrap, handle, peers.connectivity());
+        let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let options = options::connection_options(config, memory, client_tls);
-        let connections = Connections::start(client_listeners, limits, queues, &context, &options)?;
-        backups.map_or(Ok(()), |it| it.spawn(context.member, unready))?;
+        let connections = Connections::start(
+            client_listeners,
+            limits,
+            queues,
+            &dispatcher,
+            queries,
+            &options,
+        )?;
+        backups.map_or(Ok(()), |it| {
+            it.spawn(dispatcher.context.member.clone(), unready)
+        })?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
             connections,
@@ -251,15 +262,15 @@ impl Server {
             calls,
             member,
             log,
-            access_log: context.access_log,
+            access_log: dispatcher.context.access_log.clone(),
             stopped,
             signals_end_at_once,
             _data: data,
         })
     }
 
-    /// Waits until a signal or a failure ends the server. Then it stops in order: first the connections of clients,
-    /// then the member, then the log, which is closed. Another signal meanwhile ends the process at once.
+    /// Waits for a signal or a failure, and then stops the client connections, the member and the WAL, in that order. A
+    /// second signal during the shutdown exits the process at once.
     pub fn run(self) -> Stopped {
         let stopped = self
             .stopped
@@ -300,7 +311,6 @@ impl Server {
 struct Shared {
     auth: Authenticator,
     peer_tls: Option<Tls>,
-    questions: AdminQueue,
     compaction_hashes: CompactionHashes,
     compacted_views: Option<CompactedViews>,
     access_log: AccessLog,
@@ -320,38 +330,35 @@ impl Shared {
         Ok(Self {
             auth,
             peer_tls,
-            questions: AdminQueue::default(),
             compaction_hashes: CompactionHashes::default(),
             compacted_views: config.pages.retention.map(CompactedViews::new),
             access_log,
         })
     }
 
-    fn into_context(
+    fn into_dispatcher(
         self,
         config: &Config,
         bootstrap: &Bootstrap,
         member: MemberHandle,
         connectivity: PeerConnectivity,
-    ) -> Context {
-        Context {
-            auth: Arc::new(self.auth),
-            member,
-            ids: HeaderIds::new(&bootstrap.identity),
-            limits: options::request_limits(config),
-            space_report: Arc::default(),
-            rate_limits: Arc::default(),
-            joins_as_learner: bootstrap.joins_as_learner(),
+    ) -> Dispatcher {
+        let (ids, limits) = (
+            HeaderIds::new(&bootstrap.identity),
+            options::request_limits(config),
+        );
+        let is_learner = bootstrap.joins_as_learner();
+        let context = Context::new(member, self.auth, ids, limits, self.access_log, is_learner);
+        Dispatcher {
+            admin: Arc::new(AdminState::new(
+                context.clone(),
+                config.console,
+                self.peer_tls,
+            )),
+            context: Arc::new(context),
             connectivity,
             compaction_hashes: self.compaction_hashes,
             compacted_views: self.compacted_views,
-            key_cleanup: KeyCleanup::default(),
-            access_log: self.access_log,
-            admin: Arc::new(AdminState::new(
-                config.console,
-                self.peer_tls,
-                self.questions,
-            )),
         }
     }
 }

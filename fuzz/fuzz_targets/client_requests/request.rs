@@ -124,7 +124,8 @@ impl Request {
     }
 
     fn verb_and_path(&self) -> (&'static str, Vec<u8>) {
-        let gateway = format!("/v3/{}", self.method().json_path).into_bytes();
+        let json_path = self.method().json_paths.first().unwrap_or(&"");
+        let gateway = format!("/v3/{json_path}").into_bytes();
         match (&self.page, &self.protocol) {
             (Some((verb, page, rest)), _) => (
                 pick(VERBS, *verb),

@@ -1,4 +1,4 @@
-//! The records of one call, from its beginning to its end.
+//! Collects the access log records of one call, from its start to its response.
 
 use std::time::{Duration, SystemTime};
 
@@ -28,7 +28,7 @@ const OPERATIONS_MAX: usize = 128;
 const EXPENSIVE_KEYS: i64 = 10_000;
 const EXPENSIVE_BYTES: usize = 1 << 20;
 
-/// A call in progress. If it is dropped before its end, its client has left, and a write may still happen.
+/// A call in progress. If it is dropped before it has ended, its client has left, and a write may still take effect.
 pub(crate) struct Entry<'a> {
     log: &'a AccessLog,
     record: Record,
@@ -42,26 +42,31 @@ pub(crate) struct Entry<'a> {
 type Operation<'a> = (Target<'a>, i64);
 
 impl AccessLog {
-    /// Begins the entry of a range, if it is to have one.
+    /// Begins the entry of a range. Returns `None` if the range is not recorded.
     #[inline]
-    pub(crate) fn range(&self, request: &RangeRequest, caller: &Caller) -> Option<Box<Entry<'_>>> {
+    pub(crate) fn range(
+        &self,
+        call: &Call,
+        request: &RangeRequest,
+        caller: &Caller,
+    ) -> Option<Box<Entry<'_>>> {
         self.records(|| !request.range_end.is_empty()).then(|| {
-            let mut entry = self.begin_for_current(caller);
+            let mut entry = self.begin(call, caller);
             entry.record.set_target(read(request));
             entry
         })
     }
 
-    /// The same for a command.
+    /// Begins the entry of a command. Returns `None` if the command is not recorded.
     #[inline]
-    pub(crate) fn command(&self, command: &Command) -> Option<Box<Entry<'_>>> {
+    pub(crate) fn command(&self, call: &Call, command: &Command) -> Option<Box<Entry<'_>>> {
         let has_range = || match command.request() {
             Request::DeleteRange(delete) => !delete.range_end.is_empty(),
             Request::Txn(request) => txn::may_be_expensive(request),
             _ => false,
         };
         self.records(has_range).then(|| {
-            let mut entry = self.begin_for_current(command.caller());
+            let mut entry = self.begin(call, command.caller());
             entry.command = Some(command.clone());
             entry
         })
@@ -76,7 +81,7 @@ impl AccessLog {
         is_denied: impl FnOnce() -> bool,
     ) {
         if self.files.is_some() {
-            let mut entry = self.begin(Some(call), caller);
+            let mut entry = self.begin(call, caller);
             entry.record.set_target(target(Action::Watch, range));
             entry.arrived = Instant::now();
             entry.end_with(if is_denied() {
@@ -92,21 +97,9 @@ impl AccessLog {
         self.files.is_some() || self.slow.is_some() && has_range()
     }
 
-    fn begin_for_current(&self, caller: &Caller) -> Box<Entry<'_>> {
-        Call::with_current(|call| self.begin(Some(call), caller))
-            .unwrap_or_else(|| self.begin(None, caller))
-    }
-
-    /// Without a call, the server itself acts.
-    fn begin(&self, call: Option<&Call>, caller: &Caller) -> Box<Entry<'_>> {
-        let (address, method, arrived) = match call {
-            Some(call) => (
-                call.connection.address,
-                call.rpc.get().map_or("", |it| it.method()),
-                call.arrived(),
-            ),
-            None => (None, "", Instant::now()),
-        };
+    fn begin(&self, call: &Call, caller: &Caller) -> Box<Entry<'_>> {
+        let (address, arrived) = (call.connection.address, call.arrived());
+        let method = call.rpc.get().map_or("", |it| it.method());
         let mut entry = Box::new(Entry {
             log: self,
             record: Record::EMPTY,

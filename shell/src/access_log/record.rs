@@ -45,7 +45,7 @@ const BETWEEN: u8 = 3;
 #[derive(Clone)]
 pub(super) struct Record([u8; RECORD_BYTES]);
 
-/// What a call, or one operation of it, does.
+/// The action and the keys of a call, or of one operation in a transaction.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) action: Action,
@@ -61,20 +61,21 @@ pub(super) struct Outcome {
     pub(super) response_bytes: usize,
 }
 
-/// Which records are wanted. The default passes all.
+/// Selects the records that a search returns. The default selects all.
 #[derive(Default)]
 pub(crate) struct Filter {
-    /// Empty for all keys.
+    /// The key or prefix to search for. An empty one matches all keys.
     pub(crate) key: Vec<u8>,
     pub(crate) is_prefix: bool,
-    /// The revisions that have deleted the key, each with the lease that it had. A revoke does not name its keys.
+    /// The revisions that deleted the key, each with the lease that the key had. The record of a lease revocation does
+    /// not name the keys, so it is found by these.
     pub(crate) deletes: BTreeSet<(i64, i64)>,
 }
 
 impl Record {
     pub(super) const EMPTY: Self = Self([0; RECORD_BYTES]);
 
-    /// Call it once.
+    /// Sets the address, user and method. Call it only once for a record.
     pub(super) fn set_client(&mut self, address: Option<SocketAddr>, user: &str, method: &str) {
         if let Some(address) = address {
             let ip = match address.ip() {
@@ -90,7 +91,7 @@ impl Record {
         }
     }
 
-    /// `None` for the zeros that a crash may leave in a file.
+    /// Decodes a record. Returns `None` for the zeros that a crash may leave in a file.
     pub(super) fn from_bytes(bytes: &[u8; RECORD_BYTES]) -> Option<Self> {
         Some(Self(*bytes)).filter(|it| it.signed(TIME) != 0)
     }
@@ -99,7 +100,7 @@ impl Record {
         &self.0
     }
 
-    /// Call it once.
+    /// Sets the action and the keys. Call it only once for a record.
     pub(super) fn set_target(&mut self, target: Target<'_>) {
         let (shape, key, end): (_, _, &[u8]) = match target.range {
             KeyRange::One(key) => (ONE, key, &[]),

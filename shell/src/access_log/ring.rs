@@ -30,7 +30,8 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Goes on after the files that are there. All together take at most `bytes_max`, which is 8 records or more.
+    /// Opens the ring and continues after the existing files. Together the files take at most `bytes_max` bytes, which
+    /// must be enough for 8 records.
     pub(super) fn open(dir: &Path, name: String, bytes_max: u64) -> io::Result<Self> {
         directories::make(dir)?;
         let mut numbers = Vec::new();
@@ -75,7 +76,7 @@ impl Ring {
         Ok(())
     }
 
-    /// The files, the newest first. They stay readable when they are removed.
+    /// Opens all files, newest first. An open file stays readable after the ring has removed it.
     pub(super) fn open_all(&self) -> io::Result<Vec<File>> {
         let opened = self
             .numbers

@@ -11,6 +11,7 @@ use tonic::Code;
 
 use super::record::Target;
 use super::*;
+use crate::overload::Call;
 
 fn open(dir: &Path) -> AccessLog {
     let config = AccessLogConfig {
@@ -43,9 +44,11 @@ fn keys(log: &AccessLog, kind: Kind) -> Vec<String> {
 fn the_files_keep_the_newest_records_and_reads_push_out_no_change() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
-    log.command(&put("changed")).unwrap().end_with(Code::Ok);
+    log.command(&Call::alone(), &put("changed"))
+        .unwrap()
+        .end_with(Code::Ok);
     for number in 0..1000 {
-        log.command(&put(number))
+        log.command(&Call::alone(), &put(number))
             .unwrap()
             .end_with(Code::PermissionDenied);
     }
@@ -71,7 +74,9 @@ fn the_files_keep_the_newest_records_and_reads_push_out_no_change() {
 fn what_a_crash_leaves_in_a_file_is_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
-    log.command(&put("before")).unwrap().end_with(Code::Ok);
+    log.command(&Call::alone(), &put("before"))
+        .unwrap()
+        .end_with(Code::Ok);
     log.flush();
     drop(log);
     let file = OpenOptions::new()
@@ -81,7 +86,9 @@ fn what_a_crash_leaves_in_a_file_is_skipped() {
         .write_all(&[&[0; RECORD_BYTES][..], &[9; 100]].concat())
         .unwrap();
     let log = open(dir.path());
-    log.command(&put("after")).unwrap().end_with(Code::Ok);
+    log.command(&Call::alone(), &put("after"))
+        .unwrap()
+        .end_with(Code::Ok);
     assert_eq!(keys(&log, Kind::Changes), ["after", "before"]);
 }
 
@@ -89,7 +96,7 @@ fn what_a_crash_leaves_in_a_file_is_skipped() {
 fn a_write_whose_client_has_left_is_a_change() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path());
-    drop(log.command(&put("key")));
+    drop(log.command(&Call::alone(), &put("key")));
     let found = log.find(Kind::Changes, &Filter::default(), 9).unwrap();
     assert_eq!((found.len(), &*found[0].code), (1, "Canceled"));
 }

@@ -18,7 +18,7 @@ pub(crate) async fn run(member: MemberHandle, own_id: u64) {
         sleep(INTERVAL).await;
         for id in started_learners(&member.published(), own_id) {
             match member
-                .change_membership(MembershipChange::Promote { id })
+                .change_membership(None, MembershipChange::Promote { id })
                 .await
             {
                 Ok(_) => tracing::info!(

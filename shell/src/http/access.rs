@@ -1,4 +1,4 @@
-//! Which hosts and which pages of a browser may use plain HTTP: `--host-whitelist` and `--cors`.
+//! Decides which host names and which web pages may use plain HTTP, by `--host-whitelist` and `--cors`.
 
 use std::net::IpAddr;
 
@@ -32,7 +32,8 @@ impl HttpAccess {
         }
     }
 
-    /// The error for a host that is not listed. A page can point its own name at this machine.
+    /// Returns the error response if the `Host` header is not listed. This stops DNS rebinding, in which a web page
+    /// points its own name at this machine.
     pub(super) fn host_error<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
         let allowed = self.hosts.as_ref()?;
         let authority = authority(request);

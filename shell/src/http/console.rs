@@ -1,4 +1,5 @@
-//! `/console`: one page without data. Its script gets those from the JSON gateway, with the rights of who logs in.
+//! Serves `/console`, a static page. Its script fetches all data from the JSON gateway, with the permissions of the
+//! user who logs in.
 
 use std::sync::LazyLock;
 
@@ -36,7 +37,7 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
 });
 
 pub(super) fn serve<B>(client: &Client, request: &Request<B>) -> Response<Body> {
-    if client.services.context().admin.console == Console::Off {
+    if client.dispatcher.admin.console == Console::Off {
         return text(
             StatusCode::NOT_FOUND,
             "this member runs with --console=disabled\n",

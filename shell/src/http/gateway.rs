@@ -1,4 +1,5 @@
-//! The JSON gateway under `/v3/`. It calls the gRPC services in this process, so rights, limits and metrics are theirs.
+//! The JSON gateway under `/v3/`. It transcodes each request and calls the gRPC service in this process, so the same
+//! permissions, limits and metrics apply.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -17,10 +18,14 @@ use tonic::{Code, Status};
 use super::json_input::{ByteStream, JsonRequests};
 use super::json_output::JsonWriter;
 use super::{Client, respond, websocket};
-use crate::grpc::methods::{self, Method};
-use crate::grpc::{LargeMessage, Messages, PREFIX_BYTES, Pieces, deadline, messages, status};
-use crate::overload::{Call, Unsent};
+use crate::admission;
+use crate::overload::{Call, Pool, Unsent};
 use crate::peers::unary::check_status;
+use crate::rpc::large_message::{LargeMessage, Pieces};
+use crate::rpc::methods::{self, Method};
+use crate::rpc::request_body::{Messages, PREFIX_BYTES};
+use crate::rpc::response_body::messages;
+use crate::rpc::{deadline, status};
 use crate::transport::incoming::Incoming;
 
 /// A longer unary response is sent in pieces of about this size, as the client reads them.
@@ -30,7 +35,7 @@ const JSON_MEMORY_FACTOR: usize = 4;
 const JSON: &str = "application/json";
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// The rest of a path of the gateway.
+/// The part of a gateway path after `/v3/` or `/v3beta/`, or `None` for any other path.
 pub(crate) fn inner_path(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/")
         .or_else(|| path.strip_prefix("/v3beta/"))
@@ -75,7 +80,10 @@ pub(super) async fn serve(
         Ok((first, responses))
     });
     let is_stream = method.details().descriptor.is_server_streaming();
-    let body = match deadline::with_timeout(timeout, begun).await.flatten() {
+    let body = match deadline::with_deadline(call.client_deadline(), begun)
+        .await
+        .flatten()
+    {
         Ok((Some(first), responses)) if is_stream => chunked(
             stream::iter([result_line(first)])
                 .chain(responses.lines())
@@ -143,16 +151,21 @@ impl Responses {
         metadata: HeaderMap,
         body: ByteStream,
     ) -> Result<Self, Status> {
-        let context = client.services.context();
-        context
-            .assign_pool_early(call, method, &metadata, &client.gateway_auth)
-            .await?;
+        let (dispatcher, connection) = (&client.dispatcher, &client.gateway_auth);
+        let admitted =
+            admission::admit(&dispatcher.context, call, method, &metadata, connection).await;
         let mut requests = JsonRequests::new(
             body,
             method.details().descriptor.input(),
             Arc::clone(call),
-            client.services.message_max(),
+            dispatcher.message_max(),
         );
+        let admitted = match admitted {
+            Ok(admitted) => admitted,
+            Err(rejection) => {
+                return Err(malformed_request(call, requests).await.unwrap_or(rejection));
+            }
+        };
         let requests = if call.kind.has_request_stream() {
             stream::try_unfold(requests, async |mut it| {
                 Ok(it.next().await?.map(|next| (next, it)))
@@ -168,11 +181,7 @@ impl Responses {
         };
         let mut request = Request::new(Messages::Transcoded(requests));
         (*request.uri_mut(), *request.headers_mut()) = (Uri::from_static(method.path), metadata);
-        let (mut head, body) = client
-            .services
-            .call(call, &client.gateway_auth, request)
-            .await
-            .into_parts();
+        let (mut head, body) = dispatcher.serve(admitted, request).await.into_parts();
         check_status(&head.headers)?;
         Ok(Self {
             call: Arc::clone(call),
@@ -226,7 +235,7 @@ impl Responses {
 
     /// A line is made at once. So a large one waits for its memory, and is made on another thread.
     async fn large_line(&mut self, bytes: usize, pieces: Pieces) -> Result<String, Status> {
-        let memory = Unsent::wait_for_room(&self.call, bytes * JSON_MEMORY_FACTOR).await?;
+        let memory = Unsent::wait_for_capacity(&self.call, bytes * JSON_MEMORY_FACTOR).await?;
         let descriptor = self.method.details().descriptor.output();
         let encoding = tokio::task::spawn_blocking(move || {
             let mut message = BytesMut::with_capacity(PREFIX_BYTES + bytes);
@@ -242,15 +251,12 @@ impl Responses {
         Ok(line)
     }
 
-    /// One line for each response, and one for an error at the end.
+    /// Yields one line of JSON for each response, and a last line if the call ends with an error.
     pub(super) fn lines(self) -> impl Stream<Item = String> + Send {
         stream::unfold(Some(self), async |responses| {
             let mut responses = responses?;
             let (deadline, next) = (responses.call.client_deadline(), responses.next_line());
-            match deadline::with_timeout(deadline.map(|at| at - tokio::time::Instant::now()), next)
-                .await
-                .flatten()
-            {
+            match deadline::with_deadline(deadline, next).await.flatten() {
                 Ok(Some(line)) => Some((line, Some(responses))),
                 end => {
                     let error = end.err();
@@ -263,6 +269,19 @@ impl Responses {
             }
         })
     }
+}
+
+/// Reads the request of a rejected call, and returns the error if its JSON is malformed. etcd's gateway reports that
+/// first, and HTTP/1 can keep its connection only if the body was read.
+async fn malformed_request(call: &Call, mut requests: JsonRequests) -> Option<Status> {
+    // The wait for the body must take nothing from the budgets of users.
+    if call.kind.has_request_stream() || call.move_to(Pool::Anonymous, call.denial()).is_err() {
+        return None;
+    }
+    let read = tokio::time::timeout_at(call.deadline(), requests.next()).await;
+    read.ok()?
+        .err()
+        .filter(|it| it.code() == Code::InvalidArgument)
 }
 
 pub(super) fn finish(call: &Call, code: Code) {

@@ -1,7 +1,8 @@
-//! Turns JSON requests into gRPC messages, by the descriptors of the API and without a tree in between.
+//! Transcodes JSON requests to gRPC messages, using the API's protobuf descriptors and without building a JSON tree.
 //!
-//! It accepts what etcd's gateway accepts, with one exception: an unknown name of an enum value is an error. etcd takes
-//! it for the first value, so a misspelt compare does the opposite. No error quotes a value, which may be a password.
+//! It accepts what etcd's gateway accepts, with one exception: an unknown enum name is an error. etcd treats it as the
+//! first value of the enum, so a misspelt compare does the opposite of what was meant. Errors never quote a value,
+//! because it may be a password.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use serde_json::Number;
 use tonic::Status;
 
-use crate::grpc::{PREFIX_BYTES, reserve_request};
 use crate::overload::Call;
+use crate::rpc::request_body::{PREFIX_BYTES, reserve_request};
 
 const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_padding_mode(DecodePaddingMode::Indifferent)
@@ -331,7 +332,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::grpc::methods;
+    use crate::rpc::methods;
 
     proptest! {
         #[test]

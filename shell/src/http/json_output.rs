@@ -1,7 +1,8 @@
-//! Turns an encoded response into the JSON of etcd's gateway, a piece at a time. So a large range takes no more memory
-//! here than over gRPC.
+//! Transcodes an encoded response to the JSON of etcd's gateway, one piece at a time, so that a large range takes no
+//! more memory here than over gRPC.
 //!
-//! The responses are this server's own: fields come in the order of their numbers, and defaults are left out.
+//! It relies on how this server encodes responses: fields come in the order of their numbers, and defaults are left
+//! out.
 
 use std::fmt::Write;
 
@@ -12,7 +13,7 @@ use prost::DecodeError;
 use prost::encoding::{decode_key, decode_varint};
 use prost_reflect::{Kind, MessageDescriptor};
 
-/// One response on its way out.
+/// Writes one response as JSON.
 pub(super) struct JsonWriter {
     message: Box<dyn Buf + Send>,
     /// The objects that are begun, the outermost first.
@@ -47,7 +48,7 @@ impl JsonWriter {
         self.open.is_empty()
     }
 
-    /// The next piece. It ends with the field that reaches this length.
+    /// Returns the next piece of JSON, which ends after the first field that reaches the given length in bytes.
     pub(super) fn piece(&mut self, bytes: usize) -> String {
         while self.text.len() < bytes && !self.is_done() {
             self.step().expect("the server has encoded the response");
@@ -135,13 +136,13 @@ impl JsonWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::methods::METHODS;
+    use crate::rpc::methods::METHODS;
 
     #[test]
     fn the_api_has_only_fields_that_the_gateway_can_write() {
         let mut messages: Vec<_> = METHODS
             .iter()
-            .filter(|it| !it.json_path.is_empty())
+            .filter(|it| !it.json_paths.is_empty())
             .map(|it| it.details().descriptor.output())
             .collect();
         let mut next = 0;

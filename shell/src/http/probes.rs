@@ -1,15 +1,15 @@
-//! `/health`, `/livez` and `/readyz`. They need no token.
+//! Serves the probes `/health`, `/livez` and `/readyz`. They need no token.
 
 use std::fmt::Write;
 
 use http::{Request, Response, StatusCode};
-use metastore_core::member::admission::Operation;
 use metastore_proto::etcdserverpb::{AlarmType, RangeRequest};
 use tonic::body::Body;
 
 use super::{method_error, no_sniff, not_found, text};
-use crate::grpc::{Context, status};
+use crate::admission::Context;
 use crate::metrics;
+use crate::rpc::status;
 
 const LIVE: &[&str] = &["serializable_read"];
 const READY: &[&str] = &[
@@ -20,7 +20,11 @@ const READY: &[&str] = &[
 ];
 const NOT_DRAINING: &str = "not_draining";
 
-pub(super) async fn serve(context: &Context, request: &Request<()>) -> Response<Body> {
+pub(super) async fn serve(
+    context: &Context,
+    is_draining: bool,
+    request: &Request<()>,
+) -> Response<Body> {
     let path = request.uri().path().strip_prefix('/').unwrap_or_default();
     let query: Vec<&str> = request
         .uri()
@@ -38,7 +42,7 @@ pub(super) async fn serve(context: &Context, request: &Request<()>) -> Response<
         _ => return not_found(),
     };
     // Only then, so that the answer is otherwise etcd's.
-    let draining = (probe == "readyz" && is_draining(context)).then_some(NOT_DRAINING);
+    let draining = (probe == "readyz" && is_draining).then_some(NOT_DRAINING);
     let checks: Vec<&str> = match only {
         Some(check) if !all.contains(&check) => return not_found(),
         Some(check) => vec![check],
@@ -51,13 +55,9 @@ pub(super) async fn serve(context: &Context, request: &Request<()>) -> Response<
     };
     match method_error(request) {
         Some(error) => error,
-        None if probe == "health" => health(context, &query).await,
+        None if probe == "health" => health(context, is_draining, &query).await,
         None => run_checks(context, probe, &checks, &query).await,
     }
-}
-
-fn is_draining(context: &Context) -> bool {
-    context.admin.clients.drain().is_some()
 }
 
 fn is_excluded(query: &[&str], name: &str) -> bool {
@@ -67,7 +67,7 @@ fn is_excluded(query: &[&str], name: &str) -> bool {
 }
 
 /// A member is healthy if there is no alarm, there is a leader (unless `serializable=true`), and a key can be read.
-async fn health(context: &Context, query: &[&str]) -> Response<Body> {
+async fn health(context: &Context, is_draining: bool, query: &[&str]) -> Response<Body> {
     let serializable = query.contains(&"serializable=true");
     let mut alarms = context
         .alarms()
@@ -75,7 +75,7 @@ async fn health(context: &Context, query: &[&str]) -> Response<Body> {
         .map(|it| it.alarm().as_str_name());
     let reason = if let Some(alarm) = alarms.find(|it| !is_excluded(query, it)) {
         format!("ALARM {alarm}")
-    } else if !serializable && is_draining(context) {
+    } else if !serializable && is_draining {
         "DRAINING".to_owned()
     } else if !serializable && context.published().leader.is_none() {
         "RAFT NO LEADER".to_owned()
@@ -153,10 +153,10 @@ async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String>
     if let Some(error) = &context.published().rejection {
         return Err(status::from_request_error(error).message().into());
     }
-    context
-        .admit_read(Operation::Read { serializable })
-        .await
-        .map_err(|it| it.message().to_owned())?;
+    if !serializable && !context.published().reads_need_no_quorum {
+        let read_index = context.member.read_index(None).await;
+        read_index.map_err(|error| status::from_request_error(&error).message().to_owned())?;
+    }
     // Until then its clients get this error.
     if !serializable && !context.has_joined(&context.published()) {
         return Err(status::no_leader().message().into());
@@ -265,13 +265,13 @@ mod tests {
         let (context, _receiver) = member();
         for method in [Method::POST, Method::HEAD] {
             let request = request(method, "/health");
-            let response = serve(&context, &request).now_or_never();
+            let response = serve(&context, false, &request).now_or_never();
             let response = response.expect("a response at once");
             assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED);
             assert_eq!(response.headers()[header::ALLOW], "GET");
         }
         let request = request(Method::GET, "/health");
-        assert!(serve(&context, &request).now_or_never().is_none());
+        assert!(serve(&context, false, &request).now_or_never().is_none());
     }
 
     #[test]
@@ -284,11 +284,11 @@ mod tests {
             until_bytes: None,
         });
         let (context, _receiver) = member_with(published);
-        let response = read(serve(&context, &request(Method::GET, "/health")));
+        let response = read(serve(&context, false, &request(Method::GET, "/health")));
         let reason = "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n";
         assert_eq!(response, plain(503, reason));
         let request = request(Method::GET, "/health?exclude=NOSPACE");
-        assert!(serve(&context, &request).now_or_never().is_none());
+        assert!(serve(&context, false, &request).now_or_never().is_none());
     }
 
     #[test]
@@ -307,12 +307,12 @@ mod tests {
             for method in [Method::GET, Method::POST] {
                 let request = request(method, path);
                 let not_found = plain(404, "404 page not found\n");
-                assert_eq!(read(serve(&context, &request)), not_found, "{path}");
+                assert_eq!(read(serve(&context, false, &request)), not_found, "{path}");
             }
         }
         let version = request(Method::GET, "/version");
         let not_found = plain(404, "404 page not found\n");
-        assert_eq!(read(serve(&context, &version)), not_found);
+        assert_eq!(read(serve(&context, false, &version)), not_found);
     }
 
     #[test]
@@ -331,7 +331,7 @@ mod tests {
             ("/health?exclude=NOSPACE&serializable=true", &healthy),
         ] {
             let request = request(Method::GET, path);
-            assert_eq!(read(serve(&context, &request)), *expected, "{path}");
+            assert_eq!(read(serve(&context, false, &request)), *expected, "{path}");
         }
     }
 
@@ -343,7 +343,7 @@ mod tests {
             ..Published::at_start(Store::new().view(), 0)
         });
         assert_eq!(
-            read(serve(&context, &request(Method::GET, "/health"))),
+            read(serve(&context, false, &request(Method::GET, "/health"))),
             plain(200, r#"{"health":"true","reason":""}"#)
         );
     }

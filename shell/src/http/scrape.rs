@@ -1,4 +1,7 @@
-//! `/metrics`. The text is made on another thread, from counters and the published view, so it stops nobody.
+//! Serves `/metrics`. The text is built on another thread from counters and the published view, so a scrape blocks no
+//! call.
+
+use std::sync::Arc;
 
 use http::{Response, StatusCode};
 use metastore_core::member::membership_rules::Contact;
@@ -7,29 +10,32 @@ use tokio::sync::Mutex;
 use tonic::body::Body;
 
 use super::{respond, text};
+use crate::admission::Context;
 use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
-use crate::grpc::{Context, admin, allocated, methods, status};
-use crate::metrics;
+use crate::dispatch::Dispatcher;
 use crate::overload::Call;
+use crate::rpc::{methods, status};
+use crate::services::maintenance::{allocated, quota_in_force};
+use crate::{admin, metrics};
 
 /// About the longest response.
 const TEXT_BYTES: usize = 256 << 10;
 
 /// One scrape at a time.
-static TURN: Mutex<()> = Mutex::const_new(());
+static SCRAPING: Mutex<()> = Mutex::const_new(());
 
-pub(super) async fn serve(context: &Context, call: &Call) -> Response<Body> {
+pub(super) async fn serve(dispatcher: &Arc<Dispatcher>, call: &Call) -> Response<Body> {
     if call.reserve_response(TEXT_BYTES).is_err() {
         return text(StatusCode::TOO_MANY_REQUESTS, status::TOO_MANY_REQUESTS);
     }
-    let (turn, context) = (TURN.lock().await, context.clone());
+    let (guard, dispatcher) = (SCRAPING.lock().await, Arc::clone(dispatcher));
     let encoded = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _guard = guard;
         // The counters of all methods exist before the first call.
         methods::METHODS[0].details();
-        read_state(&context);
-        read_members(&context);
-        read_quotas(&context);
+        read_state(&dispatcher.context);
+        read_members(&dispatcher);
+        read_quotas(&dispatcher.context);
         TextEncoder::new().encode_to_string(&prometheus::gather())
     });
     match encoded.await {
@@ -52,7 +58,7 @@ fn read_state(context: &Context) {
     metrics::IS_LEARNER.set(context.is_learner(&context.published()).into());
     metrics::COMMITTED.set(published.committed.cast_signed());
     metrics::APPLIED.set(published.applied.cast_signed());
-    metrics::QUOTA.set(context.quota_in_force());
+    metrics::QUOTA.set(quota_in_force(&published));
     metrics::SIZE.set(allocated(published.bytes_in_use));
     metrics::SIZE_IN_USE.set(published.bytes_in_use.cast_signed());
     metrics::REVISION.set(published.view.revision());
@@ -78,7 +84,8 @@ fn read_state(context: &Context) {
     }
 }
 
-fn read_members(context: &Context) {
+fn read_members(dispatcher: &Dispatcher) {
+    let context = &dispatcher.context;
     let [own] = metrics::id(context.ids.member_id);
     metrics::SERVER_ID.with_label_values(&[&own]).set(1);
     metrics::KNOWN_PEERS.reset();
@@ -87,7 +94,7 @@ fn read_members(context: &Context) {
         let [id] = metrics::id(member.id);
         metrics::KNOWN_PEERS.with_label_values(&[&own, &id]).set(1);
         if id != own {
-            let is_connected = context.connectivity.get(member.id) != Contact::None;
+            let is_connected = dispatcher.connectivity.get(member.id) != Contact::None;
             metrics::ACTIVE_PEERS
                 .with_label_values(&[&own, &id])
                 .set(is_connected.into());

@@ -1,4 +1,5 @@
-//! Calls of the gateway over a WebSocket: each message of the client is a request, each of the server a line.
+//! Serves the gateway's streams over a WebSocket. Each message from the client is one request, and each message from
+//! the server is one line of JSON.
 
 use std::pin::pin;
 use std::sync::{Arc, PoisonError, Weak};
@@ -16,8 +17,8 @@ use tonic::body::Body;
 
 use super::gateway::{self, Responses};
 use super::{Client, text};
-use crate::grpc::methods::Method;
 use crate::overload::{Call, Unsent};
+use crate::rpc::methods::Method;
 use crate::transport::incoming::Incoming;
 
 /// The longest message of a client. Requests of streams are short, and no budget counts an incomplete one.

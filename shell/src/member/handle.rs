@@ -1,4 +1,4 @@
-//! How other threads call the member: propose, read index, lease requests, membership changes, the published view.
+//! The interface through which other threads call the member and read its published view.
 
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use super::pending_calls::{MemberResponse, PendingCall, Token};
 use super::queue::{CallQueue, QueueError};
 use crate::metrics::{self, PendingProposal, Wait};
+use crate::overload::Call;
 use crate::sync::mpsc::Sender;
 
 /// A call to the member thread.
@@ -48,7 +49,7 @@ pub(crate) enum MemberCall {
     },
     /// Messages that were not sent, or may not have arrived, each with the reason.
     Undelivered(Vec<(PeerMessage, String)>),
-    /// The log thread has written.
+    /// The WAL thread has written a batch.
     Written {
         /// The last ticket that is written.
         up_to: u64,
@@ -67,7 +68,8 @@ pub(crate) enum MemberCall {
 }
 
 impl MemberCall {
-    /// Whether the call wakes the member thread during a sync of the log. A proposal has to wait for the sync anyway.
+    /// Whether the call wakes the member thread during an fsync of the WAL. A proposal has to wait for the fsync
+    /// anyway.
     pub(crate) fn is_urgent(&self) -> bool {
         use ClientRequest::{Propose, ProposeWithoutTimeout};
         !matches!(
@@ -77,7 +79,10 @@ impl MemberCall {
     }
 }
 
-/// The member as the connection threads see it; cloning copies pointers.
+/// The member as the connection threads see it. Cloning it copies pointers.
+///
+/// The argument `call` of its methods is the client's call that a request is made for, or `None` if the server itself
+/// asks. The call's budgets stay charged until the member has answered, and its deadline limits the wait.
 #[derive(Clone)]
 pub(crate) struct MemberHandle {
     queue: CallQueue,
@@ -90,23 +95,32 @@ impl MemberHandle {
     }
 
     /// Proposes a command and returns its response.
-    pub(crate) async fn propose(&self, command: Command) -> Result<CommandResponse, RequestError> {
-        self.apply(ClientRequest::Propose(command)).await
+    pub(crate) async fn propose(
+        &self,
+        call: Option<&Arc<Call>>,
+        command: Command,
+    ) -> Result<CommandResponse, RequestError> {
+        self.apply(call, ClientRequest::Propose(command)).await
     }
 
     /// See [`ClientRequest::ProposeWithoutTimeout`].
     pub(crate) async fn propose_without_timeout(
         &self,
+        call: &Arc<Call>,
         command: Command,
     ) -> Result<CommandResponse, RequestError> {
-        self.apply(ClientRequest::ProposeWithoutTimeout(command))
+        self.apply(Some(call), ClientRequest::ProposeWithoutTimeout(command))
             .await
     }
 
-    async fn apply(&self, proposal: ClientRequest) -> Result<CommandResponse, RequestError> {
+    async fn apply(
+        &self,
+        call: Option<&Arc<Call>>,
+        proposal: ClientRequest,
+    ) -> Result<CommandResponse, RequestError> {
         use RequestError::{Auth, Corrupt, Kv, Lease};
         let mut pending = PendingProposal::begin();
-        let result = self.call(proposal)?.await;
+        let result = self.request(call, proposal)?.await;
         pending.is_applied = matches!(result, Ok(_) | Err(Kv(_) | Lease(_) | Auth(_) | Corrupt));
         drop(pending);
         match result? {
@@ -116,9 +130,9 @@ impl MemberHandle {
     }
 
     /// Returns when the published view holds every write that any member acknowledged before this call.
-    pub(crate) async fn read_index(&self) -> Result<(), RequestError> {
+    pub(crate) async fn read_index(&self, call: Option<&Arc<Call>>) -> Result<(), RequestError> {
         let _wait = Wait::begin("read_index");
-        let result = self.call(ClientRequest::ReadIndex)?.await;
+        let result = self.request(call, ClientRequest::ReadIndex)?.await;
         result
             .map(drop)
             .inspect_err(|_| metrics::READ_INDEXES_FAILED.inc())
@@ -127,10 +141,11 @@ impl MemberHandle {
     /// Sends a request to the lessor.
     pub(crate) async fn lease_request(
         &self,
+        call: Option<&Arc<Call>>,
         request: LeaseRequestKind,
     ) -> Result<LeaseResponse, RequestError> {
         let _wait = Wait::begin("lessor");
-        match self.call(ClientRequest::Lease(request))?.await? {
+        match self.request(call, ClientRequest::Lease(request))?.await? {
             ClientResponse::Lease(response) => Ok(response),
             other => unreachable!("not the response to a lease request: {other:?}"),
         }
@@ -139,17 +154,25 @@ impl MemberHandle {
     /// Changes the membership and returns all members after the change.
     pub(crate) async fn change_membership(
         &self,
+        call: Option<&Arc<Call>>,
         change: MembershipChange,
     ) -> Result<Arc<[MemberInfo]>, RequestError> {
-        match self.call(ClientRequest::ChangeMembership(change))?.await? {
+        match self
+            .request(call, ClientRequest::ChangeMembership(change))?
+            .await?
+        {
             ClientResponse::Members(members) => Ok(members),
             other => unreachable!("not the response to a membership change: {other:?}"),
         }
     }
 
     /// Transfers leadership to another member and returns when that one leads.
-    pub(crate) async fn transfer_leader(&self, to: u64) -> Result<(), RequestError> {
-        self.call(ClientRequest::TransferLeader(to))?
+    pub(crate) async fn transfer_leader(
+        &self,
+        call: Option<&Arc<Call>>,
+        to: u64,
+    ) -> Result<(), RequestError> {
+        self.request(call, ClientRequest::TransferLeader(to))?
             .await
             .map(drop)
     }
@@ -173,11 +196,12 @@ impl MemberHandle {
         self.queue.receive_count()
     }
 
-    fn call(
+    fn request(
         &self,
+        call: Option<&Arc<Call>>,
         request: ClientRequest,
-    ) -> Result<impl Future<Output = MemberResponse>, RequestError> {
-        let pending = PendingCall::new();
+    ) -> Result<impl Future<Output = MemberResponse> + use<>, RequestError> {
+        let pending = PendingCall::new(call.cloned());
         let call = MemberCall::Request(pending.token(), request);
         match self.queue.try_send(call) {
             Ok(()) => Ok(pending.response()),

@@ -251,7 +251,7 @@ pub(crate) struct PendingCall {
 
 impl PendingCall {
     /// Takes a slot. Call it on a connection thread only.
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(call: Option<Arc<Call>>) -> Self {
         PENDING.with_borrow_mut(|pending| {
             let waiting = CallState::Waiting {
                 waker: None,
@@ -261,7 +261,7 @@ impl PendingCall {
             Self {
                 slot,
                 token: Token::new(pending.thread, slot),
-                call: Call::try_current(),
+                call,
             }
         })
     }
@@ -343,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_response_reaches_its_call_and_frees_the_slot() {
-        let (mut one, mut two) = (PendingCall::new(), PendingCall::new());
+        let (mut one, mut two) = (PendingCall::new(None), PendingCall::new(None));
         assert!(poll(&mut one).is_pending() && poll(&mut two).is_pending());
         let token = Token::from_raw(two.token().raw());
         PENDING.with_borrow_mut(|pending| {
@@ -363,10 +363,10 @@ mod tests {
 
     #[test]
     fn an_abandoned_slot_is_not_reused_before_its_response() {
-        let call = PendingCall::new();
+        let call = PendingCall::new(None);
         let slot = call.token().slot();
         drop(call);
-        let next = PendingCall::new();
+        let next = PendingCall::new(None);
         assert_ne!(next.token().slot(), slot);
         respond(slot);
         assert_eq!(used_slots(), 1);
@@ -375,12 +375,12 @@ mod tests {
 
     #[test]
     fn a_call_to_a_stalled_member_times_out_and_its_slot_is_kept_for_the_response() {
-        let mut early = PendingCall::new();
+        let mut early = PendingCall::new(None);
         assert!(poll(&mut early).is_pending());
         PENDING.with_borrow_mut(|pending| {
             (0..CHECKS_PER_TIMEOUT).for_each(|_| drop(pending.check(false)));
         });
-        let mut late = PendingCall::new();
+        let mut late = PendingCall::new(None);
         assert!(poll(&mut late).is_pending());
         let woken = PENDING.with_borrow_mut(|pending| pending.check(true).len());
         assert_eq!(woken, 1, "the other has not waited for the whole timeout");
@@ -399,7 +399,7 @@ mod tests {
 
     #[test]
     fn a_response_that_comes_before_the_handler_sees_the_timeout_counts() {
-        let mut call = PendingCall::new();
+        let mut call = PendingCall::new(None);
         assert!(poll(&mut call).is_pending());
         PENDING.with_borrow_mut(|pending| {
             (0..=CHECKS_PER_TIMEOUT).for_each(|_| drop(pending.check(true)));
@@ -415,8 +415,8 @@ mod tests {
 
     #[test]
     fn a_stop_ends_waiting_calls_frees_abandoned_slots_and_keeps_responses() {
-        let (mut waiting, mut responded) = (PendingCall::new(), PendingCall::new());
-        drop(PendingCall::new());
+        let (mut waiting, mut responded) = (PendingCall::new(None), PendingCall::new(None));
+        drop(PendingCall::new(None));
         assert!(poll(&mut waiting).is_pending());
         respond(responded.token().slot());
         assert_eq!(PENDING.with_borrow_mut(PendingCalls::stop).len(), 1);

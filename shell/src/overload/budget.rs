@@ -1,14 +1,14 @@
-//! A resource that all connections share.
+//! Divides a resource, such as memory for requests, among all connections.
 //!
-//! A connection may hold as much as remains free: the dynamic threshold of switches with a shared buffer (Choudhury and
-//! Hahne, 1998). One greedy connection gets half. With more of them each gets less.
+//! A connection may hold as much as remains free. This is the dynamic threshold of switches with a shared buffer
+//! (Choudhury and Hahne, 1998). One greedy connection gets half of the budget, and several get less each.
 //!
-//! Greedy connections that come one after the other would halve the rest to nothing. So the last quarter is only for
-//! connections that hold little.
+//! Greedy connections that arrive one after the other would halve the remainder until nothing is left. So the last
+//! quarter is reserved for connections that hold little.
 //!
-//! Enough connections can still use up a budget. So calls without credentials have small budgets of their own, and take
-//! nothing from users. Logins and probes are among those calls, so each connection is guaranteed a minimum there. That
-//! minimum costs about as much memory as the connection itself.
+//! Enough connections can still exhaust a budget. So calls without credentials have small budgets of their own and take
+//! nothing from users. Logins and probes are among those calls, so each connection is guaranteed a minimum there, which
+//! costs about as much memory as the connection itself.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -33,11 +33,11 @@ pub(crate) struct LoadLimits {
     pub(crate) request_timeout: Duration,
 }
 
-/// The budgets of a server; cloning gives other handles on the same ones.
+/// The budgets of a server. Clones refer to the same budgets.
 #[derive(Clone)]
 pub(crate) struct Budgets {
     pub(super) limits: LoadLimits,
-    /// In the order of [`Pool`].
+    /// The budgets of each pool, indexed by [`Pool`].
     pub(super) pools: [Resources<Arc<Budget>>; 2],
 }
 
@@ -67,7 +67,7 @@ const ANONYMOUS_BYTES_MAX: usize = 16 << 20;
 const GUARANTEED_CALLS: usize = 4;
 const GUARANTEED_BYTES: usize = 256 << 10;
 
-/// The connection has used up its share. The call has had no effect.
+/// The connection has used up its share of a budget. The call has had no effect.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Overloaded;
 
@@ -181,7 +181,7 @@ impl Share {
         }
     }
 
-    /// Takes so much, if the connection then holds no more than remains free.
+    /// Takes `amount` from the budget, if the connection then holds no more than remains free. Logs a rejection.
     pub(super) fn take(&self, amount: usize) -> Result<(), Overloaded> {
         if !self.try_take(amount) {
             self.budget.log_rejection();
@@ -190,7 +190,7 @@ impl Share {
         Ok(())
     }
 
-    /// The same for a caller that waits, and so rejects nothing.
+    /// Like [`Share::take`], but logs nothing, because its caller waits and tries again.
     pub(super) fn try_take(&self, amount: usize) -> bool {
         let held = self.held() + amount;
         let fits = |used| Some(used + amount).filter(|used| self.budget.allows(*used, held));
@@ -205,7 +205,7 @@ impl Share {
         is_taken
     }
 
-    /// Counts what exists already, also beyond the share.
+    /// Charges memory that is already allocated, even beyond the share.
     pub(super) fn add(&self, amount: usize) {
         self.budget.used.fetch_add(amount, Relaxed);
         self.held.fetch_add(amount, Relaxed);
@@ -224,7 +224,7 @@ impl Share {
     }
 
     /// Whether the connection holds less than remains free, or nothing.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.budget
             .allows(self.budget.used.load(Relaxed), self.held())
     }

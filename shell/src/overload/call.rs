@@ -1,5 +1,8 @@
-//! One call of a client, and all that it holds. It is released when the last handle is dropped: by the handler, by the
-//! bytes of the response, and by a request that the member has not answered. So cancelling a call frees nothing early.
+//! Tracks the budgets, permits and deadlines of one client call.
+//!
+//! They are released when the last reference to the call is dropped. The handler holds one, and so do the unsent bytes
+//! of the response and any request that the member has not answered yet. So a client cannot free resources early by
+//! cancelling.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,14 +11,14 @@ use std::time::Duration;
 
 use metastore_core::api::error::AuthError;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::task::futures::TaskLocalFuture;
 use tokio::time::Instant;
 
 use super::budget::{Overloaded, Pool, Resources, Share};
-use super::connection::{ConnectionLoad, WRITE_WINDOW_BYTES};
+use super::connection::{ConnectionLoad, WRITE_PERMITS_BYTES};
 use crate::metrics::{Rpc, Wait};
 
-/// So many bytes of a request, and of a response, are part of the fixed cost of a call. The number of calls limits them.
+/// This many bytes of a request, and of a response, are not charged to the memory budgets. The limit on the number of
+/// calls bounds them.
 pub(crate) const FREE_BYTES: usize = 4 << 10;
 
 /// About the memory of an open stream, in bytes. A long call counts as one more stream for so many bytes of its request.
@@ -32,22 +35,19 @@ const ENCODED_BYTES_MAX: usize = 1 << 20;
 const DEADLINE_SLACK: Duration = Duration::from_millis(250);
 
 /// A stream that waits for memory looks again after this pause, for so many request timeouts.
-const ROOM_PAUSE: Duration = Duration::from_millis(20);
-const ROOM_TIMEOUTS: u32 = 8;
-
-tokio::task_local! {
-    static CURRENT: Arc<Call>;
-}
+const CAPACITY_PAUSE: Duration = Duration::from_millis(20);
+const CAPACITY_TIMEOUTS: u32 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CallKind {
     /// One request and one response.
     Unary,
-    /// One request. The call lasts for as long as its client, or the owner of a lock, likes.
+    /// One request, after which the call lasts for as long as its client, or the owner of a lock, likes.
     LongLived,
     /// Any number of requests and responses.
     Watch,
-    /// The same, but it must go on when other streams of its connection are held back, or leases would expire.
+    /// Like `Watch`, but exempt from the backpressure on its connection's streams, because leases would expire
+    /// otherwise.
     KeepAlive,
 }
 
@@ -57,11 +57,11 @@ impl CallKind {
     }
 }
 
-/// An admitted call.
+/// A call that is charged to the budgets of its connection.
 pub(crate) struct Call {
     pub(crate) kind: CallKind,
     pub(crate) connection: Arc<ConnectionLoad>,
-    /// Counts a call of a method, by gRPC or by the gateway.
+    /// The gRPC metrics of the call. Plain HTTP other than the gateway has none.
     pub(crate) rpc: OnceLock<Rpc>,
     arrived: Instant,
     /// The client's `grpc-timeout`.
@@ -82,14 +82,14 @@ struct Held {
     chunks: usize,
     /// Whether one of them has its memory, and is still being made.
     is_producing: bool,
-    write_turn: Option<OwnedSemaphorePermit>,
-    read_turn: Option<OwnedSemaphorePermit>,
+    write_permit: Option<OwnedSemaphorePermit>,
+    read_permit: Option<OwnedSemaphorePermit>,
     denial: Option<AuthError>,
 }
 
 impl Call {
-    /// Counts a call whose headers have just arrived.
-    pub(crate) fn admit(
+    /// Charges a call whose headers have just arrived. `timeout` is the client's `grpc-timeout`.
+    pub(crate) fn new(
         connection: &Arc<ConnectionLoad>,
         pool: Pool,
         kind: CallKind,
@@ -111,7 +111,7 @@ impl Call {
         Ok(Arc::new(call))
     }
 
-    /// The budgets that it counts against now.
+    /// The pool that the call is charged to now.
     pub(crate) fn pool(&self) -> Pool {
         match self.is_anonymous.load(Relaxed) {
             true => Pool::Anonymous,
@@ -153,40 +153,18 @@ impl Call {
         self.held().denial
     }
 
-    /// Runs the handler of this call.
-    pub(crate) fn scope<F: Future>(self: &Arc<Self>, handler: F) -> TaskLocalFuture<Arc<Self>, F> {
-        CURRENT.scope(Arc::clone(self), handler)
-    }
-
-    /// The call whose handler is running.
-    ///
-    /// # Panics
-    /// Outside of [`Call::scope`].
-    pub(crate) fn current() -> Arc<Self> {
-        CURRENT.get()
-    }
-
-    /// The same for code that tasks of the server itself use, too.
-    pub(crate) fn try_current() -> Option<Arc<Self>> {
-        CURRENT.try_with(Arc::clone).ok()
-    }
-
-    /// The same without a handle of its own.
-    pub(crate) fn with_current<T>(act: impl FnOnce(&Self) -> T) -> Option<T> {
-        CURRENT.try_with(|call| act(call)).ok()
-    }
-
-    /// When its headers arrived.
+    /// The time at which the call's headers arrived.
     pub(crate) fn arrived(&self) -> Instant {
         self.arrived
     }
 
-    /// When the client gives up, if it has said so.
+    /// The time at which the client gives up, if it has set one.
     pub(crate) fn client_deadline(&self) -> Option<Instant> {
         self.arrived.checked_add(self.timeout?)
     }
 
-    /// When the call times out while it waits for its request, its turn or the member.
+    /// The deadline of any wait for the request body, a permit or the member: the request timeout, or the client's
+    /// deadline if that is earlier.
     pub(crate) fn deadline(&self) -> Instant {
         let own = self.connection.limits.request_timeout;
         self.arrived + self.timeout.map_or(own, |timeout| timeout.min(own))
@@ -198,7 +176,8 @@ impl Call {
         is_delayed.then(|| self.arrived + self.connection.limits.request_timeout)
     }
 
-    /// Reserves memory for a message of the client. The largest one counts: the buffer of a stream never shrinks.
+    /// Reserves memory for a request message. A stream is charged for its largest message, because its buffer never
+    /// shrinks.
     pub(crate) fn reserve_request(&self, bytes: usize) -> Result<(), Overloaded> {
         let (bytes, held) = (self.metadata_bytes + bytes, &mut *self.held());
         match self.kind {
@@ -227,7 +206,8 @@ impl Call {
         Ok(())
     }
 
-    /// Reserves memory for the response. A large one counts as [`Call::response_bytes_max`], or it could never be sent.
+    /// Reserves memory for the response. A larger one is charged only [`Call::response_bytes_max`], because it could
+    /// never be sent otherwise.
     pub(crate) fn reserve_response(&self, bytes: usize) -> Result<(), Overloaded> {
         let bytes = bytes
             .min(self.response_bytes_max())
@@ -250,53 +230,58 @@ impl Call {
             && self.reserve_response(bytes).is_ok()
     }
 
-    /// Whether a stream may produce its next message. One that has the memory for it must: it frees that only then.
+    /// Whether a stream may produce its next message. A stream that has reserved the memory for it always may, because
+    /// it frees that memory only by doing so.
     pub(crate) fn may_produce(&self) -> bool {
-        self.shares().response_bytes.has_room()
+        self.shares().response_bytes.has_capacity()
             || self.held().is_producing
             || self.kind == CallKind::KeepAlive && self.held().chunks == 0
     }
 
-    /// When a write is no longer begun. It would probably time out, and its client would not know the result.
+    /// The time after which a write is no longer started. It would probably time out, and its client would not know
+    /// whether it took effect.
     pub(crate) fn start_deadline(&self) -> Instant {
         self.deadline()
             .min(self.arrived + self.connection.limits.request_timeout * 7 / 8)
     }
 
-    /// Whether the write window has room now for a write of this cost in bytes. The call keeps that room.
-    pub(crate) fn try_write_turn(&self, cost: usize) -> bool {
-        let (turn, cost) = (&mut self.held().write_turn, window_part(cost));
+    /// Takes a write permit for `cost` bytes if one is available now, and returns whether the call holds one.
+    pub(crate) fn try_write_permit(&self, cost: usize) -> bool {
+        let (permit, cost) = (&mut self.held().write_permit, permit_bytes(cost));
         // A cost that has grown a little is no reason to queue again.
-        if turn
+        if permit
             .as_ref()
             .is_none_or(|it| 2 * it.num_permits() < cost as usize)
         {
-            *turn = None;
-            *turn = Arc::clone(&self.connection.write_window)
+            *permit = None;
+            *permit = Arc::clone(&self.connection.write_permits)
                 .try_acquire_many_owned(cost)
                 .ok();
         }
-        turn.is_some()
+        permit.is_some()
     }
 
-    /// Waits for that room, after [`Call::try_write_turn`] has found none.
-    pub(crate) async fn wait_for_write_turn(&self, cost: usize) {
+    /// Waits for a write permit, after [`Call::try_write_permit`] has failed.
+    pub(crate) async fn wait_for_write_permit(&self, cost: usize) {
         let _wait = Wait::begin("write_turn");
-        let turn = self.connection.wait_for_write_turn(window_part(cost)).await;
-        self.held().write_turn = Some(turn);
+        let permit = self
+            .connection
+            .wait_for_write_permit(permit_bytes(cost))
+            .await;
+        self.held().write_permit = Some(permit);
     }
 
-    /// Waits until earlier long reads of this connection and class are sent.
-    pub(crate) async fn wait_for_read_turn(&self, class: usize) {
-        self.end_read_turn();
-        let reads = Arc::clone(&self.connection.long_reads[class]);
-        let turn = reads.acquire_owned().await.expect("it is never closed");
-        self.held().read_turn = Some(turn);
+    /// Waits for a permit to run an expensive read of this class. The call holds it until its response is sent.
+    pub(crate) async fn wait_for_read_permit(&self, class: usize) {
+        self.release_read_permit();
+        let reads = Arc::clone(&self.connection.read_permits[class]);
+        let permit = reads.acquire_owned().await.expect("it is never closed");
+        self.held().read_permit = Some(permit);
     }
 
-    /// Lets the next long read go on before this call ends.
-    pub(crate) fn end_read_turn(&self) {
-        self.held().read_turn = None;
+    /// Releases the read permit before the call ends, so that the next expensive read can start.
+    pub(crate) fn release_read_permit(&self) {
+        self.held().read_permit = None;
     }
 
     fn shares(&self) -> &Resources<Share> {
@@ -318,7 +303,7 @@ impl Drop for Call {
     }
 }
 
-/// Counts a chunk of a response until it is written, or never will be.
+/// Charges a chunk of a response to its call until the chunk is written or dropped.
 pub(crate) struct Unsent {
     call: Arc<Call>,
     /// Its memory beyond what the call has reserved.
@@ -329,7 +314,7 @@ pub(crate) struct Unsent {
 }
 
 impl Unsent {
-    /// A chunk that takes so many bytes of memory.
+    /// Charges a chunk that takes `bytes` bytes of memory.
     pub(crate) fn new(call: Arc<Call>, bytes: usize) -> Self {
         let (connection, mut held) = (&call.connection, call.held());
         let bytes = bytes
@@ -355,16 +340,20 @@ impl Unsent {
         }
     }
 
-    /// A chunk of a stream that has yet to be made. Others have several request timeouts to read theirs.
-    pub(crate) async fn wait_for_room(call: &Arc<Call>, bytes: usize) -> Result<Self, Overloaded> {
+    /// Reserves memory for a chunk of a stream before it is built. It waits for several request timeouts, in which
+    /// other clients can read their responses.
+    pub(crate) async fn wait_for_capacity(
+        call: &Arc<Call>,
+        bytes: usize,
+    ) -> Result<Self, Overloaded> {
         let (connection, bytes) = (&call.connection, bytes.min(call.response_bytes_max()));
-        let deadline = Instant::now() + connection.limits.request_timeout * ROOM_TIMEOUTS;
+        let deadline = Instant::now() + connection.limits.request_timeout * CAPACITY_TIMEOUTS;
         while !call.shares().response_bytes.try_take(bytes) {
             if Instant::now() >= deadline {
                 call.shares().response_bytes.take(bytes)?;
                 break;
             }
-            tokio::time::sleep(ROOM_PAUSE).await;
+            tokio::time::sleep(CAPACITY_PAUSE).await;
         }
         let mut held = call.held();
         held.chunks += 1;
@@ -377,7 +366,7 @@ impl Unsent {
         })
     }
 
-    /// Some of its bytes were written.
+    /// Records that some of the chunk's bytes were written.
     pub(crate) fn advanced(&mut self) {
         let connection = &self.call.connection;
         connection.written.fetch_add(1, Relaxed);
@@ -399,8 +388,9 @@ impl Drop for Unsent {
     }
 }
 
-fn window_part(cost: usize) -> u32 {
-    u32::try_from(cost.max(FREE_BYTES)).map_or(WRITE_WINDOW_BYTES, |it| it.min(WRITE_WINDOW_BYTES))
+fn permit_bytes(cost: usize) -> u32 {
+    u32::try_from(cost.max(FREE_BYTES))
+        .map_or(WRITE_PERMITS_BYTES, |it| it.min(WRITE_PERMITS_BYTES))
 }
 
 /// Long calls are counted apart, so that watches and waiting locks take no places from puts and gets.
@@ -453,13 +443,13 @@ mod tests {
     }
 
     pub(super) fn unary(connection: &Arc<ConnectionLoad>) -> Arc<Call> {
-        Call::admit(connection, Pool::Users, CallKind::Unary, 0, None).expect("room")
+        Call::new(connection, Pool::Users, CallKind::Unary, 0, None).expect("capacity")
     }
 
     #[test]
     fn a_call_releases_all_that_it_holds_also_if_it_is_rejected() {
         let connection = connection();
-        assert!(Call::admit(&connection, Pool::Users, CallKind::Unary, 600_000, None).is_err());
+        assert!(Call::new(&connection, Pool::Users, CallKind::Unary, 600_000, None).is_err());
         let (first, second) = (unary(&connection), unary(&connection));
         assert_eq!(first.reserve_request(400_000), Ok(()));
         assert_eq!(second.reserve_request(400_000), Err(Overloaded));
@@ -490,8 +480,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_chunk_waits_for_its_memory_but_not_forever() {
-        let call = Call::admit(&connection(), Pool::Users, CallKind::Watch, 0, None).expect("room");
-        let largest = || Unsent::wait_for_room(&call, usize::MAX);
+        let call =
+            Call::new(&connection(), Pool::Users, CallKind::Watch, 0, None).expect("capacity");
+        let largest = || Unsent::wait_for_capacity(&call, usize::MAX);
         let held = [largest().await, largest().await].map(|it| it.expect("half of the budget"));
         assert!(largest().await.is_err());
         let mut waiting = pin!(largest());
@@ -503,8 +494,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_is_not_held_back_while_it_has_memory_for_its_next_chunk() {
-        let call = Call::admit(&connection(), Pool::Users, CallKind::Watch, 0, None).expect("room");
-        let reservation = Unsent::wait_for_room(&call, usize::MAX).await;
+        let call =
+            Call::new(&connection(), Pool::Users, CallKind::Watch, 0, None).expect("capacity");
+        let reservation = Unsent::wait_for_capacity(&call, usize::MAX).await;
         let _unread = [(); 3].map(|()| Unsent::new(Arc::clone(&call), usize::MAX));
         assert!(call.may_produce());
         drop(reservation);
@@ -515,18 +507,18 @@ mod tests {
     fn a_write_whose_cost_has_grown_much_queues_again() {
         let connection = connection();
         let (first, second) = (unary(&connection), unary(&connection));
-        assert!(first.try_write_turn(1) && second.try_write_turn(1));
-        assert!(!first.try_write_turn(usize::MAX));
+        assert!(first.try_write_permit(1) && second.try_write_permit(1));
+        assert!(!first.try_write_permit(usize::MAX));
         drop(second);
-        assert!(first.try_write_turn(usize::MAX));
-        assert!(!unary(&connection).try_write_turn(1));
+        assert!(first.try_write_permit(usize::MAX));
+        assert!(!unary(&connection).try_write_permit(1));
     }
 
     #[test]
     fn watches_take_nothing_from_puts_and_do_not_stop_keep_alives() {
         let connection = connection();
         let [watch, keep_alive] = [CallKind::Watch, CallKind::KeepAlive]
-            .map(|kind| Call::admit(&connection, Pool::Users, kind, 0, None).expect("room"));
+            .map(|kind| Call::new(&connection, Pool::Users, kind, 0, None).expect("capacity"));
         assert_eq!(watch.reserve_request(1 << 20), Ok(()));
         assert_eq!(
             (
@@ -545,7 +537,8 @@ mod tests {
     async fn a_connection_stalls_only_while_a_unary_response_makes_no_progress() {
         let connection = connection();
         let mut stalled = pin!(connection.stalled());
-        let stream = Call::admit(&connection, Pool::Users, CallKind::Watch, 0, None).expect("room");
+        let stream =
+            Call::new(&connection, Pool::Users, CallKind::Watch, 0, None).expect("capacity");
         let _paused = Unsent::new(stream, 1);
         assert!(
             timeout(Duration::from_millis(100), &mut stalled)

@@ -1,4 +1,4 @@
-//! What one connection holds, and where its calls wait for their turn.
+//! Tracks one connection's shares of the budgets, and the permits that its calls wait for.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,17 +15,18 @@ use super::write_queue::WriteQueue;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::transport::shutdown::GracefulShutdown;
 
-/// The cost of the writes of one connection that are proposed or wait to be sent, in bytes. Others wait for their turn.
-/// So the log never has a long queue from one connection, and nothing is executed for a client that does not read.
-pub(super) const WRITE_WINDOW_BYTES: u32 = 1 << 20;
+/// The total cost of the write permits of one connection, in bytes. A write holds its permit until its response is
+/// sent. So one connection never has a long queue of proposals, and nothing is executed for a client that does not
+/// read.
+pub(super) const WRITE_PERMITS_BYTES: u32 = 1 << 20;
 
-/// The most work of the reads in each class, in looks at keys. A read waits only for reads of its own class.
+/// The work limit of each class of expensive reads, in key reads. A read waits only for reads of its own class.
 pub(crate) const READ_CLASSES: [u64; 4] = [1 << 15, 1 << 18, 1 << 21, u64::MAX];
 
 /// A connection is closed if it reads nothing of a response in so many periods of a request timeout.
 const STALL_PERIODS: usize = 5;
 
-/// The reads of one class that run at a time. More would only take the processors from each other.
+/// The number of reads of one class that run at a time. More would only compete for the CPUs.
 pub(crate) fn parallel_reads() -> usize {
     static PROCESSORS: LazyLock<usize> =
         LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
@@ -34,25 +35,25 @@ pub(crate) fn parallel_reads() -> usize {
 
 /// One connection's part of the budgets.
 pub(crate) struct ConnectionLoad {
-    /// Of its client. `None` for a unix socket.
+    /// The client's address, or `None` for a unix socket.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) shutdown: GracefulShutdown,
-    /// Whether its client asks for a drain or a rebalance, and so has to stay.
+    /// Whether the client has asked for a drain or a rebalance, which must then not close this connection.
     pub(crate) is_operator: AtomicBool,
     pub(crate) time_slice: TimeSlice,
     pub(crate) login_source: LoginSource,
     pub(super) limits: LoadLimits,
     /// In the order of [`Pool`].
     shares: [Resources<Share>; 2],
-    pub(super) write_window: Arc<Semaphore>,
+    pub(super) write_permits: Arc<Semaphore>,
     write_queue: Mutex<WriteQueue>,
-    /// Long reads of each class that run or wait to be sent.
-    pub(super) long_reads: [Arc<Semaphore>; READ_CLASSES.len()],
+    /// The read permits of each class. A read holds one while it runs and until its response is sent.
+    pub(super) read_permits: [Arc<Semaphore>; READ_CLASSES.len()],
     /// The present one of the periods that [`ConnectionLoad::stalled`] goes through.
     period: AtomicUsize,
     /// The number of unsent responses to unary calls, by the period of their last progress.
     unsent: [AtomicUsize; STALL_PERIODS],
-    /// Pieces of any response since [`ConnectionLoad::take_written`].
+    /// The number of response pieces written since [`ConnectionLoad::take_written`].
     pub(super) written: AtomicU32,
 }
 
@@ -66,9 +67,9 @@ impl ConnectionLoad {
             login_source: LoginSource::new(address),
             limits: budgets.limits,
             shares: budgets.pools.each_ref().map(Resources::shares),
-            write_window: Arc::new(Semaphore::new(WRITE_WINDOW_BYTES as usize)),
+            write_permits: Arc::new(Semaphore::new(WRITE_PERMITS_BYTES as usize)),
             write_queue: Mutex::default(),
-            long_reads: READ_CLASSES.map(|_| Arc::new(Semaphore::new(parallel_reads()))),
+            read_permits: READ_CLASSES.map(|_| Arc::new(Semaphore::new(parallel_reads()))),
             unsent: Default::default(),
             period: AtomicUsize::new(0),
             written: AtomicU32::new(0),
@@ -79,7 +80,7 @@ impl ConnectionLoad {
         &self.shares[pool as usize]
     }
 
-    /// Rejects a write whose headers have just arrived, if it would wait too long for its turn.
+    /// Rejects a write whose headers have just arrived, if it would wait too long for a permit.
     pub(crate) fn admit_write(&self) -> Result<(), Overloaded> {
         static LOG_LIMIT: LazyLock<Mutex<LogRateLimit>> = LazyLock::new(Mutex::default);
         if !self.write_queue().is_full() {
@@ -95,8 +96,8 @@ impl ConnectionLoad {
         Err(Overloaded)
     }
 
-    /// Waits for so much room in the write window.
-    pub(super) async fn wait_for_write_turn(&self, cost: u32) -> OwnedSemaphorePermit {
+    /// Waits for a write permit of `cost` bytes.
+    pub(super) async fn wait_for_write_permit(&self, cost: u32) -> OwnedSemaphorePermit {
         struct Waiting<'a>(&'a ConnectionLoad);
         impl Drop for Waiting<'_> {
             fn drop(&mut self) {
@@ -105,10 +106,10 @@ impl ConnectionLoad {
         }
         self.write_queue().enter();
         let _waiting = Waiting(self);
-        let turn = Arc::clone(&self.write_window).acquire_many_owned(cost);
-        let turn = turn.await.expect("it is never closed");
-        self.write_queue().count_turn(Instant::now());
-        turn
+        let permit = Arc::clone(&self.write_permits).acquire_many_owned(cost);
+        let permit = permit.await.expect("it is never closed");
+        self.write_queue().count_permit(Instant::now());
+        permit
     }
 
     fn write_queue(&self) -> MutexGuard<'_, WriteQueue> {
@@ -121,8 +122,8 @@ impl ConnectionLoad {
         self.written.swap(0, Relaxed)
     }
 
-    /// Returns when the client has stopped reading a response to a unary call. It would keep its part of the budgets,
-    /// and records that were compacted, for as long as the connection lives. Streams may pause without a limit.
+    /// Returns when the client has stopped reading the response to a unary call. Such a response would hold its budget,
+    /// and keep compacted records in memory, for as long as the connection lives. Streams may pause without a limit.
     pub(crate) async fn stalled(&self) {
         loop {
             tokio::time::sleep(self.limits.request_timeout).await;

@@ -1,7 +1,7 @@
-//! Decides whose password is hashed next: hierarchical round robin by address, connection and user.
+//! Decides whose password is hashed next, by hierarchical round robin over addresses, connections and users.
 //!
-//! A login passes through a chain of first-in, first-out queues, and stays at the head of each until it is hashed. So
-//! all logins that share a queue have only one place in the next one, however many they are.
+//! A login passes through a chain of FIFO queues, and stays at the head of each until it is hashed. So all logins that
+//! share one queue occupy only one place in the next, however many they are.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -55,11 +55,11 @@ enum QueueId {
 
 type Queue = Arc<tokio::sync::Mutex<()>>;
 
-/// The queues that are not empty, each with the number of its logins. Cloning gives another handle.
+/// The non-empty queues, each with the number of logins in it. Clones share the queues.
 #[derive(Clone, Default)]
 pub(crate) struct LoginQueues(Arc<Mutex<BTreeMap<QueueId, (Queue, usize)>>>);
 
-/// The places of one login. Dropping it lets the next ones go on.
+/// The positions that one login holds in the queues. Dropping it lets the next logins advance.
 pub(crate) struct Places {
     queues: LoginQueues,
     entered: Vec<QueueId>,

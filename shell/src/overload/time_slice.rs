@@ -1,7 +1,7 @@
-//! The streams of one connection share one time slice of their thread.
+//! Makes all streams of one connection share one time slice of their thread.
 //!
-//! Each stream is a task, and the runtime gives each task a turn. Without this, a connection with ten thousand busy
-//! streams would have ten thousand turns for each turn of another connection.
+//! Each stream is a task, and the runtime polls every ready task once per round. Without a shared slice, a connection
+//! with ten thousand busy streams would be polled ten thousand times as often as another connection.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -46,7 +46,7 @@ impl TimeSlice {
         Poll::Pending
     }
 
-    /// A stream has worked for so long.
+    /// Charges the time that a stream has worked to the slice.
     pub(crate) fn spend(&self, time: Duration) {
         self.state().used += time;
     }

@@ -1,7 +1,8 @@
-//! The writes of one connection that wait for their turn. It has a bound in time, whatever a write costs.
+//! Bounds the time that the writes of one connection wait for a permit, whatever each write costs.
 //!
-//! A burst is accepted. But while the queue does not become empty, its rate is measured, and it takes only as many
-//! writes as it serves in [`WAIT_MAX`] (Little's law). Others are rejected when their headers arrive, which is cheap.
+//! A burst is accepted. But for as long as the queue stays non-empty, its service rate is measured, and it takes only
+//! as many writes as it can serve in [`WAIT_MAX`] (Little's law). Further writes are rejected when their headers
+//! arrive, which is cheap.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ const LIMIT_MIN: usize = 256;
 #[derive(Default)]
 pub(super) struct WriteQueue {
     waiting: usize,
-    /// `None` before the first turn that a write had to wait for.
+    /// `None` before the first permit that a write had to wait for.
     period: Option<Period>,
     /// What each of the last two periods would serve in [`WAIT_MAX`]. The better one counts: one slow sync is no overload.
     served: [Option<usize>; 2],
@@ -27,8 +28,8 @@ pub(super) struct WriteQueue {
 
 struct Period {
     start: Instant,
-    last_turn: Instant,
-    turns: u32,
+    last_permit: Instant,
+    permits: u32,
 }
 
 impl WriteQueue {
@@ -41,7 +42,7 @@ impl WriteQueue {
         self.waiting += 1;
     }
 
-    /// A write has got its turn, or has given up.
+    /// Records that a write has got its permit or has given up.
     pub(super) fn leave(&mut self) {
         self.waiting -= 1;
         if self.waiting == 0 {
@@ -49,12 +50,12 @@ impl WriteQueue {
         }
     }
 
-    /// A waiting write gets its turn.
-    pub(super) fn count_turn(&mut self, now: Instant) {
+    /// Records that a waiting write has got its permit, to measure the service rate.
+    pub(super) fn count_permit(&mut self, now: Instant) {
         // An election is no overload, and says nothing about the rate after it.
         if self
             .period
-            .take_if(|it| now - it.last_turn > WAIT_MAX)
+            .take_if(|it| now - it.last_permit > WAIT_MAX)
             .is_some()
         {
             self.served = [None; 2];
@@ -62,12 +63,12 @@ impl WriteQueue {
         let period = self.period.get_or_insert(Period::starting(now));
         let elapsed = now - period.start;
         if elapsed >= PERIOD {
-            let served = (WAIT_MAX * period.turns).as_nanos() / elapsed.as_nanos();
+            let served = (WAIT_MAX * period.permits).as_nanos() / elapsed.as_nanos();
             self.served = [self.served[1], usize::try_from(served).ok()];
             *period = Period::starting(now);
         }
-        period.last_turn = now;
-        period.turns += 1;
+        period.last_permit = now;
+        period.permits += 1;
     }
 }
 
@@ -75,8 +76,8 @@ impl Period {
     fn starting(now: Instant) -> Self {
         Self {
             start: now,
-            last_turn: now,
-            turns: 0,
+            last_permit: now,
+            permits: 0,
         }
     }
 }
@@ -89,7 +90,7 @@ mod tests {
 
     use super::*;
 
-    /// Each millisecond so many writes arrive, and so many get their turn. Returns the longest wait in milliseconds of
+    /// Each millisecond so many writes arrive, and so many get their permit. Returns the longest wait in milliseconds of
     /// those that came in the last of ten seconds, and how many were rejected in all.
     fn run(arrive: impl Fn(u64) -> usize, serve: impl Fn(u64) -> usize) -> (u64, usize) {
         let (start, mut queue) = (Instant::now(), WriteQueue::default());
@@ -104,7 +105,7 @@ mod tests {
                 }
             }
             for arrived in arrivals.drain(..serve(now).min(arrivals.len())) {
-                queue.count_turn(start + Duration::from_millis(now));
+                queue.count_permit(start + Duration::from_millis(now));
                 queue.leave();
                 if arrived >= 9000 {
                     longest = longest.max(now - arrived);

@@ -1,4 +1,4 @@
-//! One connection of a client: its handshake, its requests, and its end.
+//! Serves one client connection, from its TLS handshake to its close.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -18,7 +18,7 @@ use super::http2;
 use super::router::Router;
 use crate::auth::ConnectionAuth;
 use crate::config::Side;
-use crate::grpc::Services;
+use crate::dispatch::Dispatcher;
 use crate::http::Client;
 use crate::overload::ConnectionLoad;
 use crate::tls::log_rejection;
@@ -36,7 +36,7 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(super) async fn serve(
     accepted: AcceptedConnection,
-    services: Services,
+    dispatcher: Arc<Dispatcher>,
     options: ConnectionOptions,
     mut stopping: watch::Receiver<bool>,
 ) {
@@ -45,7 +45,7 @@ pub(super) async fn serve(
         return;
     };
     let address = socket::remote_address(&socket);
-    let established = establish(socket, accepted.encryption, protocols, services, &options);
+    let established = establish(socket, accepted.encryption, protocols, dispatcher, &options);
     let Some((socket, client)) = Box::pin(established).await else {
         return;
     };
@@ -83,7 +83,7 @@ async fn establish(
     socket: Stream,
     encryption: Encryption,
     protocols: Protocols,
-    services: Services,
+    dispatcher: Arc<Dispatcher>,
     options: &ConnectionOptions,
 ) -> Option<(BufferedSocket, Arc<Client>)> {
     let uses_tls = encryption == Encryption::Tls
@@ -109,7 +109,7 @@ async fn establish(
         false => (Either::Left(socket), None),
     };
     let client = Client {
-        services,
+        dispatcher,
         access: Arc::clone(&options.access),
         is_tls: uses_tls,
         grpc_auth: ConnectionAuth::new(names.as_ref().map(|it| it.common_name.as_str())),
@@ -132,7 +132,7 @@ async fn serve_requests(
     if router.protocols == Protocols::HealthOnly {
         return Ok(serve_http1(socket, router, stopped(stopping)).await?);
     }
-    let clients = &router.client.services.context().admin.clients;
+    let clients = &router.client.dispatcher.admin.clients;
     if is_http2 && clients.drain().is_some() {
         // The libraries of gRPC wait for the settings of a server before they use a connection. Without them they take
         // this member for stopped, and fail no call. Others, such as browsers and probes, do not wait, and are served.
@@ -152,7 +152,7 @@ async fn serve_http1(
 ) -> hyper::Result<()> {
     let service = service_fn(|request| {
         router
-            .respond(router.admit(&request), request.map(Incoming::Http1))
+            .respond(router.route(&request), request.map(Incoming::Http1))
             .map(Ok::<_, Infallible>)
     });
     // Clients keep connections between their requests for as long as they like. But there are few permits for the

@@ -11,14 +11,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::client_connection::serve;
+use super::tasks;
 use crate::clients::Clients;
-use crate::cluster::auto_promote;
-use crate::grpc::{Context, Services, admin, watch_streams};
+use crate::dispatch::Dispatcher;
 use crate::http::HttpAccess;
 use crate::logging::rate_limit::LogRateLimit;
-use crate::member::pending_calls::{self, ResponseQueue};
+use crate::member::pending_calls::ResponseQueue;
 use crate::member::view_feed::ViewFeed;
 use crate::overload::Budgets;
+use crate::peers::admin::AdminQueue;
+use crate::services::watch_streams;
 use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::listeners::{ClientListener, Encryption, Protocols};
@@ -31,15 +33,17 @@ pub(super) struct ConnectionOptions {
     pub(super) tls: Option<Tls>,
     pub(super) access: Arc<HttpAccess>,
     pub(super) budgets: Budgets,
-    /// Listeners for the health check have their own, so that they answer while clients overload the server.
+    /// Listeners of `--listen-metrics-urls` have separate budgets, so that they answer while clients overload the
+    /// server.
     pub(super) health_budgets: Budgets,
     /// HTTP/2 streams that one connection may have open.
     pub(super) streams_max: u32,
-    /// A connection that is silent for so long is pinged.
+    /// A connection is pinged after this long without data.
     pub(super) keepalive_interval: Option<Duration>,
-    /// A connection is closed after so long without an answer to the ping.
+    /// A connection is closed after this long without an answer to the ping.
     pub(super) keepalive_timeout: Duration,
-    /// The member thread has stalled if it takes no calls for so long. It is longer than the request timeout.
+    /// The member thread counts as stalled after this long without taking a call. It is longer than the request
+    /// timeout.
     pub(super) stall_timeout: Duration,
 }
 
@@ -51,7 +55,7 @@ pub(super) struct ThreadQueues {
 }
 
 impl ThreadQueues {
-    /// The queues of so many threads.
+    /// Creates the queues for `count` threads.
     pub(super) fn for_threads(count: usize) -> Vec<Self> {
         (0..count).map(|_| Self::default()).collect()
     }
@@ -76,7 +80,8 @@ impl Connections {
         listeners: Vec<ClientListener>,
         limits: ConnectionLimits,
         queues: Vec<ThreadQueues>,
-        context: &Context,
+        dispatcher: &Dispatcher,
+        queries: AdminQueue,
         options: &ConnectionOptions,
     ) -> io::Result<Self> {
         let (stop, stopping) = watch::channel(false);
@@ -86,6 +91,7 @@ impl Connections {
             listeners,
             limits,
             threads: senders,
+            queries,
         });
         let mut threads = Vec::new();
         // The first thread starts last: it accepts for the others.
@@ -94,7 +100,7 @@ impl Connections {
                 index,
                 queues,
                 accepted,
-                context: context.clone(),
+                dispatcher: Arc::new(dispatcher.for_thread()),
                 options: options.clone(),
                 stopping: stopping.clone(),
             };
@@ -104,7 +110,7 @@ impl Connections {
         Ok(Self {
             threads,
             stop,
-            clients: context.admin.clients.clone(),
+            clients: dispatcher.admin.clients.clone(),
         })
     }
 
@@ -125,7 +131,7 @@ struct ConnectionThread {
     index: usize,
     queues: ThreadQueues,
     accepted: mpsc::Receiver<AcceptedConnection>,
-    context: Context,
+    dispatcher: Arc<Dispatcher>,
     options: ConnectionOptions,
     stopping: watch::Receiver<bool>,
 }
@@ -144,6 +150,8 @@ struct Accepting {
     listeners: Vec<ClientListener>,
     limits: ConnectionLimits,
     threads: Vec<mpsc::Sender<AcceptedConnection>>,
+    /// The Admin queries of other members, which the accepting thread answers.
+    queries: AdminQueue,
 }
 
 impl ConnectionThread {
@@ -156,19 +164,22 @@ impl ConnectionThread {
 
     fn run(mut self, runtime: &Runtime, accepting: Option<Accepting>) {
         runtime.block_on(async move {
-            self.spawn_tasks();
+            let ThreadQueues { responses, views } = self.queues;
+            let (dispatcher, options) = (&self.dispatcher, &self.options);
+            tasks::spawn_for_calls(self.index, dispatcher, responses, options.stall_timeout);
+            tasks::spawn_for_watches(self.index, dispatcher, views, options.watch);
             if let Some(accepting) = accepting {
+                tasks::spawn_once(dispatcher, accepting.queries.clone());
                 accepting.start(&self.stopping);
             }
-            let services = Services::new(&self.context);
             let mut open = tokio::task::JoinSet::new();
             let mut stopping = self.stopping.clone();
             loop {
                 tokio::select! {
                     accepted = self.accepted.recv() => match accepted {
                         Some(accepted) => {
-                            let (options, stopping) = (self.options.clone(), self.stopping.clone());
-                            open.spawn(serve(accepted, services.clone(), options, stopping));
+                            let (options, stopping) = (options.clone(), self.stopping.clone());
+                            open.spawn(serve(accepted, Arc::clone(dispatcher), options, stopping));
                         }
                         None => break,
                     },
@@ -181,30 +192,6 @@ impl ConnectionThread {
             let drained = async { while open.join_next().await.is_some() {} };
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
         });
-    }
-
-    /// Starts the tasks that run beside the connections.
-    fn spawn_tasks(&self) {
-        let (member, ThreadQueues { responses, views }) = (&self.context.member, &self.queues);
-        let dispatching = pending_calls::dispatch_responses(self.index, responses.clone());
-        tokio::spawn(dispatching);
-        let stall_timeout = self.options.stall_timeout;
-        tokio::spawn(pending_calls::fail_stalled_calls(
-            member.clone(),
-            stall_timeout,
-        ));
-        watch_streams::start(member.clone(), views.clone(), self.options.watch);
-        tokio::spawn(watch_streams::run(views.clone()));
-        tokio::spawn(watch_streams::report(self.index));
-        self.context.admin.add_this_thread();
-        if self.index == 0 {
-            tokio::spawn(self.context.clone().expire_compacted_views());
-            admin::spawn_tasks(&self.context);
-        }
-        if self.index == 0 && self.context.limits.auto_promote_learners {
-            let own_id = self.context.ids.member_id;
-            tokio::spawn(auto_promote::run(member.clone(), own_id));
-        }
     }
 }
 

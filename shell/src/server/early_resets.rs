@@ -15,7 +15,7 @@ const EARLY: Duration = Duration::from_millis(25);
 /// After so many early resets a connection is asked to leave, and after as many again it is closed.
 const TOLERATED: usize = 1024;
 
-/// The early resets of one connection. Each response cancels one of them.
+/// Counts the early resets of one connection. Each response takes one off the count.
 #[derive(Default)]
 pub(super) struct EarlyResets(AtomicUsize);
 
@@ -23,8 +23,9 @@ pub(super) struct EarlyResets(AtomicUsize);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     Serve,
-    /// Send GOAWAY. gRPC clients then make new calls on a new connection, and lose none of their open ones. A server
-    /// that was paused sees the calls that timed out meanwhile as early resets, so it must not do more at first.
+    /// Send GOAWAY. gRPC clients then make new calls on a new connection and lose none of their open ones. The first
+    /// reaction must be this mild, because a server that was paused sees the calls that timed out meanwhile as early
+    /// resets.
     AskToLeave,
     Close,
 }

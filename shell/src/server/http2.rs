@@ -1,5 +1,5 @@
-//! Drives one HTTP/2 connection. Direct calls run in its own task, so a batch of responses wakes it once. Any other
-//! request gets a task.
+//! Drives one HTTP/2 connection. Calls on the direct path run inside the connection's task, so a batch of responses
+//! wakes it only once. Every other request gets a task of its own.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -19,7 +19,7 @@ use super::connections::ConnectionOptions;
 use super::early_resets::Verdict;
 use super::http2_response::{send_direct, send_response, unless_reset};
 use super::router::{Route, Router};
-use crate::grpc::Chunk;
+use crate::rpc::response_body::Chunk;
 use crate::transport::incoming::{Http2Body, Incoming};
 use crate::transport::write_buffer::BufferedSocket;
 
@@ -55,7 +55,7 @@ pub(super) async fn serve(
         .handshake(socket.clone());
     let mut connection = handshake.await?;
     let pings = connection.ping_pong().expect("it is taken once");
-    let (client, mut direct_calls) = (&*router.client, FuturesUnordered::new());
+    let mut direct_calls = FuturesUnordered::new();
     let mut stop = pin!(router.load.shutdown.closing().fuse());
     let (resets, mut verdict) = (&router.resets, Verdict::Serve);
     let requests = poll_fn(|cx| {
@@ -75,12 +75,12 @@ pub(super) async fn serve(
                 let Some((request, mut sender)) = accepted else {
                     return Poll::Ready(Ok(()));
                 };
-                let route = router.admit(&request);
+                let route = router.route(&request);
                 let mut request = request.map(Http2Body::new);
                 match router.take_direct(&route, &mut request) {
-                    Ok(Some(mut call)) => direct_calls.push(async move {
-                        let arrived = call.arrived();
-                        let serving = pin!(call.serve(&client.services, &client.grpc_auth));
+                    Ok(Some(mut direct)) => direct_calls.push(async move {
+                        let arrived = direct.call.arrived();
+                        let serving = pin!(router.serve_direct(&mut direct));
                         let served = unless_reset(&mut sender, serving).await;
                         match served.and_then(|it| send_direct(&mut sender, it)) {
                             Ok(()) => resets.responded(),

@@ -14,7 +14,8 @@ use hyper::body::Body;
 use tonic::Status;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
-use crate::grpc::{Chunk, ResponseBody, error_headers};
+use crate::rpc::response_body::{Chunk, ResponseBody};
+use crate::rpc::status_encoding::error_headers;
 
 /// What stands before and after the message of a successful call. h2 consumes a map; a copy at least needs no hashing.
 static HEADERS: LazyLock<HeaderMap> =
@@ -26,7 +27,7 @@ static TRAILERS: LazyLock<HeaderMap> = LazyLock::new(|| {
     ])
 });
 
-/// Waits for a handler for as long as its client does.
+/// Waits for a handler, unless the client resets the stream first.
 pub(super) fn unless_reset<F: Future>(
     sender: &mut SendResponse<Chunk>,
     mut handler: Pin<&mut F>,

@@ -13,9 +13,10 @@ use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::wal_file::WalOptions;
 
 use super::connections::ConnectionOptions;
+use crate::admission::RequestLimits;
 use crate::cluster::bootstrap::Bootstrap;
 use crate::config::{AutoCompaction, Config, Url};
-use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits};
+use crate::dispatch::MESSAGE_OVERHEAD_BYTES;
 use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
 use crate::overload::{Budgets, LoadLimits};
@@ -111,7 +112,8 @@ pub(super) fn local_member(
     }
 }
 
-/// A start reads one segment at a time into memory, so a segment is no larger than the budget of the log.
+/// A start reads one WAL segment at a time into memory, so a segment is no larger than the memory budget of the raft
+/// log.
 pub(super) fn wal_options(config: &Config, memory: MemoryBudget) -> WalOptions {
     WalOptions {
         segment_bytes: memory.log_bytes,
@@ -190,7 +192,7 @@ fn watch_settings(config: &Config) -> metastore_core::watch::HubConfig {
     )
 }
 
-/// The number of connection threads: half of the processors, since connections take about as much processor time as
+/// The number of connection threads. It is half of the CPUs, because connections take about as much CPU time as
 /// everything behind them.
 pub(super) fn connection_threads() -> usize {
     thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 16))

@@ -1,17 +1,25 @@
-//! Counts the requests of one connection, and gives each to gRPC or to plain HTTP.
+//! Counts the requests of one connection, and sends each down one of three paths: the direct path, tonic, or plain HTTP
+//! with the JSON gateway.
 
 use std::sync::Arc;
 
-use http::{Request, Response, StatusCode, Version, header};
+use bytes::Buf;
+use http::{HeaderMap, Request, Response, StatusCode, Version, header};
+use metastore_core::mvcc::RangeSelection;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::early_resets::EarlyResets;
-use crate::grpc::methods::{self, Method};
-use crate::grpc::{DirectCall, Messages, ResponseBody, admit_call, status};
+use crate::admission::{self, timeouts};
 use crate::http::{self as plain_http, Client, gateway};
-use crate::overload::{Call, ConnectionLoad, Overloaded, Pool};
+use crate::overload::{Call, ConnectionLoad, Overloaded};
+use crate::rpc::deadline::with_deadline;
+use crate::rpc::direct::{self, DirectMessage};
+use crate::rpc::methods::{self, Direct, Method, Service};
+use crate::rpc::request_body::{Messages, PREFIX_BYTES};
+use crate::rpc::response_body::{Chunk, Content, ResponseBody};
+use crate::rpc::status;
 use crate::transport::incoming::{HEADER_FIELDS_MAX, Http2Body, Incoming};
 use crate::transport::listeners::Protocols;
 
@@ -27,6 +35,15 @@ pub(super) struct Route {
     is_grpc: bool,
     method: Option<&'static Method>,
     call: Result<Arc<Call>, Rejection>,
+}
+
+/// A call on the direct path, whose request has arrived completely.
+pub(super) struct DirectCall {
+    pub(super) call: Arc<Call>,
+    method: &'static Method,
+    handler: Direct,
+    headers: HeaderMap,
+    message: DirectMessage,
 }
 
 /// Why a request is refused by its headers alone.
@@ -56,8 +73,8 @@ impl Route {
 }
 
 impl Router {
-    /// Counts a request whose headers have just arrived.
-    pub(super) fn admit<B>(&self, request: &Request<B>) -> Route {
+    /// Classifies and counts a request whose headers have just arrived.
+    pub(super) fn route<B>(&self, request: &Request<B>) -> Route {
         let (client, headers) = (&*self.client, request.headers());
         let is_grpc = request.version() == Version::HTTP_2
             && (headers.get(header::CONTENT_TYPE))
@@ -66,14 +83,24 @@ impl Router {
             true => methods::find(request.uri().path()),
             false => gateway::method_of(request),
         };
-        let is_admin = method.is_some_and(|it| it.is_admin);
+        let is_admin = method.is_some_and(|it| it.is_admin());
         let call = if headers.len() > HEADER_FIELDS_MAX {
             Err(Rejection::TooManyFields)
         } else if is_grpc && client.access.is_foreign(request, is_admin, client.is_tls) {
             Err(Rejection::ForeignOrigin)
         } else {
-            self.count(request, method, is_grpc)
-                .map_err(|Overloaded| Rejection::Overloaded)
+            let connection = match is_grpc {
+                true => &client.grpc_auth,
+                false => &client.gateway_auth,
+            };
+            admission::count(
+                &client.dispatcher.context,
+                &self.load,
+                method,
+                request,
+                connection,
+            )
+            .map_err(|Overloaded| Rejection::Overloaded)
         };
         Route {
             is_grpc,
@@ -82,51 +109,112 @@ impl Router {
         }
     }
 
-    fn count<B>(
-        &self,
-        request: &Request<B>,
-        method: Option<&'static Method>,
-        is_grpc: bool,
-    ) -> Result<Arc<Call>, Overloaded> {
-        let connection = match is_grpc {
-            true => &self.client.grpc_auth,
-            false => &self.client.gateway_auth,
-        };
-        let context = self.client.services.context();
-        let pool = context.first_pool(method, request.headers(), connection);
-        match admit_call(&self.load, pool, request, method) {
-            // An overloaded member is alive, and must say so. Each connection is guaranteed a call in these budgets.
-            Err(Overloaded) if method.is_none() && request.version() < Version::HTTP_2 => {
-                admit_call(&self.load, Pool::Anonymous, request, None)
-            }
-            admitted => admitted,
-        }
-    }
-
-    /// Takes a request that can go the direct way. Any other is left for [`Router::respond`].
+    /// Takes a request that the direct path can serve, and leaves any other for [`Router::respond`].
     ///
     /// # Errors
-    /// For any rejected call of gRPC. Its answer needs no task either.
+    /// If a gRPC call was rejected by its headers. That answer needs no task either.
     pub(super) fn take_direct(
         &self,
         route: &Route,
         request: &mut Request<Http2Body>,
     ) -> Result<Option<DirectCall>, Status> {
-        match (&route.call, route.is_grpc, self.protocols) {
-            (Err(rejection), true, _) => Err(route.status(*rejection)),
-            (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => Ok(route
-                .method
-                .and_then(|method| DirectCall::take(call, method, request))),
-            _ => Ok(None),
+        let call = match (&route.call, route.is_grpc, self.protocols) {
+            (Err(rejection), true, _) => return Err(route.status(*rejection)),
+            (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => call,
+            _ => return Ok(None),
+        };
+        let Some(
+            method @ &Method {
+                service: Service::Kv(Some(handler)),
+                ..
+            },
+        ) = route.method
+        else {
+            return Ok(None);
+        };
+        Ok(DirectMessage::take(request).map(|message| DirectCall {
+            call: Arc::clone(call),
+            method,
+            handler,
+            headers: std::mem::take(request.headers_mut()),
+            message,
+        }))
+    }
+
+    /// Serves a call on the direct path, and returns the message of its response.
+    pub(super) async fn serve_direct(&self, direct: &mut DirectCall) -> Result<Chunk, Status> {
+        let handled = self.handle_direct(direct).await;
+        let handled = handled.map(|content| Chunk::new(content, Some(Arc::clone(&direct.call))));
+        if let Some(rpc) = direct.call.rpc.get() {
+            if let Ok(message) = &handled {
+                rpc.sent(message.remaining() - PREFIX_BYTES);
+            }
+            rpc.finish(handled.as_ref().map_or_else(Status::code, |_| Code::Ok));
+        }
+        handled
+    }
+
+    async fn handle_direct(&self, direct: &mut DirectCall) -> Result<Content, Status> {
+        let DirectCall {
+            call,
+            method,
+            handler,
+            headers,
+            message,
+        } = direct;
+        let (dispatcher, connection) = (&self.client.dispatcher, &self.client.grpc_auth);
+        call.reserve_request(message.decoded_bytes_min(*handler))?;
+        let request =
+            admission::admit(&dispatcher.context, call, method, headers, connection).await?;
+        let kv = dispatcher.kv(request);
+        // The headers are dropped before the handler waits, because they keep the connection's read buffer alive.
+        if *handler != Direct::Range {
+            *headers = HeaderMap::new();
+        }
+        match handler {
+            Direct::Range => {
+                let range = message.decode(call)?;
+                let page = kv.page(&range, &std::mem::take(headers))?;
+                let reply = kv.serve_range(range, page, false).await?;
+                direct::encode_with(reply, RangeSelection::encoded_len, RangeSelection::encode)
+            }
+            Direct::Put => direct::encode(kv.serve_put(message.decode(call)?).await?),
+            Direct::Txn => direct::encode(kv.serve_txn(message.decode(call)?, false).await?),
+            Direct::DeleteRange => {
+                direct::encode(kv.serve_delete_range(message.decode(call)?).await?)
+            }
         }
     }
 
+    /// Serves a gRPC call through tonic.
+    async fn serve_grpc(
+        &self,
+        call: &Arc<Call>,
+        method: Option<&'static Method>,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, Status> {
+        let (dispatcher, connection) = (&self.client.dispatcher, &self.client.grpc_auth);
+        let method = method.ok_or_else(|| methods::unknown(request.uri().path()))?;
+        let admitting = admission::admit(
+            &dispatcher.context,
+            call,
+            method,
+            request.headers(),
+            connection,
+        );
+        let admitted = with_deadline(timeouts::deadline(method, call), admitting).await??;
+        Ok(dispatcher
+            .serve(admitted, request.map(Messages::Grpc))
+            .await)
+    }
+
+    /// Serves any request that is not on the direct path.
     pub(super) async fn respond(
         &self,
         route: Route,
         request: Request<Incoming>,
     ) -> Response<ResponseBody> {
-        let (client, services) = (&self.client, &self.client.services);
+        let client = &self.client;
         // Plain HTTP is boxed, so that it adds nothing to the size of a gRPC call.
         let response = match (&route.call, route.is_grpc, self.protocols) {
             (Err(Rejection::TooManyFields), ..) => {
@@ -138,16 +226,15 @@ impl Router {
             }
             (Err(_), ..) => without_body(StatusCode::TOO_MANY_REQUESTS),
             (Ok(call), true, Protocols::All | Protocols::GrpcOnly) => {
-                services
-                    .call(call, &client.grpc_auth, request.map(Messages::Grpc))
-                    .await
+                let served = self.serve_grpc(call, route.method, request).await;
+                served.unwrap_or_else(Status::into_http)
             }
             (Ok(call), false, Protocols::All | Protocols::HttpOnly) => {
                 Box::pin(plain_http::serve(client, call, request)).await
             }
             (Ok(call), false, Protocols::HealthOnly) => {
                 Box::pin(plain_http::serve_monitoring(
-                    services.context(),
+                    &client.dispatcher,
                     call,
                     request,
                 ))

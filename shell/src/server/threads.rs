@@ -1,4 +1,4 @@
-//! The threads of the server, except those of connections.
+//! Spawns the threads of the server, except the connection threads.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -252,8 +252,9 @@ pub(super) fn spawn_dropper() -> io::Result<Sender<Arc<Published>>> {
     Ok(sender)
 }
 
-/// Turns signals into messages. While the returned flag is set, a signal ends the process at once instead. It is set
-/// until the member serves, and again when it stops. The first process of a container has to do that itself.
+/// Spawns the thread that turns signals into messages. While the returned flag is set, which is before the member
+/// serves and again when it stops, a signal exits the process at once. The server does that itself because PID 1 of a
+/// container has no default signal handlers.
 pub(super) fn spawn_signals(stopped: Sender<Stopped>) -> io::Result<Arc<AtomicBool>> {
     use signal_hook::consts::{SIGINT, SIGTERM};
     let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM])?;

@@ -30,7 +30,7 @@ pub(crate) async fn call_both(
         .iter()
         .find(|it| it.path.ends_with(&format!("/{method}")))
         .expect("a method")
-        .json_path;
+        .json_paths[0];
     let (ours, theirs) = tokio::join!(
         post(addresses[0], path, tokens[0], body),
         post(addresses[1], path, tokens[1], body)

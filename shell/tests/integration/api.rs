@@ -11,6 +11,7 @@ mod http2;
 mod lease;
 mod locks_and_elections;
 mod pages;
+mod paths;
 mod range_stream;
 mod transaction_cost;
 mod watch;

@@ -42,7 +42,7 @@ pub(crate) const IMPORTS: &[Exception] = &[
         why: "a JWT names its end by the wall clock",
     },
     Exception {
-        file: "shell/src/grpc/cluster.rs",
+        file: "shell/src/services/cluster.rs",
         path: "std::time::SystemTime",
         why: "part of what an id of a new member is made of, as etcd makes it; a taken id is refused",
     },

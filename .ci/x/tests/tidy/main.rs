@@ -9,6 +9,7 @@ mod imports;
 mod layers;
 mod lengths;
 mod names;
+mod request_layer;
 mod safety;
 mod source;
 mod test_filters;
@@ -69,6 +70,11 @@ fn the_tree_that_is_looked_at_is_the_whole_project() {
 #[test]
 fn the_commands_of_documents_find_their_tests() {
     expect_none(&test_filters::findings(&Tree::read()));
+}
+
+#[test]
+fn the_request_layer_of_the_shell_has_no_import_cycle() {
+    expect_none(&request_layer::findings(&Tree::read()));
 }
 
 #[test]

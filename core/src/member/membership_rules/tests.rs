@@ -273,6 +273,8 @@ fn the_receiving_member_rejects_a_change_if_its_connections_are_unhealthy() {
         (3, remove(3), [Lasting, gone], Ok(())),
         (3, remove(3), [gone, gone], Ok(())),
         (3, remove(9), [gone, gone], Ok(())),
+        // Member 3 was removed but is still connected. The leader answers that there is no such member.
+        (2, remove(3), [Lasting, Fresh], Ok(())),
         (3, remove(77), [gone, gone], Ok(())),
         (3, remove(1), [gone, gone], unhealthy),
         (3, MembershipChange::Promote { id: 9 }, [gone, gone], Ok(())),

@@ -17,7 +17,7 @@ fn response(number: u64) -> RequestError {
 /// Abandons a call, as for a client that has left, and then waits for two in turn.
 async fn handler(first: u64, calls: &Sender<(Token, u64)>) {
     let call = |number| {
-        let pending = PendingCall::new();
+        let pending = PendingCall::new(None);
         calls.send((pending.token(), number)).expect("it receives");
         pending
     };

@@ -22,10 +22,10 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::disk::scheduled_files::ScheduledFiles;
-use crate::grpc::watch_streams::{self, WatchStream};
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::handle::MemberHandle;
 use crate::member::{pending_calls, queue};
+use crate::services::watch_streams::{self, WatchStream};
 use crate::sync::model::{block_on, check, draw, run_tasks};
 use crate::sync::mpsc::Receiver;
 
@@ -161,7 +161,7 @@ impl Client {
             value: value.into(),
             ..PutRequest::default()
         };
-        let response = self.member.propose(Request::Put(put).into()).await?;
+        let response = self.member.propose(None, Request::Put(put).into()).await?;
         let CommandResponse::Put(response) = response else {
             unreachable!("not the response to a put");
         };
@@ -179,7 +179,7 @@ impl Client {
 
 /// Watches the key from now on, until it has seen this revision.
 async fn watch(until: i64) {
-    let stream = WatchStream::open(Caller::Anonymous);
+    let stream = WatchStream::open(None, Caller::Anonymous);
     stream.create(&WatchCreateRequest {
         key: KEY.into(),
         ..WatchCreateRequest::default()
@@ -267,7 +267,9 @@ fn start_callers(threads: &Threads) -> [JoinHandle<Vec<Result<(), RequestError>>
         };
         vec![puts.boxed_local()]
     });
-    let reader = threads.connect(1, |client| vec![client.member.read_index().boxed_local()]);
+    let reader = threads.connect(1, |client| {
+        vec![client.member.read_index(None).boxed_local()]
+    });
     let member = threads.client.member.clone();
     let backup = thread::spawn(move || vec![block_on(member.state_view()).map(drop)]);
     [writer, reader, backup]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use metastore::config::flag_table::{self, Support};
-use metastore::methods::{METHODS, Right};
+use metastore::methods::{METHODS, Permission};
 use metastore_test_support::etcd_programs::etcd;
 use metastore_test_support::http_client::get;
 use metastore_test_support::json_client::{JsonClient, bytes, start, watch};
@@ -22,26 +22,22 @@ async fn calls(client: &JsonClient) -> String {
         "\n## Calls\n\n| method | JSON gateway | with auth it needs | |\n|---|---|---|---|\n",
     );
     for method in METHODS {
-        let request = match method.json_path {
-            "watch" => watch("k"),
-            "election/campaign" | "election/observe" => json!({"name": bytes("e")}),
+        let request = match method.json_paths {
+            ["watch"] => watch("k"),
+            ["election/campaign" | "election/observe"] => json!({"name": bytes("e")}),
             _ => json!({}),
         };
         let is_missing = client
             .call(method.path, request)
             .await
             .is_err_and(|it| it.starts_with("Unimplemented"));
-        let needs = match method.right {
-            Right::Nothing | Right::NoBadToken => "nothing",
-            Right::AnyUser => "any user",
-            Right::Root => "root",
-            Right::Handler(text) => text,
+        let needs = match method.permission {
+            Permission::Nothing | Permission::NoBadToken => "nothing",
+            Permission::AnyUser => "any user",
+            Permission::Root => "root",
+            Permission::Handler(text) => text,
         };
-        let path = if method.json_path.is_empty() {
-            String::new()
-        } else {
-            format!("/v3/{}", method.json_path)
-        };
+        let path = (method.json_paths.first()).map_or(String::new(), |it| format!("/v3/{it}"));
         table += &format!(
             "| {} | {path} | {needs} | {} |\n",
             &method.path[1..],

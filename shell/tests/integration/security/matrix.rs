@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use metastore::methods::{METHODS, Method, Right};
+use metastore::methods::{METHODS, Method, Permission};
 use metastore_test_support::http_client::{post, reply};
 use metastore_test_support::json_client::{JsonClient, all_methods, bytes, credentials, key};
 use serde_json::{Value, json};
@@ -27,10 +27,12 @@ const ROOT: Grant = ("ROLE", "root", "");
 fn case(method: &Method) -> (Value, Vec<Grant>) {
     let put = json!({"key": bytes("k"), "lease": 1, "prev_kv": true});
     let leader = json!({"leader": {"key": bytes("k"), "rev": 1, "lease": 1}});
-    match (method.right, method.path.rsplit('/').next().unwrap()) {
+    match (method.permission, method.path.rsplit('/').next().unwrap()) {
         (_, "Authenticate") => (credentials("root"), vec![]),
-        (Right::Nothing | Right::NoBadToken | Right::AnyUser, _) => (json!({}), vec![]),
-        (Right::Root, _) => (json!({}), vec![ROOT]),
+        (Permission::Nothing | Permission::NoBadToken | Permission::AnyUser, _) => {
+            (json!({}), vec![])
+        }
+        (Permission::Root, _) => (json!({}), vec![ROOT]),
         (_, "Range" | "RangeStream") => (key("k"), vec![READ]),
         (_, "Put") => (put, vec![READ, WRITE, WRITE_LEASED]),
         (_, "DeleteRange") => (
@@ -64,7 +66,7 @@ fn case(method: &Method) -> (Value, Vec<Grant>) {
         (_, "Proclaim") => (leader, vec![READ, WRITE, WRITE_LEASED]),
         (_, "Resign") => (leader, vec![READ, WRITE]),
         (_, "Leader" | "Observe") => (json!({"name": bytes("elected")}), vec![READ_ELECTED]),
-        (Right::Handler(needs), name) => panic!("{name} has no case here; it needs {needs}"),
+        (Permission::Handler(needs), name) => panic!("{name} has no case here; it needs {needs}"),
     }
 }
 
@@ -79,7 +81,7 @@ async fn denial(
         Some(address) => reply(
             &post(
                 address,
-                method.json_path,
+                method.json_paths[0],
                 client.token.as_deref(),
                 &request.to_string(),
             )
@@ -142,7 +144,7 @@ async fn check_all(by_gateway: bool) {
     let gateway = by_gateway.then(|| server.client_address());
     let methods = METHODS
         .iter()
-        .filter(|it| !by_gateway || !it.json_path.is_empty());
+        .filter(|it| !by_gateway || !it.json_paths.is_empty());
     anonymous.add_user("alice").await;
     anonymous.add_user("other").await;
     anonymous.ok("Put", key("elected/1")).await;
@@ -156,14 +158,17 @@ async fn check_all(by_gateway: bool) {
             // Its own error for an empty name would look like a denial.
             request = credentials("other");
         }
-        let needs_user = !matches!(method.right, Right::Nothing | Right::NoBadToken);
+        let needs_user = !matches!(
+            method.permission,
+            Permission::Nothing | Permission::NoBadToken
+        );
         assert_eq!(
             denial(gateway, anonymous, method, &request).await,
             needs_user.then_some(NO_USER),
             "{method:?}"
         );
         for bad in [&anonymous.with_token(Some("bad")), &expired] {
-            let expected = (method.right != Right::Nothing).then_some(BAD_TOKEN);
+            let expected = (method.permission != Permission::Nothing).then_some(BAD_TOKEN);
             assert_eq!(
                 denial(gateway, bad, method, &request).await,
                 expected,

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::client::Grpc;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status};
@@ -105,17 +106,11 @@ impl JsonClient {
 
     /// Begins a call. `method` is its path, or the last part of that.
     pub fn open(&self, method: &str, first: Value) -> JsonStream {
-        let found = all_methods().find(|(path, it)| path == method || it.name() == method);
-        let (path, method) = found.unwrap_or_else(|| panic!("there is no method {method}"));
+        let (path, method) = find_method(method);
         let (requests, mut queued) = mpsc::unbounded_channel();
         requests.send(first).expect("an open queue");
         let requests = method.is_client_streaming().then_some(requests);
-        let mut request = Request::new(stream::poll_fn(move |cx| queued.poll_recv(cx)));
-        if let Some(token) = &self.token {
-            request
-                .metadata_mut()
-                .insert("token", token.parse().expect("plain text"));
-        }
+        let request = self.request(stream::poll_fn(move |cx| queued.poll_recv(cx)));
         let (mut grpc, (sender, responses)) =
             (Grpc::new(self.channel.clone()), mpsc::unbounded_channel());
         let task = tokio::spawn(async move {
@@ -140,6 +135,36 @@ impl JsonClient {
             responses,
             task,
         }
+    }
+
+    /// Makes a unary call, compressed with gzip if `is_compressed`, and returns its whole status if it fails.
+    pub async fn unary(
+        &self,
+        method: &str,
+        message: Value,
+        is_compressed: bool,
+    ) -> Result<Value, Status> {
+        let ((path, method), mut grpc) = (find_method(method), Grpc::new(self.channel.clone()));
+        if is_compressed {
+            grpc = grpc.send_compressed(Gzip).accept_compressed(Gzip);
+        }
+        grpc.ready()
+            .await
+            .map_err(|error| Status::from_error(error.into()))?;
+        let path = path.parse().expect("a path");
+        Ok(grpc
+            .unary(self.request(message), path, JsonCodec(method))
+            .await?
+            .into_inner())
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            let token = token.parse().expect("plain text");
+            request.metadata_mut().insert("token", token);
+        }
+        request
     }
 
     /// The first response of a call.
@@ -191,6 +216,11 @@ impl JsonClient {
 /// The name and the password of a user of [`JsonClient::add_user`].
 pub fn credentials(name: &str) -> Value {
     json!({"name": name, "password": format!("secret-{name}")})
+}
+
+fn find_method(method: &str) -> (String, MethodDescriptor) {
+    let found = all_methods().find(|(path, it)| path == method || it.name() == method);
+    found.unwrap_or_else(|| panic!("there is no method {method}"))
 }
 
 fn endpoint(url: &str) -> Endpoint {

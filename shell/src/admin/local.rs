@@ -1,0 +1,84 @@
+//! This member's own part of the answer to a query, which it or another member has asked.
+
+use std::cmp::Reverse;
+
+use metastore_proto::etcdserverpb::AlarmType;
+use metastore_proto::metastorepb::{MemberStatus, Watchers};
+use metastore_proto::peer::AdminResponse;
+use metastore_proto::peer::admin_request::Query;
+
+use super::accesses;
+use super::state::{AdminState, lock};
+use crate::metrics;
+use crate::peers::admin::AdminResult;
+use crate::services::maintenance::quota_in_force;
+use crate::services::watch_streams;
+
+const WATCHERS_MAX: usize = 500;
+
+/// More leases than a list of leases and locks can name.
+const RENEWALS_MAX: usize = 5000;
+
+pub(super) async fn answer(admin: &AdminState, query: Query) -> AdminResult {
+    let mut response = AdminResponse::default();
+    let count = |number| usize::try_from(number).unwrap_or(usize::MAX);
+    match query {
+        Query::Status(_) => response.status = Some(status(admin)),
+        Query::Watchers(_) => response.watchers = watchers(admin).await,
+        Query::Renewals(leases) => {
+            response.renewals = admin.renewals.get(leases.ids.iter().take(RENEWALS_MAX))
+        }
+        Query::Accesses(request) => {
+            response.accesses = accesses::search(&admin.context, request).await?
+        }
+        Query::Shed(surplus) => {
+            let clients = &admin.clients;
+            response.closed =
+                clients.shed(count(surplus.streams), count(surplus.connections)) as u64;
+        }
+    }
+    Ok(response)
+}
+
+async fn watchers(admin: &AdminState) -> Vec<Watchers> {
+    let (threads, mut all) = (lock(&admin.threads).clone(), Vec::new());
+    for thread in threads {
+        // An error means that the thread has ended.
+        let listed = thread
+            .spawn(async { watch_streams::list(WATCHERS_MAX) })
+            .await;
+        all.extend(listed.unwrap_or_default());
+    }
+    sort_watchers(&mut all);
+    all.truncate(WATCHERS_MAX);
+    all
+}
+
+/// What only this member knows of itself.
+fn status(admin: &AdminState) -> MemberStatus {
+    let (published, connections) = (admin.context.published(), admin.clients.list());
+    let streams = connections.iter().map(|it| it.shutdown.movable_streams());
+    MemberStatus {
+        version: env!("CARGO_PKG_VERSION").into(),
+        leader: published.leader.unwrap_or(0),
+        term: published.term,
+        committed: published.committed,
+        applied: published.applied,
+        bytes_in_use: published.bytes_in_use,
+        quota_bytes: quota_in_force(&published).try_into().unwrap_or(0),
+        connections: connections.len() as u64,
+        streams: streams.sum::<usize>() as u64,
+        watchers: metrics::WATCHERS.get().unsigned_abs(),
+        slow_watchers: metrics::SLOW_WATCHERS.get().unsigned_abs(),
+        is_draining: admin.clients.drain().is_some(),
+        is_disk_stalled: published.log_stalled_for.is_some(),
+        is_corrupt: admin.context.alarms().iter().any(|it| {
+            (it.member_id, it.alarm()) == (admin.context.ids.member_id, AlarmType::Corrupt)
+        }),
+        ..admin.counters.status()
+    }
+}
+
+pub(super) fn sort_watchers(watchers: &mut [Watchers]) {
+    watchers.sort_by_key(|it| Reverse((it.lag, it.count)));
+}

@@ -1,0 +1,385 @@
+//! Finds what is wrong with a cluster, and describes each problem and its remedy.
+
+use std::collections::BTreeSet;
+
+use indicatif::BinaryBytes;
+use metastore_proto::metastorepb::{Alarm, MemberStatus, OverviewResponse, PrefixUsage, Problem};
+
+use super::members::OLDER_RELEASE;
+use super::status::{LAG_MAX, is_working_voter, quorum};
+
+/// A mean sync above this is slow. etcd's guide asks for 10 ms at the 99th percentile.
+const SYNC_MICROS_MAX: u64 = 50_000;
+
+/// More leaders in five minutes than a rolling restart has.
+const LEADER_CHANGES_MAX: u64 = 5;
+
+/// So many slow or failed requests in five minutes happen at any change of leaders.
+const SLOW_REQUESTS_MAX: u64 = 100;
+
+/// The charge of the smallest put, in bytes.
+const PUT_BYTES_MIN: u64 = 257;
+
+/// Lists the problems of a cluster, beginning with those that make clients fail.
+pub(super) fn find(overview: &OverviewResponse) -> Vec<Problem> {
+    let members = &overview.members;
+    let mut all = Vec::from_iter(of_quorum(members));
+    all.extend(overview.alarms.iter().map(|it| of_alarm(it, overview)));
+    all.extend(members.iter().filter_map(|it| of_member(it, members)));
+    if overview.alarms.is_empty() {
+        all.extend(of_space(overview));
+    }
+    let prefixes = overview.quotas.iter().flat_map(|it| &it.prefixes);
+    all.extend(prefixes.filter_map(|it| of_prefix(it, overview)));
+    all.extend(members.iter().flat_map(of_last_minutes));
+    all.extend(of_releases(members));
+    all.sort_by_key(|it| !it.is_critical);
+    all
+}
+
+fn warning(what: impl Into<String>, remedy: impl Into<String>) -> Problem {
+    Problem {
+        is_critical: false,
+        what: what.into(),
+        remedy: remedy.into(),
+    }
+}
+
+fn critical(what: impl Into<String>, remedy: impl Into<String>) -> Problem {
+    Problem {
+        is_critical: true,
+        ..warning(what, remedy)
+    }
+}
+
+fn is_reached(member: &MemberStatus) -> bool {
+    member.error.is_empty() || member.error == OLDER_RELEASE
+}
+
+fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
+    let voters = || members.iter().filter(|it| !it.is_learner);
+    let (reached, needed) = (
+        voters().filter(|it| is_reached(it)).count(),
+        quorum(members),
+    );
+    if reached < needed {
+        let count = voters().count();
+        return Some(critical(
+            format!(
+                "This member reaches {reached} of {count} voters, and a quorum needs {needed}. Its writes and linearizable reads fail."
+            ),
+            "Start the others, or mend the network to them. If they are lost for good, restart one survivor with `--force-new-cluster`.",
+        ));
+    }
+    members.iter().all(|it| it.leader == 0).then(|| {
+        critical(
+            "There is no leader. Writes and linearizable reads wait or fail.",
+            "An election takes a few seconds. If this stays, look for slow disks and lost connections in the logs of the members.",
+        )
+    })
+}
+
+fn compaction(overview: &OverviewResponse) -> String {
+    let revision = overview.header.map_or(0, |it| it.revision);
+    format!("compact to the newest revision (now `etcdctl compaction {revision}`)")
+}
+
+fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
+    let member = overview.members.iter().find(|it| it.id == alarm.member_id);
+    let name = member.map_or_else(|| format!("{:x}", alarm.member_id), |it| it.name.clone());
+    match alarm.kind.as_str() {
+        kind if alarm.is_manual => critical(
+            format!("Somebody has raised the alarm {kind}, which stops writes."),
+            "The cut-over of `metastore migrate` does that. If it is not meant: `etcdctl alarm disarm`.",
+        ),
+        "NOSPACE" => critical(
+            format!("The store is full (NOSPACE on {name}). What adds to it is rejected."),
+            format!(
+                "See under Space what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies. The alarm ends by itself.",
+                compaction(overview)
+            ),
+        ),
+        _ => critical(
+            format!(
+                "The data of {name} differ from those of the others (CORRUPT). It serves none."
+            ),
+            format!(
+                "`etcdctl member remove {:x}`, delete its data directory, and add it anew.",
+                alarm.member_id
+            ),
+        ),
+    }
+}
+
+/// The worst that can be said of one member now.
+fn of_member(member: &MemberStatus, all: &[MemberStatus]) -> Option<Problem> {
+    let name = &member.name;
+    Some(if !is_reached(member) {
+        let is_last = all.iter().filter(|it| is_working_voter(it)).count() == quorum(all);
+        let risk = if is_last && !member.is_learner {
+            " If one more fails, the cluster stops."
+        } else {
+            ""
+        };
+        warning(
+            format!("{name} does not answer: {}.{risk}", member.error),
+            format!(
+                "Start it, or mend the network to it. If it is lost for good: `etcdctl member remove {:x}`, and add a new one.",
+                member.id
+            ),
+        )
+    } else if !member.error.is_empty() {
+        return None;
+    } else if member.is_disk_stalled {
+        critical(
+            format!("The disk of {name} hangs."),
+            "Look at that disk and its host. The member goes on by itself when the disk answers.",
+        )
+    } else if member.leader == 0 && all.iter().any(|it| it.leader != 0) {
+        critical(
+            format!("{name} knows no leader, though others do. Its clients wait or fail."),
+            "Look at the network between it and the leader.",
+        )
+    } else if member.lag > LAG_MAX {
+        warning(
+            format!(
+                "{name} is {} entries behind. Its reads wait, or are stale.",
+                member.lag
+            ),
+            "After a start it catches up by itself. Otherwise look at its disk, its processors and the network to it.",
+        )
+    } else if member.is_draining {
+        warning(
+            format!("{name} is draining, and takes no clients."),
+            "Restart it, or run `metastore drain --undo` against it.",
+        )
+    } else {
+        return None;
+    })
+}
+
+fn is_nearly_full(used: u64, allowed: u64) -> bool {
+    allowed > 0 && used >= allowed - allowed / 5
+}
+
+fn of_space(overview: &OverviewResponse) -> Option<Problem> {
+    let full = overview
+        .members
+        .iter()
+        .find(|it| is_nearly_full(it.bytes_in_use, it.quota_bytes))?;
+    let (used, allowed) = (
+        BinaryBytes(full.bytes_in_use),
+        BinaryBytes(full.quota_bytes),
+    );
+    let remedy = match overview.compact_revision {
+        ..0 => format!("It has all its history. Set `--auto-compaction-retention`, and {}.", compaction(overview)),
+        _ => "See under Space what has grown. Delete keys and compact, or raise `--quota-backend-bytes`.".into(),
+    };
+    Some(warning(
+        format!("The store is nearly full: {used} of {allowed}."),
+        remedy,
+    ))
+}
+
+fn of_prefix(usage: &PrefixUsage, overview: &OverviewResponse) -> Option<Problem> {
+    let is_full = usage.used_bytes + PUT_BYTES_MIN > usage.allowed_bytes;
+    (is_full || is_nearly_full(usage.used_bytes, usage.allowed_bytes)).then(|| {
+        let (used, allowed) = (BinaryBytes(usage.used_bytes), BinaryBytes(usage.allowed_bytes));
+        Problem {
+            is_critical: is_full,
+            what: format!("{} has {used} of its quota of {allowed}. Puts that do not fit are rejected.", usage.prefix.escape_ascii()),
+            remedy: format!("History counts, too. Delete keys, then {}, or raise it with `metastore quota set`.", compaction(overview)),
+        }
+    })
+}
+
+fn of_last_minutes(member: &MemberStatus) -> Vec<Problem> {
+    let (name, bad_requests) = (
+        &member.name,
+        member.slow_requests.max(member.failed_proposals),
+    );
+    let found = [
+        (
+            member.sync_micros > SYNC_MICROS_MAX,
+            format!(
+                "The disk of {name} is slow: a sync takes {} ms.",
+                member.sync_micros / 1000
+            ),
+            "Find what else uses that disk, or give the log one of its own with `--wal-dir`.",
+        ),
+        (
+            member.leader_changes > LEADER_CHANGES_MAX,
+            format!(
+                "{name} has seen {} leaders in five minutes.",
+                member.leader_changes
+            ),
+            "Look for slow disks, starved processors and lost packets, or raise `--election-timeout`.",
+        ),
+        (
+            bad_requests > SLOW_REQUESTS_MAX,
+            format!("{bad_requests} requests were slow or have failed on {name} in five minutes."),
+            "See under Requests who asks for what.",
+        ),
+        (
+            member.slow_watchers > 0,
+            format!(
+                "Watchers on {name} that are behind: {}.",
+                member.slow_watchers
+            ),
+            "See under Watchers whose they are. They catch up if their clients read, and end at a compaction if not.",
+        ),
+        (
+            member.failed_backups > 0,
+            format!("The backups of {name} fail."),
+            "Its log says why. `metastore snapshot list` shows the last good one.",
+        ),
+        (
+            member.lost_access_records > 0,
+            format!(
+                "The access log of {name} has lost {} records.",
+                member.lost_access_records
+            ),
+            "Its disk is full or too slow.",
+        ),
+    ];
+    let found = found.into_iter().filter(|(is_so, ..)| *is_so);
+    found
+        .map(|(_, what, remedy)| warning(what, remedy))
+        .collect()
+}
+
+fn of_releases(members: &[MemberStatus]) -> Option<Problem> {
+    let releases: BTreeSet<_> = members
+        .iter()
+        .filter(|it| is_reached(it))
+        .map(|it| &it.version)
+        .collect();
+    (releases.len() > 1).then(|| {
+        warning(
+            "The members have different releases.",
+            "Finish the upgrade, one member at a time.",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use metastore_proto::metastorepb::QuotasResponse;
+
+    use super::*;
+
+    /// The problems of three members after a change, with `!` before a critical one.
+    fn after(change: impl FnOnce(&mut OverviewResponse)) -> Vec<String> {
+        let member = |id| MemberStatus {
+            id,
+            name: format!("m{id}"),
+            version: "1".into(),
+            leader: 1,
+            quota_bytes: 1000,
+            ..MemberStatus::default()
+        };
+        let mut overview = OverviewResponse {
+            members: (0..3).map(member).collect(),
+            ..OverviewResponse::default()
+        };
+        change(&mut overview);
+        let line = |it: Problem| format!("{}{}", if it.is_critical { "!" } else { "" }, it.what);
+        find(&overview).into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn a_sound_cluster_has_no_problem_and_the_worst_comes_first() {
+        assert_eq!(after(|_| {}), [""; 0]);
+        let found = after(|it| {
+            it.members[0].bytes_in_use = 800;
+            it.members[1].error = "refused".into();
+            it.members[2].leader = 0;
+        });
+        let expected = [
+            "!m2 knows no leader, though others do. Its clients wait or fail.",
+            "m1 does not answer: refused.",
+            "The store is nearly full: 800 B of 1000 B.",
+        ];
+        assert_eq!(found, expected);
+    }
+
+    fn alarm(kind: &str, is_manual: bool) -> Vec<Alarm> {
+        vec![Alarm {
+            member_id: 2,
+            kind: kind.into(),
+            is_manual,
+        }]
+    }
+
+    fn quota(used_bytes: u64) -> Option<QuotasResponse> {
+        let prefixes = vec![PrefixUsage {
+            prefix: b"/a/".into(),
+            allowed_bytes: 10_240,
+            used_bytes,
+        }];
+        Some(QuotasResponse {
+            prefixes,
+            users: Vec::new(),
+        })
+    }
+
+    #[test]
+    fn each_kind_of_trouble_is_named_once() {
+        type Change = fn(&mut OverviewResponse);
+        let cases: [(Change, &str); 13] = [
+            (
+                |it| it.members.iter_mut().for_each(|it| it.leader = 0),
+                "!There is no leader.",
+            ),
+            (
+                |it| it.members[1].error = "silent".into(),
+                "m1 does not answer: silent. If one more fails",
+            ),
+            (
+                |it| it.members[1].is_disk_stalled = true,
+                "!The disk of m1 hangs.",
+            ),
+            (|it| it.members[1].lag = 1001, "m1 is 1001 entries behind."),
+            (|it| it.members[1].is_draining = true, "m1 is draining"),
+            (
+                |it| it.members[1].sync_micros = 80_000,
+                "The disk of m1 is slow: a sync takes 80 ms.",
+            ),
+            (
+                |it| it.members[1].failed_backups = 1,
+                "The backups of m1 fail.",
+            ),
+            (
+                |it| {
+                    (it.members[1].error, it.members[1].version) =
+                        (OLDER_RELEASE.into(), String::new())
+                },
+                "The members have different",
+            ),
+            (
+                |it| it.alarms = alarm("NOSPACE", false),
+                "!The store is full (NOSPACE on m2).",
+            ),
+            (
+                |it| it.alarms = alarm("CORRUPT", false),
+                "!The data of m2 differ",
+            ),
+            (
+                |it| it.alarms = alarm("CORRUPT", true),
+                "!Somebody has raised the alarm CORRUPT",
+            ),
+            (
+                |it| it.quotas = quota(9216),
+                "/a/ has 9.00 KiB of its quota of 10.00 KiB.",
+            ),
+            (|it| it.quotas = quota(10_100), "!/a/ has"),
+        ];
+        for (change, expected) in cases {
+            let found = after(change);
+            assert!(
+                matches!(&found[..], [only] if only.starts_with(expected)),
+                "{expected}: {found:?}"
+            );
+        }
+    }
+}

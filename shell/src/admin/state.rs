@@ -1,0 +1,51 @@
+//! What a member keeps for the Admin service.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use metastore_proto::metastorepb::SpaceSample;
+use tokio::runtime::Handle;
+
+use super::counters::RecentCounters;
+use crate::admission::Context;
+use crate::clients::Clients;
+use crate::config::Console;
+use crate::services::renewals::Renewals;
+use crate::tls::Tls;
+
+/// The state of the Admin service, which all connection threads share.
+pub(crate) struct AdminState {
+    pub(super) context: Context,
+    pub(crate) clients: Clients,
+    pub(crate) console: Console,
+    pub(crate) renewals: Arc<Renewals>,
+    pub(crate) counters: Arc<RecentCounters>,
+    pub(super) peer_tls: Option<Tls>,
+    /// The runtimes of the connection threads, which own the watchers.
+    pub(super) threads: Mutex<Vec<Handle>>,
+    /// The sizes of the largest prefixes, oldest sample first.
+    pub(super) space: Mutex<Vec<SpaceSample>>,
+}
+
+impl AdminState {
+    pub(crate) fn new(context: Context, console: Console, peer_tls: Option<Tls>) -> Self {
+        Self {
+            context,
+            clients: Clients::default(),
+            console,
+            renewals: Arc::new(Renewals::new(console != Console::Off)),
+            counters: Arc::default(),
+            peer_tls,
+            threads: Mutex::default(),
+            space: Mutex::default(),
+        }
+    }
+
+    /// Registers the calling connection thread, so that its watchers can be listed.
+    pub(crate) fn add_this_thread(&self) {
+        lock(&self.threads).push(Handle::current());
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

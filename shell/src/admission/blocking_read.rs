@@ -1,0 +1,175 @@
+//! Schedules reads in a multilevel feedback queue, so that expensive ones do not delay cheap ones.
+//!
+//! A read is first tried on the connection thread with a low work limit. If it exceeds the limit, it is tried again on
+//! other threads, in each of the [`READ_CLASSES`] in order. Reads count keys before they collect them, so a failed
+//! attempt is cheap. Each connection has only a few permits per class, so connections are served fairly.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use metastore_core::api::error::{ApplyError, KvError};
+use metastore_core::mvcc::work::Work;
+use metastore_core::state::published::Published;
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::request::AdmittedRequest;
+use crate::metrics::Wait;
+use crate::overload::{READ_CLASSES, parallel_reads};
+use crate::rpc::{deadline, status};
+
+/// The work limit on a connection thread, in key reads. It takes a fraction of a millisecond.
+pub(super) const WORK_HERE_MAX: u64 = 2048;
+
+/// The class of reads that cannot count their work in advance.
+pub(crate) const LAST_CLASS: usize = READ_CLASSES.len() - 1;
+
+static PERMITS: LazyLock<[Semaphore; READ_CLASSES.len()]> =
+    LazyLock::new(|| READ_CLASSES.map(|_| Semaphore::new(parallel_reads())));
+
+/// Reads from the published view. `read` returns [`KvError::TooManyOperations`] if it exceeds the limit of its work.
+pub(crate) async fn run<T: Send + 'static>(
+    request: &AdmittedRequest,
+    read: impl Fn(&Published, &mut Work) -> Result<T, ApplyError> + Send + Sync + 'static,
+) -> Result<T, Status> {
+    let result = read(
+        &request.context.published(),
+        &mut Work::at_most(WORK_HERE_MAX),
+    );
+    match result {
+        Err(ApplyError::Kv(KvError::TooManyOperations)) => {
+            Box::pin(run_from(request, 0, read)).await
+        }
+        result => result.map_err(|error| status::from_request_error(&error.into())),
+    }
+}
+
+/// Like [`run`], but starts in `first_class` on another thread. The read is abandoned when its client cancels the call
+/// or the client's deadline passes.
+pub(crate) async fn run_from<T: Send + 'static>(
+    request: &AdmittedRequest,
+    first_class: usize,
+    read: impl Fn(&Published, &mut Work) -> Result<T, ApplyError> + Send + Sync + 'static,
+) -> Result<T, Status> {
+    let (call, read) = (&request.call, Arc::new(read));
+    let _wait = Wait::begin("long_read");
+    let cancelled = SetOnDrop::default();
+    let tries = async {
+        for class in first_class..=LAST_CLASS {
+            call.wait_for_read_permit(class).await;
+            let permit = PERMITS[class].acquire().await.expect("it is never closed");
+            let (published, read) = (Arc::clone(&request.context.published()), Arc::clone(&read));
+            let mut work = Work::cancellable(READ_CLASSES[class], Arc::clone(&cancelled.0));
+            let result = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                read(&published, &mut work)
+            });
+            match result
+                .await
+                .map_err(|it| Status::internal(it.to_string()))?
+            {
+                Err(ApplyError::Kv(KvError::TooManyOperations)) => {}
+                result => return result.map_err(|error| status::from_request_error(&error.into())),
+            }
+        }
+        unreachable!("the last class has no limit")
+    };
+    deadline::with_deadline(call.client_deadline(), tries).await?
+}
+
+#[derive(Default)]
+struct SetOnDrop(Arc<AtomicBool>);
+
+impl Drop for SetOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::sync::mpsc::channel;
+    use std::sync::{Arc, Mutex};
+
+    use arc_swap::ArcSwap;
+    use futures_util::future::join_all;
+    use futures_util::poll;
+    use metastore_core::mvcc::Store;
+    use metastore_core::state::published::Published;
+
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::admission::Context;
+
+    #[tokio::test]
+    async fn a_running_read_ends_when_its_client_gives_up() {
+        let published = Published::at_start(Store::new().view(), 0);
+        let (context, _calls) =
+            Context::with_published(&Arc::new(ArcSwap::from_pointee(published)));
+        let (report, reports) = channel();
+        let request = AdmittedRequest::alone(&context);
+        let read = run_from(&request, 1, move |_, work| {
+            report.send("running").expect("the test waits");
+            let start = Instant::now();
+            while start.elapsed().as_secs() < 20 {
+                work.add(0)
+                    .inspect_err(|_| report.send("cancelled").expect("the test waits"))?;
+            }
+            Ok(())
+        });
+        let mut read = Box::pin(read);
+        assert!(poll!(&mut read).is_pending());
+        assert_eq!(reports.recv(), Ok("running"));
+        drop(read);
+        assert_eq!(reports.recv(), Ok("cancelled"));
+    }
+
+    #[test]
+    fn reads_wait_for_a_permit_and_cancelled_ones_do_not_begin() {
+        let published = Published::at_start(Store::new().view(), 0);
+        let (context, _calls) =
+            Context::with_published(&Arc::new(ArcSwap::from_pointee(published)));
+        let (end, until) = channel::<()>();
+        let until = Arc::new(Mutex::new(until));
+        let begun = Arc::new(AtomicUsize::new(0));
+        let read = || {
+            let (until, begun) = (Arc::clone(&until), Arc::clone(&begun));
+            let request = AdmittedRequest::alone(&context);
+            async move {
+                run_from(&request, LAST_CLASS, move |_, _| {
+                    begun.fetch_add(1, Ordering::SeqCst);
+                    let _ended = until.lock().expect("nobody panics").recv();
+                    Ok(())
+                })
+                .await
+            }
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        runtime.expect("a runtime").block_on(async {
+            let count = PERMITS[LAST_CLASS].available_permits();
+            let mut all = Vec::new();
+            for _ in 0..count {
+                let mut reading = Box::pin(read());
+                assert!(poll!(&mut reading).is_pending());
+                all.push(reading);
+            }
+            let mut cancelled = Box::pin(read());
+            assert!(poll!(&mut cancelled).is_pending());
+            drop(cancelled);
+            let mut waiting = Box::pin(read());
+            assert!(poll!(&mut waiting).is_pending());
+            let request = AdmittedRequest::alone(&context);
+            let limited = run(&request, |published, work| {
+                Ok(work.add(10_000).map(|()| published.view.revision())?)
+            });
+            assert_eq!(limited.await.expect("it has permits of its own"), 1);
+            all.push(waiting);
+            drop(end);
+            assert!(join_all(all).await.iter().all(Result::is_ok));
+            assert_eq!(begun.load(Ordering::SeqCst), count + 1);
+            assert_eq!(PERMITS[LAST_CLASS].available_permits(), count);
+        });
+    }
+}

@@ -1,0 +1,18 @@
+//! Lets a large message of a stream bypass tonic, which would encode all of it at once.
+//!
+//! The stream puts the message here and returns `Pending`. tonic then hands over all earlier messages and returns
+//! `Pending` too. The response body, or the JSON gateway, sends the pieces uncompressed before it polls tonic again.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(crate) type Pieces = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+
+/// The message that waits, with its length in bytes. The first piece is its gRPC prefix.
+#[derive(Clone, Default)]
+pub(crate) struct LargeMessage(Arc<Mutex<Option<(usize, Pieces)>>>);
+
+impl LargeMessage {
+    pub(crate) fn slot(&self) -> MutexGuard<'_, Option<(usize, Pieces)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,60 @@
+//! Starts every background task of the connection threads. Each task runs until the server stops, and none of them
+//! decides about data.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metastore_core::watch::HubConfig;
+
+use crate::admin::{peer_queries, space};
+use crate::cluster::auto_promote;
+use crate::config::Console;
+use crate::dispatch::Dispatcher;
+use crate::member::pending_calls::{self, ResponseQueue};
+use crate::member::view_feed::ViewFeed;
+use crate::peers::admin::AdminQueue;
+use crate::services::kv::pages;
+use crate::services::watch_streams;
+
+/// Starts the tasks with which connection thread number `thread` receives the member's responses.
+pub(super) fn spawn_for_calls(
+    thread: usize,
+    dispatcher: &Dispatcher,
+    responses: ResponseQueue,
+    stall_timeout: Duration,
+) {
+    let member = dispatcher.context.member.clone();
+    tokio::spawn(pending_calls::dispatch_responses(thread, responses));
+    tokio::spawn(pending_calls::fail_stalled_calls(member, stall_timeout));
+}
+
+/// Starts the tasks with which connection thread number `thread` serves its watch streams.
+pub(super) fn spawn_for_watches(
+    thread: usize,
+    dispatcher: &Dispatcher,
+    views: ViewFeed,
+    config: HubConfig,
+) {
+    watch_streams::start(dispatcher.context.member.clone(), views.clone(), config);
+    tokio::spawn(watch_streams::run(views));
+    tokio::spawn(watch_streams::report(thread));
+    dispatcher.admin.add_this_thread();
+}
+
+/// Starts the tasks of which a member needs only one.
+pub(super) fn spawn_once(dispatcher: &Dispatcher, queries: AdminQueue) {
+    let Dispatcher { context, admin, .. } = dispatcher;
+    let member = || context.member.clone();
+    tokio::spawn(peer_queries::serve(Arc::clone(admin), queries));
+    tokio::spawn(Arc::clone(&admin.counters).sample());
+    if admin.console != Console::Off {
+        tokio::spawn(space::sample(Arc::clone(admin)));
+        tokio::spawn(Arc::clone(&admin.renewals).forget_ended(member()));
+    }
+    if let Some(views) = &dispatcher.compacted_views {
+        tokio::spawn(pages::expire_compacted_views(member(), views.clone()));
+    }
+    if context.limits.auto_promote_learners {
+        tokio::spawn(auto_promote::run(member(), context.ids.member_id));
+    }
+}

@@ -1,0 +1,231 @@
+//! The Lease service: grants, keep-alives and the state of leases.
+
+use std::hash::{BuildHasher, RandomState};
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures_util::{Stream, StreamExt};
+use metastore_core::api::command::Request as ReplicatedRequest;
+use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
+use metastore_core::api::response::CommandResponse;
+use metastore_core::auth::Access;
+use metastore_core::mvcc::work::BYTES_PER_UNIT;
+use metastore_proto::etcdserverpb::lease_server::Lease;
+use metastore_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use prost::Message;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::renewals::Renewals;
+use super::until_stopped::until_stopped;
+use crate::admission::{AdmittedRequest, blocking_read};
+use crate::rpc::{reply, status};
+
+pub(crate) struct LeaseService {
+    pub(crate) request: AdmittedRequest,
+    pub(crate) renewals: Arc<Renewals>,
+}
+
+/// Keep-alives of one stream that may wait for the lessor at once.
+const KEEP_ALIVES_MAX: usize = 64;
+
+impl LeaseService {
+    /// Grants a lease with a TTL in seconds, which is raised to the minimum if it is shorter.
+    pub(super) async fn grant(&self, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Status> {
+        let request = &self.request;
+        let ttl = ttl.max(request.context.limits.lease_ttl_seconds_min);
+        let command = request.command(ReplicatedRequest::LeaseGrant(LeaseGrantRequest { id, ttl }));
+        match request.propose(command).await? {
+            CommandResponse::LeaseGranted(mut response) => {
+                request.context.complete(&mut response.header);
+                self.renewals.record(id, request);
+                Ok(response)
+            }
+            _ => Err(status::unexpected_response("a grant")),
+        }
+    }
+
+    /// Grants a lease with an id that the server chooses.
+    async fn grant_with_new_id(&self, ttl: i64) -> Result<LeaseGrantResponse, Status> {
+        loop {
+            match self.grant(random_id(), ttl).await {
+                // The only failed precondition of a grant is an id in use, so another id is tried.
+                Err(status) if status.code() == Code::FailedPrecondition => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn ask_lessor(&self, query: LeaseRequestKind) -> Result<LeaseResponse, Status> {
+        let member = &self.request.context.member;
+        let response = member.lease_request(Some(&self.request.call), query).await;
+        response.map_err(|error| status::from_request_error(&error))
+    }
+
+    async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        // As in etcd, the header is that of the time before the renewal.
+        let header = Some(self.request.context.current_header());
+        let response = match self.request.authorize(Access::WriteLease(id)).await {
+            Ok(()) => self.ask_lessor(LeaseRequestKind::Renew(id)).await?,
+            // etcd ends the stream here, and the other leases on it expire. A TTL of 0 makes a client give up this one.
+            Err(status) if status.code() == Code::PermissionDenied => {
+                LeaseResponse::Renewed { ttl_seconds: 0 }
+            }
+            Err(status) => return Err(status),
+        };
+        let LeaseResponse::Renewed { ttl_seconds: ttl } = response else {
+            return Err(status::unexpected_response("a keep-alive"));
+        };
+        if ttl > 0 {
+            self.renewals.record(id, &self.request);
+        }
+        Ok(LeaseKeepAliveResponse { header, id, ttl })
+    }
+}
+
+#[tonic::async_trait]
+impl Lease for LeaseService {
+    async fn lease_grant(
+        &self,
+        request: Request<LeaseGrantRequest>,
+    ) -> Result<Response<LeaseGrantResponse>, Status> {
+        let LeaseGrantRequest { id, ttl } = request.into_inner();
+        let granted = match id {
+            0 => self.grant_with_new_id(ttl).await,
+            id => self.grant(id, ttl).await,
+        };
+        granted.map(Response::new)
+    }
+
+    async fn lease_revoke(
+        &self,
+        request: Request<LeaseRevokeRequest>,
+    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+        let command = self
+            .request
+            .command(ReplicatedRequest::LeaseRevoke(request.into_inner()));
+        match self.request.propose(command).await? {
+            CommandResponse::LeaseRevoked(mut response) => {
+                self.request.context.complete(&mut response.header);
+                Ok(Response::new(response))
+            }
+            _ => Err(status::unexpected_response("a revocation")),
+        }
+    }
+
+    type LeaseKeepAliveStream =
+        Pin<Box<dyn Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send>>;
+
+    /// One response per request, in the order of the requests. The stream ends without an error when the requests do.
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<LeaseKeepAliveRequest>>,
+    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+        let shared = Arc::new(Self {
+            request: self.request.long_lived(),
+            renewals: Arc::clone(&self.renewals),
+        });
+        let responses = request.into_inner().map(move |request| {
+            let service = Arc::clone(&shared);
+            async move {
+                let request = request.map_err(status::from_request_stream)?;
+                service.keep_alive(request.id).await
+            }
+        });
+        let responses = responses.buffered(KEEP_ALIVES_MAX);
+        Ok(Response::new(Box::pin(until_stopped(
+            &self.request.call,
+            responses,
+        ))))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<LeaseTimeToLiveRequest>,
+    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+        let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        self.request.authorize(Access::AnyUser).await?;
+        let query = LeaseRequestKind::TimeToLive { id, keys };
+        let LeaseResponse::TimeToLive(status) = self.ask_lessor(query).await? else {
+            return Err(status::unexpected_response("a time-to-live request"));
+        };
+        let mut response = LeaseTimeToLiveResponse {
+            header: Some(self.request.context.current_header()),
+            id,
+            ttl: -1,
+            ..LeaseTimeToLiveResponse::default()
+        };
+        let Some(status) = status else {
+            return Ok(Response::new(response));
+        };
+        (response.ttl, response.granted_ttl) = (status.remaining_seconds, status.ttl_seconds);
+        if status.keys.is_empty() {
+            return Ok(Response::new(response));
+        }
+        // The keys are the leader's, so the permissions must not be older.
+        self.request.catch_up().await?;
+        self.request
+            .authorize(Access::ReadKeys(&status.keys))
+            .await?;
+        let encoded = blocking_read::run(&self.request, move |_, work| {
+            for key in status.keys.iter() {
+                work.add(1 + key.len() as u64 / BYTES_PER_UNIT)?;
+            }
+            let keys = status.keys.iter().map(<[u8]>::to_vec).collect();
+            Ok(LeaseTimeToLiveResponse { keys, ..response }.encode_to_vec())
+        });
+        Ok(reply::of_read(&self.request.call, encoded.await?.into())?.into_response())
+    }
+
+    async fn lease_leases(
+        &self,
+        _: Request<LeaseLeasesRequest>,
+    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+        let caller = self.request.caller.clone();
+        self.request.authorize(Access::AnyUser).await?;
+        if self.request.context.published().auth.is_enabled() {
+            self.request.catch_up().await?;
+        }
+        // The member makes the list.
+        self.request.call.wait_for_read_permit(0).await;
+        let LeaseResponse::List(ids) = self.ask_lessor(LeaseRequestKind::List).await? else {
+            return Err(status::unexpected_response("a list of leases"));
+        };
+        self.request.call.reserve_response(size_of_val(&*ids))?;
+        let header = Some(self.request.context.current_header());
+        let encoded = blocking_read::run(&self.request, move |published, work| {
+            work.add(ids.len() as u64)?;
+            for lease in ids.iter().filter_map(|id| published.leases.get(*id)) {
+                work.add(lease.keys.len() as u64)?;
+                published.authorize(&caller, Access::ReadKeys(&lease.keys))?;
+            }
+            let leases = ids.iter().map(|id| LeaseStatus { id: *id }).collect();
+            Ok(LeaseLeasesResponse { header, leases }.encode_to_vec())
+        });
+        Ok(reply::of_read(&self.request.call, encoded.await?.into())?.into_response())
+    }
+}
+
+/// A positive id that nobody can predict.
+pub(super) fn random_id() -> i64 {
+    let bits = RandomState::new().hash_one("lease");
+    i64::try_from(bits >> 1).unwrap_or(1).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chosen_ids_are_positive_and_differ() {
+        let ids: Vec<i64> = (0..1000).map(|_| random_id()).collect();
+        assert!(ids.iter().all(|id| *id > 0));
+        let mut unique = ids.clone();
+        unique.sort_unstable();
+        unique.dedup();
+        assert_eq!(unique.len(), ids.len());
+    }
+}
