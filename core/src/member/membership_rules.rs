@@ -163,7 +163,9 @@ pub fn check_contacts(
             if started(rest()) < needed {
                 return Err(MembershipError::NotEnoughStarted);
             }
-            let is_gone = *id != own && contact(*id) == Contact::None;
+            // A removed member may still be connected, but the quorum does not depend on it.
+            let is_member = members.iter().any(|it| it.id == *id);
+            let is_gone = !is_member || *id != own && contact(*id) == Contact::None;
             healthy(is_gone || lasting > needed)
         }
         MembershipChange::Update { .. } | MembershipChange::Promote { .. } => Ok(()),
@@ -219,7 +221,8 @@ fn may_remove(cluster: &ClusterStatus<'_>, id: u64) -> Result<(), MembershipErro
         return Err(MembershipError::NotEnoughStarted);
     }
     let active = rest().filter(|voter| cluster.active.contains(&voter.id));
-    if cluster.active.contains(&id) && active.count() < needed {
+    let is_active_member = cluster.member(id).is_ok() && cluster.active.contains(&id);
+    if is_active_member && active.count() < needed {
         return Err(MembershipError::Unhealthy);
     }
     Ok(())
