@@ -211,9 +211,9 @@ impl Server {
         let backups =
             Backups::new(config, identity, &data.wal_dir()).map_err(StartError::Backup)?;
         let shared = Shared::new(config, identity.member_id, auth, peer_tls.clone())?;
-        let ((calls, receiver), queries) = (queue::new(), AdminQueue::default());
+        let (calls, receiver) = queue::new();
         let peers = PeerThread::start(
-            options::local_member(config, identity, peer_tls, queries.clone()),
+            options::local_member(config, identity, peer_tls, shared.queries.clone()),
             peer_listeners,
             limits.peers,
             calls.clone(),
@@ -244,17 +244,10 @@ impl Server {
         let handle = MemberHandle::new(calls.clone(), published);
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let options = options::connection_options(config, memory, client_tls);
-        let connections = Connections::start(
-            client_listeners,
-            limits,
-            queues,
-            &dispatcher,
-            queries,
-            &options,
-        )?;
-        backups.map_or(Ok(()), |it| {
-            it.spawn(dispatcher.context.member.clone(), unready)
-        })?;
+        let connections =
+            Connections::start(client_listeners, limits, queues, &dispatcher, &options)?;
+        let context = &dispatcher.context;
+        backups.map_or(Ok(()), |it| it.spawn(context.member.clone(), unready))?;
         signals_end_at_once.store(false, Ordering::Relaxed);
         Ok(Self {
             connections,
@@ -262,7 +255,7 @@ impl Server {
             calls,
             member,
             log,
-            access_log: dispatcher.context.access_log.clone(),
+            access_log: context.access_log.clone(),
             stopped,
             signals_end_at_once,
             _data: data,
@@ -311,6 +304,7 @@ impl Server {
 struct Shared {
     auth: Authenticator,
     peer_tls: Option<Tls>,
+    queries: AdminQueue,
     compaction_hashes: CompactionHashes,
     compacted_views: Option<CompactedViews>,
     access_log: AccessLog,
@@ -330,6 +324,7 @@ impl Shared {
         Ok(Self {
             auth,
             peer_tls,
+            queries: AdminQueue::default(),
             compaction_hashes: CompactionHashes::default(),
             compacted_views: config.pages.retention.map(CompactedViews::new),
             access_log,
@@ -354,6 +349,7 @@ impl Shared {
                 context.clone(),
                 config.console,
                 self.peer_tls,
+                self.queries,
             )),
             context: Arc::new(context),
             connectivity,

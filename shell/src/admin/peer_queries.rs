@@ -10,15 +10,15 @@ use tonic::Status;
 use super::drain;
 use super::local::answer;
 use super::state::AdminState;
-use crate::peers::admin::{AdminQueue, AdminResult};
+use crate::peers::admin::AdminResult;
 
 /// The number of queries that are answered at a time.
 const ANSWERS_MAX: usize = 8;
 
 /// Answers queries until the server stops.
-pub(crate) async fn serve(admin: Arc<AdminState>, queue: AdminQueue) {
+pub(crate) async fn serve(admin: Arc<AdminState>) {
     let admin = &*admin;
-    let questions = stream::repeat(()).then(|()| queue.next());
+    let questions = stream::repeat(()).then(|()| admin.queries.next());
     let answering = questions.for_each_concurrent(ANSWERS_MAX, |question| async move {
         let result = answer_peer(admin, question.request, question.is_authenticated).await;
         // The member may have stopped waiting.

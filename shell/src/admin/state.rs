@@ -9,6 +9,7 @@ use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
 use crate::config::Console;
+use crate::peers::admin::AdminQueue;
 use crate::services::renewals::Renewals;
 use crate::tls::Tls;
 
@@ -20,6 +21,8 @@ pub(crate) struct AdminState {
     pub(crate) renewals: Arc<Renewals>,
     pub(crate) counters: Arc<RecentCounters>,
     pub(super) peer_tls: Option<Tls>,
+    /// The queries that other members have sent.
+    pub(super) queries: AdminQueue,
     /// The runtimes of the connection threads, which own the watchers.
     pub(super) threads: Mutex<Vec<Handle>>,
     /// The sizes of the largest prefixes, oldest sample first.
@@ -27,7 +30,12 @@ pub(crate) struct AdminState {
 }
 
 impl AdminState {
-    pub(crate) fn new(context: Context, console: Console, peer_tls: Option<Tls>) -> Self {
+    pub(crate) fn new(
+        context: Context,
+        console: Console,
+        peer_tls: Option<Tls>,
+        queries: AdminQueue,
+    ) -> Self {
         Self {
             context,
             clients: Clients::default(),
@@ -35,6 +43,7 @@ impl AdminState {
             renewals: Arc::new(Renewals::new(console != Console::Off)),
             counters: Arc::default(),
             peer_tls,
+            queries,
             threads: Mutex::default(),
             space: Mutex::default(),
         }

@@ -19,7 +19,6 @@ use crate::logging::rate_limit::LogRateLimit;
 use crate::member::pending_calls::ResponseQueue;
 use crate::member::view_feed::ViewFeed;
 use crate::overload::Budgets;
-use crate::peers::admin::AdminQueue;
 use crate::services::watch_streams;
 use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
@@ -81,7 +80,6 @@ impl Connections {
         limits: ConnectionLimits,
         queues: Vec<ThreadQueues>,
         dispatcher: &Dispatcher,
-        queries: AdminQueue,
         options: &ConnectionOptions,
     ) -> io::Result<Self> {
         let (stop, stopping) = watch::channel(false);
@@ -91,7 +89,6 @@ impl Connections {
             listeners,
             limits,
             threads: senders,
-            queries,
         });
         let mut threads = Vec::new();
         // The first thread starts last: it accepts for the others.
@@ -150,8 +147,6 @@ struct Accepting {
     listeners: Vec<ClientListener>,
     limits: ConnectionLimits,
     threads: Vec<mpsc::Sender<AcceptedConnection>>,
-    /// The Admin queries of other members, which the accepting thread answers.
-    queries: AdminQueue,
 }
 
 impl ConnectionThread {
@@ -169,7 +164,7 @@ impl ConnectionThread {
             tasks::spawn_for_calls(self.index, dispatcher, responses, options.stall_timeout);
             tasks::spawn_for_watches(self.index, dispatcher, views, options.watch);
             if let Some(accepting) = accepting {
-                tasks::spawn_once(dispatcher, accepting.queries.clone());
+                tasks::spawn_once(dispatcher);
                 accepting.start(&self.stopping);
             }
             let mut open = tokio::task::JoinSet::new();

@@ -12,7 +12,6 @@ use crate::config::Console;
 use crate::dispatch::Dispatcher;
 use crate::member::pending_calls::{self, ResponseQueue};
 use crate::member::view_feed::ViewFeed;
-use crate::peers::admin::AdminQueue;
 use crate::services::kv::pages;
 use crate::services::watch_streams;
 
@@ -42,10 +41,10 @@ pub(super) fn spawn_for_watches(
 }
 
 /// Starts the tasks of which a member needs only one.
-pub(super) fn spawn_once(dispatcher: &Dispatcher, queries: AdminQueue) {
+pub(super) fn spawn_once(dispatcher: &Dispatcher) {
     let Dispatcher { context, admin, .. } = dispatcher;
     let member = || context.member.clone();
-    tokio::spawn(peer_queries::serve(Arc::clone(admin), queries));
+    tokio::spawn(peer_queries::serve(Arc::clone(admin)));
     tokio::spawn(Arc::clone(&admin.counters).sample());
     if admin.console != Console::Off {
         tokio::spawn(space::sample(Arc::clone(admin)));
