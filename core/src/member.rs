@@ -1,4 +1,4 @@
-//! One member of a cluster as a value: the entry point of the core.
+//! The entry point of the core: [`Member`], one cluster member as a sans-IO state machine.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -86,15 +86,15 @@ use request_numbers::RequestNumbers;
 use snapshot_check::SnapshotCheck;
 use snapshot_install::SnapshotInstall;
 
-/// A cluster member: raft, the replicated state and the waiting clients, without any IO.
+/// A cluster member: raft, the replicated state and the pending client requests, without any IO.
 ///
 /// How to use it:
-/// 1. Call [`Member::handle`] with one [`Input`] and the time. Time never goes backwards.
-/// 2. Call [`Member::poll_output`] until it returns `None`, and perform each [`Output`] in this order. Only then comes the
-///    next input.
-/// 3. If there is no other input, call `handle` with [`Input::Tick`] at the time that [`Member::poll_timeout`] returns.
+/// 1. Call [`Member::handle`] with one [`Input`] and the current time. Time must never go backwards.
+/// 2. Call [`Member::poll_output`] until it returns `None`, and perform each [`Output`] in order. Do this before
+///    passing the next input.
+/// 3. If no input arrives, call `handle` with [`Input::Tick`] at the time that [`Member::poll_timeout`] returns.
 ///
-/// Equal inputs at equal times give equal outputs, in any process.
+/// The same inputs at the same times produce the same outputs, in any process.
 ///
 /// A member is not `Send`: it stays on the thread that created it.
 pub struct Member {
@@ -127,10 +127,10 @@ pub struct Member {
 const ROUNDS_MAX: usize = 3;
 
 impl Member {
-    /// Starts a member from what its disk held.
+    /// Starts a member from the data recovered from its disk.
     ///
     /// # Errors
-    /// If the checkpoint cannot be read.
+    /// If the checkpoint's metadata cannot be decoded.
     pub fn new(
         settings: MemberConfig,
         recovered: Recovered,
@@ -244,17 +244,17 @@ impl Member {
         self.step();
     }
 
-    /// The next output, until there is none.
+    /// Returns the next output, or `None` when all have been taken.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.cx.outputs.pop_front()
     }
 
-    /// When to call [`Member::handle`] again if there is no other input before.
+    /// When to call [`Member::handle`] with [`Input::Tick`] if no other input arrives first.
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.next_timer().map(|(at, _)| at)
     }
 
-    /// The state after the last applied entry. It takes O(1) in the number of keys.
+    /// A view of the state after the last applied entry. The cost does not depend on the number of keys.
     pub fn state_view(&self) -> StateView {
         self.cx.state_machine.borrow().state.view()
     }
@@ -264,7 +264,7 @@ impl Member {
         self.cx.id
     }
 
-    /// What clients see now.
+    /// The most recently published state, which is what clients see.
     pub fn published(&self) -> &Published {
         &self.cx.published
     }

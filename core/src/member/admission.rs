@@ -1,4 +1,5 @@
-//! Decides what a client's request needs before it is answered. The server and the simulator both ask here.
+//! Admission: decides whether a client request is rejected, served locally, needs a read index, or is proposed. The
+//! server and the simulator share this code.
 
 use std::time::Duration;
 
@@ -20,19 +21,19 @@ pub enum Operation<'a> {
     Range(&'a RangeRequest, &'a Caller),
     /// Reads a range as a stream.
     RangeStream(&'a RangeRequest, &'a Caller),
-    /// Reads anything else of the published state, such as the members. Its handler checks the rights.
+    /// Reads another part of the published state, such as the member list. The request's handler checks permissions.
     Read {
-        /// Whether any view of the past will do.
+        /// Whether the read may be served from a stale view.
         serializable: bool,
     },
-    /// Runs a command. A transaction that cannot write is a read.
+    /// Runs a command. A read-only transaction is treated as a read.
     Command(&'a Command),
-    /// The same for the transaction of a batch, which may have any number of operations.
+    /// Runs the transaction of a batch. Unlike with `Command`, the number of operations is not limited.
     Batch(&'a Command),
 }
 
 impl Operation<'_> {
-    /// Checks the rights of the caller. A read has to pass this again in the view that answers it.
+    /// Checks the caller's permissions. A read must be checked again in the view that serves it.
     ///
     /// # Errors
     /// See [`Published::authorize`].
@@ -54,42 +55,44 @@ impl Operation<'_> {
 /// The limits on one request.
 #[derive(Debug, Clone, Copy)]
 pub struct AdmissionLimits {
-    /// Bytes of a request that is proposed.
+    /// The maximum encoded size of a proposed request, in bytes.
     pub request_bytes_max: u64,
     /// Limits on the shape of transactions.
     pub shape: TxnLimits,
 }
 
-/// Why a request is not admitted. Nothing has changed.
+/// Why a request was not admitted. The request had no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AdmissionError {
-    /// The request is wrong in any state.
+    /// The request is malformed, whatever the state of the store.
     Invalid(KvError),
     /// The request exceeds [`AdmissionLimits::request_bytes_max`].
     TooLarge,
-    /// Some members are too old for it.
+    /// The cluster version is too low for this request.
     NotCapable,
-    /// There is no space for it in this view.
+    /// The write would exceed a quota, according to this view.
     NoSpace(SpaceError),
-    /// The caller lacks the right in this view. If the view may be behind, ask again after a read index.
+    /// The caller lacks permission in this view. If the view may be stale, try again after a read index.
     Denied(AuthError),
 }
 
-/// What an admitted request needs.
+/// How an admitted request is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// The published view answers it.
+    /// Serve the request from the published view.
     View,
-    /// The published view answers it after a read index.
+    /// Wait for a read index, then serve the request from the published view.
     ReadIndex,
-    /// It is proposed.
+    /// Propose the request through raft.
     Propose,
 }
 
-/// Decides what an operation needs.
+/// Checks an operation and decides how it is served.
 ///
 /// # Errors
-/// The first of the reasons in [`AdmissionError`] that applies. As in etcd, an invalid token is the second.
+/// The first variant of [`AdmissionError`] that applies, with two exceptions. As in etcd, an invalid token is reported
+/// right after validation. A missing permission is reported before an exceeded prefix or lease quota, and before a lack
+/// of space that would raise an alarm.
 pub fn admit(
     operation: Operation<'_>,
     published: &Published,
@@ -163,8 +166,8 @@ fn validate(operation: Operation<'_>, limits: &TxnLimits) -> Result<(), KvError>
     }
 }
 
-/// The shortest TTL of a lease, in seconds. A lease must outlive a change of leaders: one and a half election timeouts,
-/// in whole heartbeats, rounded up to seconds.
+/// The minimum lease TTL in seconds. A lease must outlive a leader change, so this is 1.5 election timeouts, rounded
+/// down to whole heartbeats and then up to whole seconds.
 pub fn lease_ttl_seconds_min(heartbeat: Duration, election_timeout: Duration) -> i64 {
     let heartbeats = election_timeout.as_millis() / heartbeat.as_millis();
     let millis = heartbeats * 3 / 2 * heartbeat.as_millis();

@@ -1,5 +1,6 @@
-//! A member publishes its attributes through the log: at each start, and again whenever the replicated state has other
-//! ones for it. The second case occurs when the cluster version rises, because some fields may not be sent before.
+//! Publishes this member's attributes through the raft log: at every start, and again whenever the replicated copy
+//! differs from the configuration. The two can differ after the cluster version rises, because some fields must not be
+//! sent at lower versions.
 
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(super) struct AttributePublisher {
 }
 
 impl AttributePublisher {
-    /// Returns the attributes to propose, if that is due. A corrupt member proposes nothing.
+    /// Returns the attributes if they need to be proposed now. A corrupt member proposes nothing.
     pub(super) fn poll(&mut self, cx: &mut Context, is_corrupt: bool) -> Option<MemberAttributes> {
         self.retry_at = self.retry_at.filter(|at| *at > cx.now);
         if self.is_proposed || self.retry_at.is_some() {
@@ -51,7 +52,7 @@ impl AttributePublisher {
         Some(own.at_version(state.cluster().version)).filter(|it| published != Some(it))
     }
 
-    /// Takes the result of the proposal.
+    /// Handles the result of the proposal, and schedules a retry if it failed.
     pub(super) fn handle_result(&mut self, cx: &Context, is_applied: bool) {
         self.is_proposed = false;
         self.has_applied |= is_applied;

@@ -1,6 +1,7 @@
-//! Auto compaction: what the leader compacts by itself, and when.
+//! Auto compaction: decides when the leader compacts the key history, and up to which revision.
 //!
-//! It goes by the local clock, so it only proposes: the compact revision moves through the log alone.
+//! The decision depends on the local clock, so it only results in a proposal. Only a log entry moves the compact
+//! revision.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use crate::api::error::{KvError, RequestError};
 use crate::api::response::CommandResponse;
 use crate::config::AutoCompaction;
 
-/// Followers sample revisions too, so that a new leader knows the past. Only a leader proposes.
+/// The auto compaction schedule. Only the leader proposes compactions, but followers sample revisions too, so that a
+/// new leader knows how old each revision is.
 pub(super) struct AutoCompactor {
     policy: AutoCompaction,
     /// When to check next. None if auto compaction is off.
@@ -71,8 +73,8 @@ impl AutoCompactor {
         })
     }
 
-    /// The result of a proposed compaction. One that failed is proposed again at the next check. If somebody else has
-    /// compacted as far in the meantime, that counts as success.
+    /// Handles the result of a proposed compaction. A failed compaction is proposed again at the next check. If the
+    /// revision has already been compacted in the meantime, that counts as success.
     pub(super) fn handle_result(
         &mut self,
         cx: &Context,

@@ -11,7 +11,7 @@ use crate::mvcc::CompactionProgress;
 /// The pause between two slices. It is a few times as long as a slice takes, so that compaction never fills a core.
 const PAUSE: Duration = Duration::from_micros(500);
 
-/// The removal of compacted revisions, and the clients that wait for its end.
+/// Tracks the removal of compacted revisions, and the clients that wait for it to finish.
 pub(super) struct BackgroundCompaction {
     /// When the next slice is due. None if nothing is left to remove.
     next_slice: Option<Duration>,
@@ -20,8 +20,8 @@ pub(super) struct BackgroundCompaction {
 }
 
 impl BackgroundCompaction {
-    /// A restarted member may have work at once: the replayed log may hold a compaction, whose compact revision the first
-    /// view has already.
+    /// Resumes an unfinished removal after a restart. The replayed log may contain a compaction that the first view
+    /// already reflects, which `handle_applied` would not notice.
     pub(super) fn new(cx: &Context) -> Self {
         let is_done = cx
             .state_machine
@@ -35,7 +35,7 @@ impl BackgroundCompaction {
         }
     }
 
-    /// Starts if the compact revision has moved since the last published view.
+    /// Starts the removal if the compact revision has advanced since the last published view.
     pub(super) fn handle_applied(&mut self, cx: &Context) {
         let compacted = cx.state_machine.borrow().state.kv().compact_revision();
         if compacted != cx.published.view.compact_revision() {
@@ -43,7 +43,7 @@ impl BackgroundCompaction {
         }
     }
 
-    /// Keeps the response to a physical compaction until all compacted revisions are removed.
+    /// Holds back the response to a physical compaction until all compacted revisions are removed.
     pub(super) fn respond_when_done(&mut self, token: u64, response: CommandResponse) {
         self.waiting.push((token, response));
     }

@@ -1,19 +1,21 @@
-//! Check quorum: which leader this member is in contact with, and when a leader without a quorum falls silent.
+//! Check quorum: tracks whether this member is in contact with a leader, and silences a leader that has lost its
+//! quorum.
 //!
-//! Raft names a leader until there is another one. But a follower may have heard nothing from it for an election timeout, and
-//! a leader may have had no answers from a quorum for as long. Either may be cut off, so clients are told that there is no
-//! leader.
+//! openraft reports the last known leader until another one is elected. But if a follower has not heard from the leader
+//! for an election timeout, or a leader has not heard from a quorum for that long, it may be partitioned. Its clients
+//! are then told that there is no leader.
 //!
-//! This module also decides when heartbeats are sent. openraft has a single interval for sending heartbeats and for giving
-//! them up: if the other members were further away than that, no heartbeat would ever be answered.
+//! This module also schedules heartbeats. openraft uses one value as both the heartbeat interval and the heartbeat
+//! timeout, so no heartbeat would ever succeed if the round trip took longer than the interval.
 //!
 //! # Silence
 //!
-//! A follower that hears from a leader does not help to elect another, and openraft's leader never stops sending. If its
-//! messages arrive and the answers of a quorum do not, because links are cut in one direction, the others would wait forever
-//! although they could elect a leader among themselves. So a leader without a quorum falls silent for long enough to let
-//! them (etcd's leader steps down instead). Then it sends again for a while: the links may have healed, and perhaps no other
-//! member can be elected. Messages from the others do not end the silence early, since they may not hear this leader.
+//! A follower that hears from a leader does not vote for another candidate, and an openraft leader never stops sending.
+//! In a one-way partition, where the leader's messages arrive but the replies do not, the followers would therefore
+//! never elect a new leader. To prevent this, a leader without a quorum stops sending for long enough to allow an
+//! election (etcd's leader steps down instead). It then sends again for a while, because the network may have recovered
+//! and no other member may be electable. Incoming messages do not end the silence early: they do not prove that their
+//! senders can hear this leader.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -54,14 +56,15 @@ pub(super) struct CheckQuorum {
 }
 
 impl CheckQuorum {
-    /// A leader with this vote has sent a message.
+    /// Records that a message has arrived from the leader with this vote.
     pub(super) fn handle_leader_message(&mut self, cx: &Context, vote: Vote) {
         if vote.committed && vote >= metrics::vote(&cx.raft) {
             self.heard = Some((vote.leader_id.term, cx.now));
         }
     }
 
-    /// Sends the heartbeats that are due, unless raft is blocked: they would pile up before it.
+    /// Sends the heartbeats that are due. They are skipped while raft is blocked, because they would pile up in its
+    /// queue.
     pub(super) fn poll(&mut self, cx: &Context, is_blocked: bool) {
         if let Some(due) = self.next_heartbeat.as_mut().filter(|due| **due <= cx.now) {
             *due = cx.now + cx.config.heartbeat;
@@ -73,7 +76,7 @@ impl CheckQuorum {
         }
     }
 
-    /// Takes in the newest status of raft. Returns the leader, if this member is in contact with it.
+    /// Takes the latest raft status into account. Returns the leader if this member is in contact with it.
     pub(super) fn update(&mut self, cx: &Context, status: &RaftStatus) -> Option<u64> {
         self.raft_leader_term = (status.leader == Some(cx.id)).then_some(status.term);
         self.schedule_heartbeats(cx, status);
@@ -95,7 +98,7 @@ impl CheckQuorum {
         leader
     }
 
-    /// The next heartbeat, or the loss of contact.
+    /// When the next heartbeat is due or contact with the leader times out, whichever is first.
     pub(super) fn deadline(&self) -> Option<Duration> {
         self.contact_until
             .into_iter()
@@ -103,18 +106,19 @@ impl CheckQuorum {
             .min()
     }
 
-    /// The term that this member leads according to raft. A later leader may have replaced it already.
+    /// The term in which raft considers this member the leader. A newer leader may already exist.
     pub(super) fn raft_leader_term(&self) -> Option<u64> {
         self.raft_leader_term
     }
 
-    /// Since when this member has been in contact with the present leader.
+    /// The time since which this member has been in uninterrupted contact with the current leader.
     pub(super) fn contact_since(&self) -> Option<Duration> {
         self.contact.map(|(_, since)| since)
     }
 
-    /// The error for a request that times out now. As in etcd it tells whether the request began in the two election
-    /// timeouts before the present leader was elected, or whether contact was lost since.
+    /// The error for a request that times out now. As in etcd, the error depends on the likely cause: the request began
+    /// within two election timeouts before the current leader was elected, or contact with the leader was interrupted
+    /// while the request was pending.
     pub(super) fn timeout_error(&self, cx: &Context) -> RequestError {
         let begun = cx.now.saturating_sub(cx.config.request_timeout);
         let leader_was_lost = self.elected.is_some_and(|(_, at)| {
@@ -128,7 +132,8 @@ impl CheckQuorum {
         }
     }
 
-    /// Whether this leader now sends nothing that would keep the others from electing another one.
+    /// Whether this leader is currently withholding appends and snapshot chunks, so that the others can hold an
+    /// election.
     pub(super) fn is_silent(&self, cx: &Context) -> bool {
         let Some(since) = self.without_quorum_since else {
             return false;
@@ -138,7 +143,7 @@ impl CheckQuorum {
         SILENT.contains(&(timeouts % PERIOD)) && !is_injected
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         kept.add("the leadership", self.contact.map(|(leader, _)| leader));
     }

@@ -1,10 +1,10 @@
-//! Checkpoints: when the member writes its state to the disk, so that the log before it can go.
+//! Checkpoints: decides when the member writes its state to disk, so that older WAL segments can be deleted.
 
 use super::context::Context;
 use crate::member::Output;
 use crate::raft::disk_op::DiskOp;
 
-/// The last checkpoint and the log after it.
+/// Tracks the last checkpoint and how much the WAL has grown since.
 #[derive(Default)]
 pub(super) struct Checkpoints {
     /// The index of the checkpoint that is being written. Those of incoming snapshots do not count.
@@ -18,7 +18,7 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// `log_bytes` is the size of the log after the checkpoint at `index`.
+    /// `log_bytes` is the number of WAL bytes written after the checkpoint at `index`.
     pub(super) fn new(log_bytes: u64, index: u64) -> Self {
         Self {
             log_bytes,
@@ -27,12 +27,12 @@ impl Checkpoints {
         }
     }
 
-    /// The log grows by this many bytes.
+    /// Records that `bytes` were appended to the WAL.
     pub(super) fn handle_log_write(&mut self, bytes: u64) {
         self.log_bytes += bytes;
     }
 
-    /// The disk has written a checkpoint, with this file size, or failed to.
+    /// Handles the result of writing the checkpoint at `index`: the file size in bytes, or an error.
     pub(super) fn handle_result(
         &mut self,
         cx: &mut Context,
@@ -52,7 +52,7 @@ impl Checkpoints {
         }
     }
 
-    /// Starts a checkpoint if the log has grown enough and none is running.
+    /// Starts a checkpoint if the WAL has grown enough and no checkpoint is in progress.
     pub(super) fn poll(&mut self, cx: &mut Context) {
         // The last checkpoint may be an incoming snapshot that this member has yet to install.
         let entries = cx.applied().saturating_sub(self.index);

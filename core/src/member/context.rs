@@ -1,16 +1,16 @@
-//! What a protocol may see and do in one step.
+//! The context that a member passes to its protocols during a step.
 //!
-//! A protocol is a struct that owns its state and knows neither [`Member`](super::Member) nor the order of a step.
-//! `Member` calls it with this context. Each protocol has the same verbs:
+//! A protocol is a struct that owns its state and knows nothing about [`Member`](super::Member) or the order of a step.
+//! All protocols follow the same naming convention:
 //!
-//! | verb | meaning |
+//! | method | meaning |
 //! |---|---|
-//! | `handle_…(&mut self, cx, …)` | takes a client's request, a peer's message or the result of an earlier step |
-//! | `poll(&mut self, cx)` | does what is due; returns whether the member has to run another round at once |
+//! | `handle_…(&mut self, cx, …)` | takes a client request, a peer message or the result of an earlier step |
+//! | `poll(&mut self, cx)` | does the work that is due; returns whether the member must run another round at once |
 //! | `close(&mut self, cx, error)` | answers every waiting client with an error |
-//! | `deadline(&self)` | when `poll` has to run again |
+//! | `deadline(&self)` | returns when `poll` must run again |
 //!
-//! If one protocol needs a fact of another, `Member` passes it as an argument.
+//! If one protocol needs information from another, `Member` passes it as an argument.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,14 +40,14 @@ use crate::state::published::Published;
 /// A client that waits for a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Client {
-    /// A client of this member, by its token.
+    /// A client of this member, identified by its request token.
     Local(u64),
-    /// A client of another member, by the number of that member's request.
+    /// A client of another member, identified by the number that member gave the forwarded request.
     Remote { member: u64, number: u64 },
 }
 
 impl Client {
-    /// The member that has forwarded its request.
+    /// The member that forwarded the request, or `None` for a local client.
     pub(super) fn member(self) -> Option<u64> {
         match self {
             Client::Local(_) => None,
@@ -65,7 +65,7 @@ pub(super) struct Context {
     pub(super) now: Duration,
     /// The newest published view: leader, term, applied index, members and keys.
     pub(super) published: Published,
-    /// What the log has been applied to. It may be newer than the published view.
+    /// The state machine, which may be ahead of the published view.
     pub(super) state_machine: Rc<RefCell<StateMachineData>>,
     pub(super) log: LogStorage,
     pub(super) raft: Raft,
@@ -75,21 +75,21 @@ pub(super) struct Context {
     /// The terms in which this incarnation of the member has led.
     pub(super) led_terms: BTreeSet<u64>,
     pub(super) request_numbers: RequestNumbers,
-    /// Responses to lease requests that other members forwarded. The lease requests' poll sends them.
+    /// Responses to forwarded lease requests, by member id. `LeaseRequests::poll` sends them.
     pub(super) lease_responses: BTreeMap<u64, LeaseResponses>,
-    /// What raft has to write and to send.
+    /// The disk writes and messages that raft has queued.
     pub(super) outbox: SharedOutbox,
-    /// What the caller has to do, in this order.
+    /// The outputs for the caller, in order.
     pub(super) outputs: VecDeque<Output>,
 }
 
-/// The pause before a request is sent again, after a member has answered that it does not lead.
+/// How long to wait before resending a request after its receiver replied that it is not the leader.
 pub(super) const NOT_LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// The number of terms remembered in which this member has led. Requests of older terms count as lost.
 const LED_TERMS_MAX: usize = 64;
 
-/// How long the leader may take to respond before a request that may be repeated is sent again.
+/// How long to wait for the leader's response before resending an idempotent request.
 pub(super) const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Context {
@@ -112,10 +112,10 @@ impl Context {
         self.published.applied
     }
 
-    /// The error for a forwarded request that was sent to the leader of this term. None if this member is that leader.
+    /// The error for a forwarded request addressed to the leader of `term`, or `None` if this member is that leader.
     ///
-    /// `NotLeader` promises that nothing was appended. Only the incarnation that led in that term can promise it: an earlier
-    /// one may have received the same request.
+    /// `NotLeader` guarantees that nothing was appended. Only the incarnation (one run of the process) that led in
+    /// `term` can give that guarantee, because an earlier incarnation may have received the same request.
     pub(super) fn error_for_leader_of(&self, term: u64) -> Option<RequestError> {
         let leader = self.leader();
         if self.is_leader() && self.term() == term {
@@ -127,7 +127,7 @@ impl Context {
         }
     }
 
-    /// Notes the present term if this member leads.
+    /// Records the current term if this member is the leader.
     pub(super) fn update_led_terms(&mut self) {
         if self.is_leader() && self.led_terms.insert(self.published.term) {
             while Size::LedTerms.is_exceeded(self.led_terms.len(), LED_TERMS_MAX) {
@@ -136,7 +136,8 @@ impl Context {
         }
     }
 
-    /// Forgets the request numbers of removed members, and of those whose addition was truncated. `leader` is the one that raft knows.
+    /// Forgets the request numbers of members that were removed, or whose addition was truncated from the log. `leader`
+    /// is the leader according to raft.
     pub(super) fn forget_removed_senders(&mut self, leader: Option<u64>) {
         if self.config.failpoints().is(Failpoint::KeepsRemovedSenders) {
             return;
@@ -168,7 +169,7 @@ impl Context {
         metrics::newest_membership(&self.raft, &self.state_machine.borrow().membership)
     }
 
-    /// What this leader knows of its followers. Active are those heard of within an election timeout.
+    /// This leader's view of its followers. A follower is active if it has responded within an election timeout.
     pub(super) fn followers(&self) -> Progress {
         Progress::of(&self.raft, self.now, self.config.election_timeout)
     }
@@ -178,7 +179,7 @@ impl Context {
         drop(self.executor.spawn(task));
     }
 
-    /// Hands a command to raft, which appends it only in this term.
+    /// Hands a command to raft, which appends it only if the term is still `term`.
     pub(super) fn propose(&self, term: u64, number: u64, command: Command) {
         self.executor
             .enter(|| self.proposer.push(term, number, command));
@@ -194,7 +195,7 @@ impl Context {
         self.output(Output::Response { token, result });
     }
 
-    /// Sends a message of the forwarding protocols to another member. It may be lost.
+    /// Sends a forwarded request, or the response to one, to another member. Delivery is not guaranteed.
     pub(super) fn send(&mut self, to: u64, number: u64, forwarded: Forwarded) {
         let message = PeerMessage {
             call: number,

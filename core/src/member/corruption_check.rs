@@ -1,13 +1,15 @@
-//! Corruption check: whether this member's state equals that of the others.
+//! Corruption check: compares this member's state with that of the other members.
 //!
-//! The leader regularly sends the others its newest state hashes. Each voter then sends all others its own hashes at the same
-//! indexes, as soon as it has applied them. With these hashes each member checks itself: it is corrupt if a majority of the
-//! voters agree with each other and not with it. There may be no such majority, because there are two voters or some are
-//! down. Then nobody knows who is right, and a follower that its leader contradicts several times declares itself corrupt:
-//! one member that serves is better than none. It goes on sending its hashes, and serves again if a majority has the same.
+//! The leader periodically sends its latest state hashes to the other members. Each voter then broadcasts its own
+//! hashes for the same indexes, as soon as it has applied them. Every member checks itself against the hashes it
+//! receives: it is corrupt if a majority of the voters agree on a different hash.
 //!
-//! A corrupt member rejects requests, gives up leadership and does not accept it. It stands for election only if there has
-//! been no leader for long: its log is sound, and the others may need it.
+//! There may be no majority, because the cluster has two voters or some are down. Then it is unknown who is right. A
+//! follower that disagrees with its leader in several checks declares itself corrupt, because one serving member is
+//! better than none. It keeps sending its hashes, and resumes serving if a majority turns out to agree with it.
+//!
+//! A corrupt member rejects requests, gives up leadership and refuses leader transfers. It campaigns only after a long
+//! time without a leader: its log is intact, and the others may need it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +29,7 @@ const DISPUTES_MAX: u32 = 3;
 /// if there is no leader.
 const ELECTION_TIMEOUTS: u32 = 4;
 
-/// The hashes of all voters and what follows from them.
+/// The hashes received from the voters, and this member's conclusion from them.
 #[derive(Default)]
 pub(super) struct CorruptionCheck {
     /// This member rejects requests.
@@ -59,7 +61,7 @@ pub(super) struct Comparison {
     pub(super) is_equal: bool,
 }
 
-/// What a check has changed. The member reports it to its clients.
+/// A change of this member's corruption status, which the member reports to its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CorruptionChange {
     /// This member is corrupt.
@@ -71,7 +73,7 @@ pub(super) enum CorruptionChange {
         /// False if the leader had said so before.
         is_new: bool,
     },
-    /// A majority has the same state as this member, which had given way to its leader.
+    /// This member had deferred to its leader and declared itself corrupt, but a majority agrees with its state.
     Cleared,
 }
 
@@ -98,9 +100,9 @@ enum CheckResult {
     Unknown,
     /// A majority has the same state.
     Sound,
-    /// A majority has another state at this index.
+    /// A majority has a different state at this index.
     Corrupt(u64),
-    /// Some member has another state at this index, and there is no majority for either.
+    /// Some member has a different state at this index, and neither state has a majority.
     Disputed(u64),
 }
 
@@ -110,7 +112,7 @@ impl CorruptionCheck {
         self.is_corrupt
     }
 
-    /// Whether a majority has another state than this member.
+    /// Whether a majority has confirmed that this member is corrupt.
     pub(super) fn is_confirmed(&self) -> bool {
         self.is_confirmed
     }
@@ -120,7 +122,8 @@ impl CorruptionCheck {
         &self.comparisons
     }
 
-    /// A snapshot waits for a check. The last one gets half an election timeout for its answers.
+    /// Brings the next check forward because a snapshot is waiting for it. The previous check still gets half an
+    /// election timeout to collect its answers.
     pub(super) fn check_soon(&mut self, cx: &Context) {
         let pause = cx.config.election_timeout / 2;
         let soon = self.last_check.map_or(cx.now, |at| at + pause);
@@ -132,7 +135,7 @@ impl CorruptionCheck {
         self.change.take()
     }
 
-    /// Another voter has sent its hashes. Those of the leader start a new check.
+    /// Handles the hashes of another voter. Hashes from the leader start a new check.
     pub(super) fn handle_hashes(&mut self, cx: &Context, from: u64, hashes: &[StateDigest]) {
         if self.is_confirmed || hashes.len() > HASHES_SENT {
             return;
@@ -159,8 +162,8 @@ impl CorruptionCheck {
         }
     }
 
-    /// Starts a check if this member leads and one is due. Otherwise answers that of the leader, as far as this member has
-    /// applied the log. Returns whether it has sent anything.
+    /// On the leader, starts a check if one is due. On other members, answers the leader's check for the indexes
+    /// applied so far. Returns whether anything was sent.
     pub(super) fn poll(&mut self, cx: &Context, is_raft_leader: bool) -> bool {
         self.update_candidacy(cx);
         let interval = cx.config.comparison_interval;
@@ -187,7 +190,7 @@ impl CorruptionCheck {
         self.next_check.into_iter().chain(stands_at).min()
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         kept.add("hashes", self.received.keys().copied());
         kept.add("a check", self.check.as_ref().map(|it| it.leader));

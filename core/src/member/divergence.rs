@@ -1,13 +1,14 @@
-//! Divergence: the leader's log lacks an entry that this member has applied.
+//! Detects divergence: the leader's log lacks an entry that this member has applied.
 //!
-//! An applied entry is committed, and every later leader has it, as long as no disk loses what it has acknowledged. If disks
-//! did, or were replaced by older copies, a quorum may have gone on without entries that other members have applied. Raft
-//! assumes that a leader has them: it would follow that leader and serve another history than the other members do. So the
-//! member stops at once. Its disk may be the only one that still has the lost entries.
+//! An applied entry is committed, so every later leader has it, provided that no disk loses acknowledged writes. If
+//! disks do lose writes, or are replaced with older copies, a quorum may continue without entries that other members
+//! have applied. Raft does not detect this: the member would follow the new leader and serve a different history than
+//! its peers. The member therefore stops immediately. Its disk may hold the only copy of the lost entries.
 //!
-//! A member does not always know that its last entries are committed: the commit index reaches it and its disk later than
-//! the client gets its response. Normally a leader that lacks them proves that they are not. That proof fails if the leader
-//! knows some member by another data directory than this member does. Then every entry counts as possibly committed.
+//! A member does not always know that its last entries are committed, because the client may get its response before
+//! the commit index reaches this member or its disk. Normally, a leader that lacks those entries proves that they were
+//! not committed. The proof fails if the leader and this member have recorded different data directory ids for some
+//! member. In that case every entry is treated as possibly committed.
 
 use super::Output;
 use super::context::Context;
@@ -19,7 +20,7 @@ use crate::raft::types::{Append, LogId, Snapshot, Vote, log_ids};
 #[derive(Clone, Copy)]
 pub(super) struct Leader {
     pub(super) id: u64,
-    /// A member that it knows by another data directory than this member does.
+    /// A member for which the leader and this member have recorded different data directory ids.
     pub(super) disputed: Option<u64>,
 }
 
@@ -61,10 +62,10 @@ impl Leader {
     }
 }
 
-/// Checks that the log of the leader that sent this append has all entries that may be committed.
+/// Checks that the leader that sent `append` has every entry of this member that may be committed.
 ///
 /// # Errors
-/// The last output of this member.
+/// The output with which this member must stop.
 pub(super) fn check_append(
     cx: &Context,
     leader: Leader,
@@ -77,7 +78,7 @@ pub(super) fn check_append(
     })
 }
 
-/// The same for a leader that sends a snapshot.
+/// Like [`check_append`], but for a leader that sends a snapshot.
 pub(super) fn check_snapshot(
     cx: &Context,
     leader: Leader,

@@ -7,46 +7,47 @@ use crate::mvcc::Store;
 use crate::raft::{PeerMessage, RecoveredLog};
 use crate::storage::directories::Directories;
 
-/// One event or request. All outputs are performed before the next input.
+/// An event or request for a member. The caller must perform all outputs before it passes the next input.
 #[derive(Serialize, Deserialize)]
 pub enum Input {
-    /// Only the time has passed.
+    /// Time has passed, and nothing else has happened.
     Tick,
-    /// Requests of clients, each with a token. The caller chooses the token, which returns with the response.
+    /// Client requests, each with a token that the caller chooses. The response carries the same token.
     Requests(Vec<(u64, ClientRequest)>),
     /// A message from another member.
     Peer {
         /// The sender.
         from: u64,
-        /// The id of the sender's data directory, from the handshake of the connection. 0 if it names none.
+        /// The id of the sender's data directory, from the connection's handshake, or 0 if it sent none.
         directory: u64,
         /// The message.
         message: PeerMessage,
     },
-    /// Another member has opened a connection. This comes before the messages of that connection.
+    /// Another member has opened a connection. This input precedes all messages of that connection.
     Handshake {
         /// The sender.
         from: u64,
-        /// The id of its data directory. 0 if it names none.
+        /// The id of the sender's data directory, or 0 if it sent none.
         directory: u64,
-        /// The directories that it knows the other members by.
+        /// The data directory ids that the sender has recorded for the other members.
         known: Directories,
     },
-    /// A message to this member could not be delivered.
+    /// A message that this member sent could not be delivered.
     PeerUnreachable {
-        /// The message that came back.
+        /// The undelivered message.
         message: PeerMessage,
-        /// Why.
+        /// A description of the failure.
         reason: String,
     },
-    /// The log is written up to this ticket, durably if that was requested. Or writing has failed, which is final.
+    /// All WAL writes up to a ticket have completed, with an fsync where one was requested, or a write has failed. A
+    /// failure is fatal.
     Written {
-        /// The last ticket confirmed.
+        /// The ticket of the last write that this input covers.
         up_to: u64,
-        /// The error of the disk.
+        /// Success, or the disk error.
         result: Result<(), String>,
     },
-    /// A checkpoint is durable, or failed.
+    /// A checkpoint has been written durably, or writing it has failed.
     Checkpointed {
         /// The index of the checkpoint.
         index: u64,
@@ -60,8 +61,8 @@ pub enum Input {
 pub struct Recovered {
     /// The newest checkpoint: the keys and the metadata.
     pub checkpoint: Option<(Store, Vec<u8>)>,
-    /// The log after it.
+    /// The raft log recovered from the WAL.
     pub log: RecoveredLog,
-    /// The data directories of the peers.
+    /// The recorded data directory ids of the peers.
     pub directories: Directories,
 }

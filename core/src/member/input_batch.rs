@@ -50,8 +50,9 @@ impl InputBatch {
         }
     }
 
-    /// The inputs in two groups. Disk results and peer messages come first, since they complete requests, and the caller
-    /// can send those responses before the member handles new requests. An empty batch is a tick: a timeout has passed.
+    /// Returns the inputs in two groups. Disk results and peer messages come first because they complete requests: the
+    /// caller can send those responses before the member handles the second group, the new requests. An empty batch
+    /// yields an [`Input::Tick`].
     pub fn into_inputs(self) -> [Vec<Input>; 2] {
         let mut results = self.disk_results;
         results.extend(self.peer_messages);

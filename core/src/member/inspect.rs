@@ -1,4 +1,4 @@
-//! What tests, the simulator and the flight recorder read of a member.
+//! Read-only access to a member's internals, for tests, the simulator and the flight recorder.
 
 use std::cell::Ref;
 
@@ -18,7 +18,7 @@ impl Member {
         self.cx.log.entries_from(next)
     }
 
-    /// Whether raft says that this member leads. It may also be the last known leader without leading any more.
+    /// Whether raft is in the leader state. A member can be the last known leader without being in that state.
     pub fn leads(&self) -> bool {
         metrics::leads(&self.cx.raft)
     }
@@ -48,7 +48,7 @@ impl Member {
         self.cx.state_machine.borrow().is_deleting
     }
 
-    /// The approximate size of the log entries in memory.
+    /// The approximate size of the log entries in memory, in bytes.
     pub fn log_bytes(&self) -> usize {
         self.log_compaction.log_bytes()
     }

@@ -1,14 +1,15 @@
-//! What a member keeps about members. None of it may outlive a removal for long, and the simulator checks that.
+//! Lists the per-member state that a member holds, so that the simulator can check that it is freed soon after a member
+//! is removed.
 
 use super::Member;
 use crate::raft::metrics;
 
-/// The members that a member keeps something about, by what it keeps.
+/// The per-member state that a member holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Kept {
-    /// What is kept, in words, and about whom.
+    /// One pair for each piece of state: a description, and the id of the member that it concerns.
     pub entries: Vec<(&'static str, u64)>,
-    /// The members that this leader replicates to, and itself. None if it does not lead.
+    /// The members that this leader replicates to, including itself. `None` if this member is not the leader.
     pub replicated_to: Option<Vec<u64>>,
 }
 
@@ -20,7 +21,7 @@ impl Kept {
 }
 
 impl Member {
-    /// All that this member keeps about members, beside the log and the replicated state.
+    /// Lists all per-member state that this member holds outside the log and the replicated state.
     pub fn kept(&self) -> Kept {
         let cx = &self.cx;
         let mut kept = Kept {

@@ -1,6 +1,7 @@
-//! Leader transfer: wait until the target's log is close to the leader's, hand over, answer when the target leads.
+//! Leader transfer: the leader waits until the target has nearly caught up, hands over, and responds once the target
+//! leads.
 //!
-//! After the handover raft accepts no more proposals in this term. They wait for the next leader.
+//! After the handover, raft accepts no more proposals in the current term. Proposals wait for the next leader.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -28,7 +29,7 @@ struct TransferRequest {
 }
 
 impl LeaderTransfer {
-    /// A client asks for a transfer to another member.
+    /// Handles a client's request to transfer leadership to member `to`.
     pub(super) fn handle_transfer(&mut self, cx: &mut Context, token: u64, to: u64) {
         let error = if !cx.is_leader() {
             TransferError::NotLeader
@@ -45,7 +46,7 @@ impl LeaderTransfer {
         respond(cx, token, Err(RequestError::Transfer(error)));
     }
 
-    /// This member is about to stop. If it leads, it transfers leadership to the most up-to-date voter.
+    /// Prepares for shutdown: if this member is the leader, it transfers leadership to the most up-to-date voter.
     pub(super) fn handle_step_down(&mut self, cx: &mut Context, token: u64) {
         match most_up_to_date(cx).filter(|_| cx.is_leader()) {
             Some(to) => self.handle_transfer(cx, token, to),
@@ -53,7 +54,8 @@ impl LeaderTransfer {
         }
     }
 
-    /// Answers transfers that have ended, and hands over once the newest target is close.
+    /// Answers transfers that have succeeded or timed out, and hands over once the most recently requested target has
+    /// nearly caught up. Returns whether it handed over.
     pub(super) fn poll(&mut self, cx: &mut Context) -> bool {
         if self.requests.is_empty() {
             return false;
@@ -72,8 +74,9 @@ impl LeaderTransfer {
         newest.is_some_and(|to| self.transfer(cx, to))
     }
 
-    /// Hands leadership over without a request, because this leader is corrupt or its log is stalled. Returns whether it
-    /// did. The next attempt is an election timeout later: the new leader may be corrupt as well.
+    /// Hands over leadership on this member's own initiative, because it is corrupt or its WAL is stalled. Returns
+    /// whether it did. It then waits an election timeout before resigning again, since the new leader may be corrupt as
+    /// well.
     pub(super) fn resign(&mut self, cx: &Context) -> bool {
         if self.resign_not_before > cx.now {
             return false;
@@ -102,7 +105,7 @@ impl LeaderTransfer {
         self.transferred_in == Some(term)
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         kept.add("a leader transfer", self.requests.iter().map(|it| it.to));
     }

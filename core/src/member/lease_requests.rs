@@ -1,8 +1,9 @@
-//! Lease requests of clients: renew a lease, tell its remaining time, list all leases.
+//! Lease requests that bypass the log: renew a lease, get its remaining time, list all leases.
 //!
-//! Only the leader's lessor knows how long leases live, so the other members forward requests to the leader. They send them
-//! again until there is a response or the request times out: renewing a lease twice does no harm. On the leader a request
-//! waits for a quorum check like a linearizable read does, so a member that was replaced as the leader cannot respond.
+//! Only the leader's lessor knows when leases expire, so other members forward renewals and time-to-live requests to
+//! the leader. They resend a request until it is answered or times out, which is safe because renewing twice is
+//! harmless. On the leader, a request waits for a quorum check just like a linearizable read, so a deposed leader
+//! cannot answer it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::failpoint::Failpoint;
 use crate::raft::message::{Forwarded, LeaseResponses};
 use crate::raft::request_id::first_request_id;
 
-/// The lessor and the lease requests without a response.
+/// The lessor and the pending lease requests.
 pub(super) struct LeaseRequests {
     lessor: Lessor,
     /// What came of the lessor's proposals since the last poll. None for those that were applied.
@@ -43,7 +44,7 @@ pub(super) struct LeaseRequests {
     leader: (u64, Option<u64>),
 }
 
-/// A lease request without a response.
+/// A lease request that has not been answered yet.
 pub(super) struct PendingLeaseRequest {
     pub(super) client: Client,
     pub(super) kind: LeaseRequestKind,
@@ -73,7 +74,7 @@ impl LeaseRequests {
         }
     }
 
-    /// A request of this member's client. Any member can list the leases, all else needs the leader.
+    /// Handles a request from a local client. Any member can list the leases; all other requests need the leader.
     pub(super) fn handle_request(&mut self, cx: &mut Context, token: u64, kind: LeaseRequestKind) {
         let request = PendingLeaseRequest {
             client: Client::Local(token),
@@ -91,7 +92,7 @@ impl LeaseRequests {
         }
     }
 
-    /// Requests of another member's clients.
+    /// Handles requests that another member has forwarded.
     pub(super) fn handle_forwarded(
         &mut self,
         cx: &mut Context,
@@ -116,7 +117,7 @@ impl LeaseRequests {
         }
     }
 
-    /// Another member responds to forwarded requests.
+    /// Handles the responses to requests that this member has forwarded.
     pub(super) fn handle_responses(
         &mut self,
         cx: &mut Context,
@@ -137,7 +138,7 @@ impl LeaseRequests {
         }
     }
 
-    /// A proposal of the lessor was applied or has failed.
+    /// Records the result of one of the lessor's proposals. `error` is `None` if it was applied.
     pub(super) fn handle_proposal_result(
         &mut self,
         proposal: LessorProposal,
@@ -146,7 +147,7 @@ impl LeaseRequests {
         self.proposal_results.push((proposal, error));
     }
 
-    /// These requests have passed the quorum check.
+    /// Takes back requests that have passed the quorum check. The next poll serves them.
     pub(super) fn handle_confirmed(&mut self, requests: Vec<PendingLeaseRequest>) {
         self.ready.extend(requests);
     }
@@ -156,8 +157,8 @@ impl LeaseRequests {
         std::mem::take(&mut self.unconfirmed)
     }
 
-    /// Responds to requests, forwards those for the leader, and returns what the lessor proposes. `leader_term` is the term
-    /// that this member leads according to raft.
+    /// Serves the requests that are ready, forwards those that need the leader, and returns the lessor's proposals.
+    /// `leader_term` is the term in which raft considers this member the leader.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context,
@@ -222,13 +223,13 @@ impl LeaseRequests {
         all.chain(has_work.then_some(cx.now)).min()
     }
 
-    /// Sends a request of this member's client to the leader. One of another member's client is rejected: that member
-    /// sends it again.
+    /// Forwards a local client's request to the leader. A request that was itself forwarded is rejected instead, and
+    /// its member resends it.
     pub(super) fn forward(&mut self, cx: &mut Context, request: PendingLeaseRequest) {
         self.forward_after(cx, Duration::ZERO, request);
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         let waiting = self.ready.iter().chain(&self.unconfirmed);
         let senders = waiting.filter_map(|it| it.client.member());
@@ -426,7 +427,7 @@ impl LeaseRequests {
 }
 
 impl Context {
-    /// Responds to a client of this member at once. Responses for other members are sent at the end of the next poll.
+    /// Responds to a lease request: immediately for a local client, and at the end of the next poll for a remote one.
     pub(super) fn respond_to_lease_request(
         &mut self,
         client: Client,

@@ -1,13 +1,15 @@
-//! The lessor: the leader's countdown of every lease. It changes no replicated state itself, but returns proposals.
+//! The lessor: the leader's countdown for every lease. It returns proposals and never changes replicated state itself.
 //!
-//! - Only a leader counts down, and only once it has applied all entries of earlier terms. Then every lease gets its last
-//!   recorded remaining time, or its full TTL, and one election timeout more: a change of leaders never shortens a lease.
-//! - When a lease expires, the lessor proposes its end. The number of such proposals in progress is limited, so that many
-//!   leases that expire together do not delay other requests. From then on the lease cannot be renewed.
-//! - The remaining time of long leases is recorded through the log from time to time. If there is a record of a lease, a
-//!   renewal first clears it through the log: otherwise a new leader would count down from the record. Another member may
-//!   lead by then, so the renewal needs another quorum check before it gets a response. Renewals are returned as rejected,
-//!   for the next leader, if this member stops leading, or if a proposal fails because it is about to.
+//! - Only the leader counts down, and only after it has applied all entries of earlier terms. Each lease then starts
+//!   from its last recorded remaining time, or from its full TTL, plus one election timeout. A leader change therefore
+//!   never shortens a lease.
+//! - An expired lease can no longer be renewed, and the lessor proposes to revoke it. The number of such proposals in
+//!   flight is limited, so that a mass expiry does not delay other requests.
+//! - The remaining time of long leases is periodically recorded in the log (etcd calls this a lease checkpoint). A
+//!   renewal must first clear that record through the log, or a new leader would count down from it. Leadership may
+//!   change in the meantime, so the renewal then needs a second quorum check.
+//! - If this member loses leadership, or a proposal fails because it is about to, pending renewals are handed back so
+//!   that they can be forwarded to the next leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -74,13 +76,13 @@ struct Countdown {
 /// A client's request to renew a lease.
 #[derive(Clone, Copy)]
 pub(super) struct Renewal {
-    /// The lease.
+    /// The lease id.
     pub(super) id: i64,
     pub(super) client: Client,
     pub(super) deadline: Duration,
 }
 
-/// Identifies a proposal of the lessor. It comes back with the result.
+/// Identifies one of the lessor's proposals. The caller passes it back with the result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LessorProposal {
     term: u64,
@@ -126,13 +128,13 @@ impl Lessor {
         }
     }
 
-    /// Whether this member counts down as the leader.
+    /// Whether this member is the leader and its countdowns are running.
     pub(super) fn is_primary(&self) -> bool {
         self.term.is_some()
     }
 
-    /// Starts the countdowns in a new term, or drops them. The term is the one that this member leads, once it has applied
-    /// all entries of earlier terms.
+    /// Starts the countdowns for a new term, or drops them if `term` is `None`. The caller passes a term only if this
+    /// member leads in it and has applied all entries of earlier terms.
     pub(super) fn update_term(&mut self, term: Option<u64>, leases: &Leases, now: Duration) {
         if self.term == term {
             return;
@@ -162,7 +164,7 @@ impl Lessor {
         }
     }
 
-    /// This lease may have been granted or may have ended.
+    /// Starts or stops the countdown of lease `id` if the lease has been granted or revoked.
     pub(super) fn handle_change(&mut self, id: i64, leases: &Leases, now: Duration) {
         if !self.is_primary() {
             return;
@@ -189,7 +191,7 @@ impl Lessor {
         }
     }
 
-    /// Gives a lease its full TTL again. The request has passed a quorum check.
+    /// Resets a lease to its full TTL. The request must have passed a quorum check.
     pub(super) fn renew(&mut self, renewal: Renewal, now: Duration) {
         let Some(countdown) = self.countdowns.get_mut(&renewal.id) else {
             self.responses.push((renewal.client, Ok(NOT_FOUND)));
@@ -213,13 +215,13 @@ impl Lessor {
         self.deadlines.insert((renewal.deadline, renewal.id));
     }
 
-    /// The remaining time of a lease in whole seconds. None if it does not exist.
+    /// The remaining time of a lease in seconds, rounded down, or `None` if the lease does not exist.
     pub(super) fn remaining_seconds(&self, id: i64, now: Duration) -> Option<i64> {
         let left = self.countdowns.get(&id)?.expires_at.saturating_sub(now);
         Some(i64::try_from(left.as_secs()).unwrap_or(i64::MAX))
     }
 
-    /// All leases. The one that expires next is the first.
+    /// The ids of all leases, ordered by expiry time, earliest first.
     pub(super) fn ids_by_expiry(&self) -> Vec<i64> {
         let countdowns = self.countdowns.iter();
         let mut all: Vec<_> = countdowns.map(|(id, it)| (it.expires_at, *id)).collect();
@@ -227,12 +229,13 @@ impl Lessor {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Proposes no end of a lease for a moment. As in etcd, the revision stands still during a CORRUPT alarm.
+    /// Briefly suspends the revocation of expired leases. As in etcd, the revision must not advance during a CORRUPT
+    /// alarm.
     pub(super) fn postpone_expiries(&mut self, now: Duration) {
         self.retry_at = now + RETRY_PAUSE;
     }
 
-    /// What has to be proposed now.
+    /// Returns the proposals that are due.
     pub(super) fn take_proposals(&mut self, now: Duration) -> Vec<(LessorProposal, Request)> {
         let Some(term) = self.term else {
             return Vec::new();
@@ -245,7 +248,7 @@ impl Lessor {
         proposals.into_iter().map(with_term).collect()
     }
 
-    /// A proposal was applied, or has failed. If it ended a lease, [`Lessor::handle_change`] was called before.
+    /// Handles the result of a proposal. If the proposal revoked a lease, call [`Lessor::handle_change`] first.
     pub(super) fn handle_result(
         &mut self,
         proposal: LessorProposal,
@@ -269,17 +272,17 @@ impl Lessor {
         }
     }
 
-    /// Renewals whose record is cleared. They need another quorum check, and then [`Lessor::renew`] again.
+    /// Takes the renewals whose record has been cleared. Each needs another quorum check and another [`Lessor::renew`].
     pub(super) fn take_unconfirmed(&mut self) -> Vec<Renewal> {
         std::mem::take(&mut self.unconfirmed)
     }
 
-    /// Renewals for the next leader.
+    /// Takes the renewals that must be forwarded to the next leader.
     pub(super) fn take_rejected(&mut self) -> Vec<Renewal> {
         std::mem::take(&mut self.rejected)
     }
 
-    /// The responses to renewals, with an error for those that time out.
+    /// Takes the responses to renewals, including errors for those that have timed out.
     pub(super) fn take_responses(&mut self, now: Duration) -> Vec<LeaseResult> {
         while let Some(&(at, id)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.deadlines.remove(&(at, id));
@@ -292,7 +295,7 @@ impl Lessor {
         std::mem::take(&mut self.responses)
     }
 
-    /// When there is a lease to end or to record, or a renewal times out.
+    /// When the next expiry check or record is due, or the next renewal times out.
     pub(super) fn deadline(&self) -> Option<Duration> {
         let can_expire = self.expiring < self.limits.lease_revokes;
         let check = self.expiry_checks.first().filter(|_| can_expire);

@@ -1,11 +1,13 @@
-//! Log stalls: what a member does while a write of its log is not synced.
+//! WAL stalls: what a member does while an fsync of its WAL does not complete.
 //!
-//! The log is *stalled* when a write has waited for half an election timeout. Raft goes on meanwhile as far as it can: a
-//! leader commits with the disks of its followers. But it holds in memory all that it cannot write, and with one follower
-//! less it commits nothing. So it hands over, if that helps: a quorum has synced the same write without it, and much faster.
+//! The WAL is *stalled* when a write has waited for half an election timeout. Raft continues as far as it can: a leader
+//! can still commit using its followers' disks. But it must keep all unwritten entries in memory, and it tolerates one
+//! follower failure fewer. A stalled leader therefore hands over leadership if that would help, that is, if a quorum
+//! without it has synced the same write much faster.
 //!
-//! Raft does nothing else while it waits for the sync of a vote. So a member whose disk hangs is not elected: it asks for
-//! votes only when its own is durable. But it does not follow the next leader either. Its clients are sent elsewhere.
+//! Raft blocks while it waits for a vote to be synced. A member whose disk hangs thus cannot be elected, because it
+//! requests votes only after its own vote is durable. It cannot follow a new leader either, so it rejects clients,
+//! which can then try another member.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,7 +25,7 @@ const TIMES_SLOWER: u32 = 4;
 const PAUSE_TIMEOUTS: u32 = 60;
 const PAUSE_WAIT_TIMEOUTS: u32 = 2;
 
-/// The writes that wait for a sync.
+/// Tracks the WAL writes that are waiting for an fsync.
 pub(super) struct LogStall {
     election_timeout: Duration,
     request_timeout: Duration,
@@ -59,7 +61,7 @@ impl LogStall {
         }
     }
 
-    /// These records go to the disk, and raft waits for their sync.
+    /// Records the start of a write whose fsync raft waits for.
     pub(super) fn handle_write(&mut self, now: Duration, ticket: u64, records: &[Record]) {
         let index = match records.last() {
             Some(Record::Entry { index, .. }) => Some(*index),
@@ -77,7 +79,7 @@ impl LogStall {
         });
     }
 
-    /// All writes up to this ticket are synced.
+    /// Records that all writes up to ticket `up_to` are durable.
     pub(super) fn handle_synced(&mut self, up_to: u64) {
         while self.writes.pop_front_if(|it| it.ticket <= up_to).is_some() {
             self.committed_writes = self.committed_writes.saturating_sub(1);
@@ -85,7 +87,8 @@ impl LogStall {
         self.vote.take_if(|ticket| *ticket <= up_to);
     }
 
-    /// The log is committed up to this index. What is still unsynced here, a quorum without this member has synced.
+    /// Records the commit index. A committed entry that is not yet durable here was synced by a quorum without this
+    /// member.
     pub(super) fn handle_committed(&mut self, now: Duration, committed: u64) {
         while let Some(write) = self.writes.get_mut(self.committed_writes)
             && write.index.is_some_and(|index| index <= committed)
@@ -95,14 +98,16 @@ impl LogStall {
         }
     }
 
-    /// For how long the log has been stalled, in whole halves of an election timeout. None if it is not.
+    /// How long the WAL has been stalled, rounded down to a multiple of half an election timeout. `None` if it is not
+    /// stalled.
     pub(super) fn stalled_for(&self, now: Duration) -> Option<Duration> {
         let (waited, step) = (self.waited(now), self.step());
         let steps = || u32::try_from(waited.as_nanos() / step.as_nanos()).unwrap_or(u32::MAX);
         (waited >= step).then(|| step.saturating_mul(steps()))
     }
 
-    /// Whether the log is stalled and raft waits for a vote. Then what raft says about the leader is out of date.
+    /// Whether the WAL is stalled while raft waits for a vote to be synced. Raft's view of the leader is then out of
+    /// date.
     pub(super) fn blocks_raft(&self, now: Duration) -> bool {
         self.vote.is_some() && self.waited(now) >= self.step()
     }
@@ -112,13 +117,13 @@ impl LogStall {
         self.waited(now) >= self.election_timeout
     }
 
-    /// Whether a write has waited for as long as a client does. From then on this member takes nothing that would have to
-    /// wait for the disk, so that its memory is bounded.
+    /// Whether a write has waited for a full request timeout. The member then accepts nothing that would have to wait
+    /// for the disk, which keeps its memory bounded.
     pub(super) fn is_hung(&self, now: Duration) -> bool {
         self.waited(now) >= self.request_timeout
     }
 
-    /// Whether another leader would be better than this one.
+    /// Whether this leader's disk is so much slower than its followers' that it should hand over leadership.
     pub(super) fn should_hand_over(&self, now: Duration) -> bool {
         let Some(others) = self.writes.front().and_then(|it| it.committed_after) else {
             return false;
@@ -132,12 +137,12 @@ impl LogStall {
         (is_slower || self.is_hung(now)) && !self.keeps_leading
     }
 
-    /// This leader has handed over because of its disk.
+    /// Records that this leader has handed over because of its disk.
     pub(super) fn handle_handover(&mut self, now: Duration) {
         self.handed_over_at = Some(now);
     }
 
-    /// When [`LogStall::stalled_for`] changes.
+    /// When the result of [`LogStall::stalled_for`] next changes.
     pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {
         let began = self.writes.front()?.began;
         Some(began + self.stalled_for(now).unwrap_or_default() + self.step())

@@ -1,17 +1,17 @@
-//! Member discovery: who the members are, and whether this one was removed, when its own log does not tell.
+//! Member discovery: learns from peers who the members are, and whether this member was removed, when the local log is
+//! out of date.
 //!
-//! Only messages of members count. A sender is taken for the member whose id it names, since connections prove nothing yet.
-//! An unknown sender may be a member that this member's log does not list yet, so the known members are asked for the member
-//! list. They are also asked while there is no leader: this member may have been removed, and in a quiet cluster nobody else
-//! would tell it.
+//! Only messages from members are processed. The core trusts the member id that a sender claims. An unknown sender may
+//! be a member that the local log does not list yet, so this member asks the known members for the member list. It also
+//! asks while there is no leader, because it may have been removed, and in an idle cluster nobody would tell it.
 //!
-//! All known members may have been replaced while this one was down. If none of them has sent anything for long, the unknown
-//! senders are asked themselves, unless no entry can have been committed without this member. A liar could as well name the id
-//! of a member.
+//! All known members may have been replaced while this member was down. If none of them has sent anything for a long
+//! time, the unknown senders are asked too, unless no entry can have been committed without this member. This adds no
+//! risk, since an attacker could just as well claim the id of a known member.
 //!
-//! A member takes itself for removed if its own log says so, or if enough of the other voters that it last knew say so, each
-//! in its own reply. If fewer do, it goes on asking. Meanwhile it rejects clients while there is no leader: its state may be
-//! old.
+//! A member learns that it was removed from its own log, or from a majority of the other voters that it last knew, each
+//! in its own reply. If there were two other voters, one reply is enough. With fewer replies it keeps asking. Meanwhile
+//! it rejects clients whenever there is no leader, because its state may be stale.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -59,7 +59,7 @@ pub(super) struct MemberDiscovery {
 }
 
 impl MemberDiscovery {
-    /// `removed` are the members that the own log lists as removed.
+    /// `removed` holds the ids of the members that the local log lists as removed.
     pub(super) fn new(cx: &Context, removed: &Arc<BTreeSet<u64>>) -> Self {
         let known = cx.config.known_members.iter();
         let others = known.filter(|(id, _)| **id != cx.id);
@@ -79,19 +79,19 @@ impl MemberDiscovery {
 
     // Messages.
 
-    /// A known member has sent a message.
+    /// Records that a known member has sent a message.
     pub(super) fn handle_member_message(&mut self, cx: &Context) {
         self.last_message = cx.now;
     }
 
-    /// A sender that is neither known nor removed has sent a message.
+    /// Records a message from a sender that is neither a known nor a removed member.
     pub(super) fn handle_unknown_sender(&mut self, id: u64) {
         if self.unknown_senders.len() < UNKNOWN_MAX {
             self.unknown_senders.insert(id);
         }
     }
 
-    /// Another member asks for the member list. It gets the one that is applied here.
+    /// Answers another member's request for the member list with the last applied membership.
     pub(super) fn handle_members_request(&self, cx: &Context, from: u64, call: u64) {
         let is_ignored = cx.config.failpoints().is(Failpoint::VotesForRemovedMembers);
         let reply = if is_removed(cx, from) && !is_ignored {
@@ -104,7 +104,8 @@ impl MemberDiscovery {
         cx.outbox.borrow_mut().reply(from, call, reply);
     }
 
-    /// A leader says that this member was removed. One message is not enough, so the others are asked.
+    /// Handles a leader's notice that this member was removed. One message is not proof, so the other members are
+    /// asked.
     pub(super) fn handle_removal_notice(&mut self, cx: &Context, from: u64, call: u64) {
         self.is_requested = true;
         cx.outbox
@@ -112,7 +113,7 @@ impl MemberDiscovery {
             .reply(from, call, Reply::Acknowledged);
     }
 
-    /// A member has replied to a call.
+    /// Learns the member list, or of this member's removal, from a peer's reply.
     pub(super) fn handle_reply(&mut self, cx: &Context, from: u64, reply: &Reply) {
         match reply {
             Reply::Removed => {
@@ -129,7 +130,7 @@ impl MemberDiscovery {
         }
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         kept.add("the URLs", self.discovered.keys().copied());
         kept.add("a removal notice", self.removed_by.iter().copied());
@@ -184,7 +185,7 @@ impl MemberDiscovery {
         }
     }
 
-    /// Forgets members that the log lists as removed. A leader also notifies them, and then returns true.
+    /// Forgets members that the log lists as removed. A leader also notifies them. Returns whether it sent a notice.
     pub(super) fn poll_removed(&mut self, cx: &Context, is_raft_leader: bool) -> bool {
         let removed = Arc::clone(cx.state_machine.borrow().state.removed());
         if Arc::ptr_eq(&removed, &self.notified) {
@@ -217,17 +218,17 @@ impl MemberDiscovery {
 
     // Answers.
 
-    /// Members that the own log may not list yet.
+    /// The ids and peer URLs of the members that the local log may not list yet.
     pub(super) fn discovered(&self) -> impl Iterator<Item = (&u64, &Vec<String>)> {
         self.discovered.iter()
     }
 
-    /// Whether there are more of them than in the last call.
+    /// Whether members have been discovered since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Whether messages of this sender count, unless it was removed.
+    /// Whether `id` is a known member, whose messages are processed. The caller checks for removal separately.
     pub(super) fn knows(&self, cx: &Context, id: u64) -> bool {
         // Almost always true: the newest membership is published.
         cx.published.members.iter().any(|member| member.id == id)
@@ -235,13 +236,14 @@ impl MemberDiscovery {
             || self.is_listed(cx, id)
     }
 
-    /// Whether some member says that this one was removed.
+    /// Whether at least one member has reported that this member was removed.
     pub(super) fn may_be_removed(&self) -> bool {
         !self.removed_by.is_empty()
     }
 
-    /// Whether this member was removed. A leader that removes itself hands over first. The replies of others count only
-    /// without a leader: a member that was made a new cluster (`--force-new-cluster`) has removed all others, and they go on.
+    /// Whether this member was removed. A leader that removes itself hands over first. Replies from peers count only
+    /// while there is no leader: a member restarted with `--force-new-cluster` reports all others as removed, although
+    /// they may still form a working cluster.
     pub(super) fn is_removed(&self, cx: &Context, is_raft_leader: bool) -> bool {
         let is_ignored = cx.config.failpoints().is(Failpoint::IgnoresRemoval);
         // A later entry may make it a new cluster.
@@ -306,13 +308,13 @@ impl MemberDiscovery {
     }
 }
 
-/// Whether a member was removed, as far as this one has applied the log.
+/// Whether the applied log lists member `id` as removed.
 pub(super) fn is_removed(cx: &Context, id: u64) -> bool {
     cx.state_machine.borrow().state.removed().contains(&id)
 }
 
-/// Whether a request is rejected because its sender was removed. The present leader may still send: it hands over before it
-/// goes. If it asks for votes, it has been away and does not know of its removal.
+/// Whether a request must be rejected because its sender was removed. The current leader is exempt, because it hands
+/// over before it leaves. If it asks for votes, however, it has been away and has missed its own removal.
 pub(super) fn is_from_removed(cx: &Context, from: u64, body: &Body) -> bool {
     let asks_for_votes = matches!(body, Body::Request(Request::Vote(_) | Request::PreVote(_)));
     let is_leader = metrics::leader(&cx.raft) == Some(from) && !asks_for_votes;

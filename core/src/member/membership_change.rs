@@ -1,9 +1,10 @@
-//! Changes of the membership: the leader makes one at a time and answers when it is in effect. Other members forward theirs.
+//! Membership changes. The leader makes one change at a time and responds once it has taken effect. Other members
+//! forward their clients' changes to the leader.
 //!
-//! A change is forwarded again only if a leader said that it did nothing about it. If the leader changes meanwhile, the result
-//! is unknown, and the client is told so: unlike a proposal, the log entry does not name the client. The result of a forwarded
-//! change is reported once this member has applied as much as the leader had then. So the members listed here are those after
-//! the change.
+//! A change is forwarded again only if the leader replied that it did not act on it. If leadership changes while a
+//! change is pending, the client is told that the result is unknown: unlike the entry of a proposal, a membership entry
+//! does not identify its client. A member reports the result of a forwarded change only after it has reached the
+//! applied index that the leader had at the time, so its member list already reflects the change.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,7 +26,7 @@ use crate::raft::message::Forwarded;
 use crate::raft::metrics::{self, Progress};
 use crate::raft::types::LogId;
 
-/// The requested changes and the running one.
+/// The queued, forwarded and running membership changes.
 #[derive(Default)]
 pub(super) struct MembershipChanges {
     queue: VecDeque<ChangeRequest>,
@@ -68,7 +69,7 @@ const CHANGES_MAX: usize = 256;
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
 impl MembershipChanges {
-    /// A client of this member requests a change.
+    /// Queues a change that a local client has requested.
     pub(super) fn handle_request(
         &mut self,
         cx: &mut Context,
@@ -82,7 +83,7 @@ impl MembershipChanges {
         self.enqueue(cx, client, change);
     }
 
-    /// Another member forwards a change to the leader of this term.
+    /// Queues a change that another member has forwarded to the leader of `term`.
     pub(super) fn handle_forwarded(
         &mut self,
         cx: &mut Context,
@@ -107,7 +108,7 @@ impl MembershipChanges {
         self.enqueue(cx, client, change);
     }
 
-    /// A leader answers a forwarded change.
+    /// Handles the leader's answer to a forwarded change. `index` is the leader's applied index.
     pub(super) fn handle_result(
         &mut self,
         cx: &Context,
@@ -130,8 +131,8 @@ impl MembershipChanges {
         }
     }
 
-    /// Answers finished and expired changes. Then starts the next one if this member leads, or forwards all if another does.
-    /// `timeout_error` is the error for those that have expired. Returns whether it has started a change.
+    /// Answers finished changes, and expired ones with `timeout_error`. Then starts the next change if this member is
+    /// the leader, or forwards all queued changes if another member is. Returns whether it started a change.
     pub(super) fn poll(&mut self, cx: &mut Context, timeout_error: &RequestError) -> bool {
         self.finish_running(cx);
         self.expire(cx, timeout_error);
@@ -154,7 +155,7 @@ impl MembershipChanges {
         self.close_forwarded(cx, error);
     }
 
-    /// The next timeout of a client, or the end of a pause. Zero if raft has finished the running change.
+    /// When the next client times out or a retry pause ends. Zero if raft has finished the running change.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
         if self.result.borrow().is_some() {
             return Some(Duration::ZERO);
@@ -171,7 +172,7 @@ impl MembershipChanges {
             .min()
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         let running = self.running.iter().filter_map(|it| Some(it.client?.0));
         let clients = self.queue.iter().map(|it| it.client).chain(running);
@@ -425,8 +426,9 @@ fn respond(cx: &mut Context, client: Client, result: Result<(), RequestError>) {
     }
 }
 
-/// The members without this one after its removal, if its log tells: either the log contains the removal, or it reaches the
-/// leader's applied index of that time. A shorter log that does not list this member may date from before it was added.
+/// The member list after this member's own removal, or `None` if the local log cannot tell. It can tell if it contains
+/// the removal, or if it reaches `index`, the leader's applied index at the time. A shorter log that does not list this
+/// member may predate its addition.
 pub(super) fn remaining_members(cx: &Context, index: u64) -> Option<Arc<[MemberInfo]>> {
     let newest = cx.newest_membership();
     let membership = newest.membership();

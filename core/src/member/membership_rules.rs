@@ -1,4 +1,4 @@
-//! Which changes of the membership are allowed. The leader checks these rules before it proposes a change.
+//! The rules for membership changes. The leader checks them before it proposes a change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,9 +19,9 @@ pub(super) struct Rules {
 /// What the leader knows of the cluster.
 #[derive(Clone, Copy)]
 pub(super) struct ClusterStatus<'a> {
-    /// All members, by id. A joining voter is listed as a voter from the beginning.
+    /// All members, sorted by id. A joining voter is listed as a voter even before it has caught up.
     pub(super) members: &'a [MemberInfo],
-    /// The voters of raft. Joining voters that have yet to catch up are missing.
+    /// The members that vote in raft. This excludes joining voters that are still catching up.
     pub(super) voting: &'a BTreeSet<u64>,
     /// The ids of all removed members.
     pub(super) removed: &'a BTreeSet<u64>,
@@ -42,7 +42,7 @@ impl ClusterStatus<'_> {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
-    /// Whether a member holds nine tenths of the leader's log.
+    /// Whether member `id` has replicated at least 90% of the leader's log.
     pub(super) fn in_sync(&self, id: u64) -> bool {
         let matched = |id| u128::from(self.matched.get(&id).copied().unwrap_or_default());
         matched(id) * 10 >= matched(self.leader) * 9
@@ -115,22 +115,23 @@ pub(super) fn check(
     }
 }
 
-/// How the member that received a client's request is connected to another one.
+/// The state of the connection from the member that received a request to one of its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contact {
     /// Not connected.
     None,
     /// Connected for less than [`HEALTHY_AFTER`].
     Fresh,
-    /// Connected for longer.
+    /// Connected for at least [`HEALTHY_AFTER`].
     Lasting,
 }
 
 /// How long members have to be connected before they count as healthy.
 pub const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
-/// Checks a change on the member that received it, before any leader is involved. So a client gets its error at once if no
-/// quorum can be reached. `contact` tells how this member is connected to the others.
+/// Checks a change on the member that received it, before the leader is involved, so that the client gets an error
+/// immediately if no quorum is reachable. `own` is this member's id, and `contact` returns the state of its connection
+/// to a peer.
 ///
 /// # Errors
 /// If the change would endanger the quorum.
@@ -179,8 +180,8 @@ fn healthy(is_healthy: bool) -> Result<(), MembershipError> {
 
 /// Whether an allowed change has to wait until a joining voter has caught up.
 ///
-/// A removal takes effect among the present voters of raft. If too few of them are active without the removed one, raft can
-/// neither finish the removal nor undo it. With the vote of the joining member there are enough, as [`check`] has found.
+/// A removal needs a quorum of the remaining raft voters. If too few of them are active, raft can neither finish nor
+/// undo the removal. [`check`] has already established that there are enough once the joining member votes.
 pub(super) fn must_wait(change: &MembershipChange, cluster: &ClusterStatus<'_>) -> bool {
     let MembershipChange::Remove { id } = change else {
         return false;

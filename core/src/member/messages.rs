@@ -1,4 +1,4 @@
-//! Messages: which protocol handles what another member sends, and what goes out to the members and the disk.
+//! Routes incoming peer messages to the protocols, and moves raft's messages and disk writes to the outputs.
 
 use std::rc::Rc;
 
@@ -23,7 +23,7 @@ use crate::storage::directories::Directories;
 const TERMS_AHEAD_MAX: u64 = 1 << 32;
 
 impl Member {
-    /// Another member has opened a connection.
+    /// Handles the handshake of a connection that another member has opened.
     pub(super) fn handle_handshake(&mut self, from: u64, directory: u64, known: Directories) {
         let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
         let directories = &mut self.peer_directories;
@@ -34,7 +34,7 @@ impl Member {
         }
     }
 
-    /// Another member has sent a message from this data directory.
+    /// Handles a peer's message, unless the check of the peer's data directory id holds or drops it.
     pub(super) fn admit_message(&mut self, from: u64, directory: u64, message: PeerMessage) {
         let is_member = |cx: &Context, id| self.member_discovery.knows(cx, id);
         let directories = &mut self.peer_directories;
@@ -45,7 +45,7 @@ impl Member {
         }
     }
 
-    /// Handles the messages that have waited for the writes up to this ticket.
+    /// Handles the messages that were held until the writes up to ticket `up_to` became durable.
     pub(super) fn release_messages(&mut self, up_to: u64) {
         for (from, directory, message) in self.peer_directories.handle_synced(up_to) {
             if self.is_stopped {
@@ -57,7 +57,7 @@ impl Member {
         }
     }
 
-    /// Takes over the data directories in the replicated state.
+    /// Adopts the data directory ids from the replicated state if the members have changed.
     pub(super) fn poll_peer_directories(&mut self) {
         if self.is_stopped
             || !std::mem::take(&mut self.cx.state_machine.borrow_mut().members_changed)
@@ -164,8 +164,9 @@ impl Member {
         }
     }
 
-    /// A member without its data may vote twice in a term, and then raft takes different entries for equal. Only the
-    /// hashes show that.
+    /// Stops this member if it disagrees with the leader about both a state hash and some member's data directory id. A
+    /// member that lost its data may vote twice in one term, so that different entries get the same term and index.
+    /// Only the hashes reveal this.
     pub(super) fn check_leader_hash(&mut self) {
         let Some(leader) = self.cx.leader().filter(|_| !self.is_stopped) else {
             return;
@@ -237,8 +238,8 @@ impl Member {
         named.is_some_and(|term| term > own().saturating_add(TERMS_AHEAD_MAX))
     }
 
-    /// A message to another member may not have arrived, though it may have. Read index requests are repeated after a while. Forwarded
-    /// proposals are not: they must not be proposed twice.
+    /// Handles a message that may or may not have been delivered. Read index requests are resent after a pause.
+    /// Forwarded proposals are not, because they must never be proposed twice.
     pub(super) fn handle_unreachable(&mut self, message: PeerMessage, reason: String) {
         match message.body {
             Body::Request(_) => self.cx.executor.enter(|| {
@@ -252,7 +253,7 @@ impl Member {
         }
     }
 
-    /// Moves what raft has to write and to send to the outputs.
+    /// Moves raft's queued disk writes and messages to the outputs.
     pub(super) fn flush_outbox(&mut self) {
         loop {
             let disk_op = self.cx.outbox.borrow_mut().next_disk();

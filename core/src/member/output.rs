@@ -1,4 +1,4 @@
-//! The outputs of a member. The caller performs them in their order.
+//! The outputs of a member. The caller must perform them in order.
 
 use std::sync::Arc;
 
@@ -12,52 +12,54 @@ use crate::state::published::Published;
 
 /// One action for the caller.
 pub enum Output {
-    /// Work for the disk, strictly first in, first out.
+    /// A disk operation. Disk operations must be performed strictly in order.
     Disk(DiskOp),
-    /// A message for another member. It may be lost. If the caller knows that, it returns the message as
-    /// [`crate::member::Input::PeerUnreachable`].
+    /// A message for another member. Delivery is not guaranteed. If the caller knows that it failed, it passes the
+    /// message back as [`crate::member::Input::PeerUnreachable`].
     Send {
         /// The receiver.
         to: u64,
         /// The message.
         message: PeerMessage,
     },
-    /// The state that clients see from now on. It comes before the responses that depend on it.
+    /// The state that clients see from now on. It precedes the responses that depend on it.
     Publish(Arc<Published>),
-    /// A client has got a simple token from any member. This comes before the first view with that index.
+    /// A client has logged in with a simple token, on any member. This output precedes the first view that includes
+    /// `index`.
     Login {
         /// The index of the entry.
         index: u64,
         /// The user and the digest of the token.
         login: Login,
     },
-    /// The one response to a request of a client.
+    /// The response to a client request. Every request gets exactly one.
     Response {
         /// The token of the request.
         token: u64,
         /// The response or the error.
         result: Result<ClientResponse, RequestError>,
     },
-    /// The cluster has the attributes of this member, and this member has applied everything that was committed before
-    /// it started. This comes once.
+    /// This member's attributes are replicated, and it has applied everything that was committed before it started.
+    /// This output occurs once.
     AttributesPublished,
     /// Background compaction is done up to this revision.
     Compacted {
         /// The compact revision.
         revision: i64,
     },
-    /// This member was removed from the cluster. It takes no part any more: stop it.
+    /// This member was removed from the cluster and no longer participates. The caller must stop it.
     Removed,
-    /// This member has applied an entry that its leader's log lacks: other disks have lost acknowledged writes. It takes no
-    /// part any more: stop it, and keep its disk, which may be the only one that has them.
+    /// This member has applied an entry that the leader's log lacks, which means that other disks have lost
+    /// acknowledged writes. It no longer participates. Stop it and keep its disk, which may hold the only copy of those
+    /// writes.
     Diverged {
         /// The leader.
         leader: u64,
         /// The index of such an entry, or the last applied index of this member.
         index: u64,
     },
-    /// The leader lacks entries of this member that may be committed, because the two know some member by
-    /// different data directories. This member takes no part any more: stop it, and keep its disk.
+    /// The leader lacks entries of this member that may be committed, and the two have recorded different data
+    /// directory ids for some member. This member no longer participates. Stop it and keep its disk.
     Disputed {
         /// The leader.
         leader: u64,
@@ -66,29 +68,32 @@ pub enum Output {
         /// The member that has had two directories.
         member: u64,
     },
-    /// This member had another data directory before. It takes no part any more: stop it.
+    /// The cluster knows this member by a different data directory id, so it has lost its data. It no longer
+    /// participates, and the caller must stop it.
     LostDirectory {
-        /// The id of that directory.
+        /// The directory id that the cluster has recorded.
         known: u64,
-        /// The peer that says so. `None` if the replicated state does.
+        /// The peer that reported the id, or `None` if it comes from the replicated state.
         peer: Option<u64>,
     },
-    /// What handshakes list and are checked against from now on. It comes before the first view and the first message.
+    /// The data directory ids to send in handshakes, and to check incoming handshakes against, from now on. This output
+    /// precedes the first view and the first message.
     Directories(Arc<DirectoryCheck>),
-    /// This leader sends no snapshots, because it is not known whether its state is the right one.
+    /// This leader withholds snapshots because its own state may be corrupt.
     SnapshotWithheld {
-        /// The member that needs one.
+        /// The member that needs a snapshot.
         target: u64,
-        /// A voter with another state, or this member if it takes itself for corrupt.
+        /// A voter whose state differs, or this member's own id if it considers itself corrupt.
         differs: u64,
     },
     /// This member's state differs from that of the others. It rejects writes and linearizable reads from now on.
     Corrupt {
         /// The index at which the states differ.
         index: u64,
-        /// Whether a majority has another state. Otherwise only the leader has.
+        /// True if a majority has a different state, false if only the leader is known to.
         by_majority: bool,
     },
-    /// A majority has the same state as this member, which had given way to its leader. It serves again.
+    /// This member had deferred to its leader and declared itself corrupt, but a majority agrees with its state. It
+    /// serves requests again.
     CorruptionCleared,
 }

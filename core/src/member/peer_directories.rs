@@ -1,19 +1,19 @@
-//! Peer directories: a member that has lost its data directory must not count as the member that it was.
+//! Data directory ids, which keep a member that has lost its data from rejoining under its old identity.
 //!
-//! Its votes and the entries that it acknowledged are gone with the directory. If it voted again, it could elect a leader
-//! that lacks committed entries. So every directory has a random id, which its member names in each handshake, and
-//! members reject a peer that comes with another id than before. Nothing here depends on a timeout.
+//! Such a member has forgotten its votes and the entries that it acknowledged. If it voted again, it could elect a
+//! leader that lacks committed entries. Every data directory therefore has a random id, which the member sends in each
+//! handshake, and members reject a peer whose id has changed. Nothing here depends on a timeout.
 //!
-//! A member learns the id of a peer from three sources:
+//! A member learns a peer's directory id from three sources:
 //!
-//! - The peer's own handshake. The peer's messages are held until the id is durable, so whoever has counted a vote or an
-//!   acknowledgement of a directory remembers that directory.
+//! - The peer's own handshake. The peer's messages are held until the id is durable, so a member that has counted a
+//!   vote or an acknowledgement always remembers which directory it came from.
 //! - The handshakes of other peers, which list all ids that they know.
-//! - The attributes in the replicated state. Only these replace an id that is already known.
+//! - The attributes in the replicated state. Only this source can replace an id that is already known.
 //!
-//! A member stops when a handshake or the replicated state has another id for its own directory.
+//! A member stops if a handshake or the replicated state has a different id for its own directory.
 //!
-//! Members of releases before cluster version 3 name no id. They are accepted until the cluster version rises.
+//! Releases before cluster version 3 send no id. Their members are accepted until the cluster version reaches 3.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,32 +36,32 @@ const HELD_MAX: usize = 256;
 /// Disputes that are kept before those of unknown senders are dropped. No real cluster has so many members.
 const DISPUTES_MAX: usize = 64;
 
-/// What a member requires of the directories of its peers.
+/// The data directory ids that a member expects from its peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DirectoryCheck {
-    /// The directories of the peers, as far as they are known. This member lists them in its own handshakes.
+    /// The known directory ids of the peers. This member also lists them in its own handshakes.
     pub known: Directories,
-    /// Whether a peer has to name its directory.
+    /// Whether peers must send a directory id.
     pub is_required: bool,
 }
 
 /// Why a peer is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DirectoryError {
-    /// It has lost its data.
+    /// The peer's directory id has changed, so it has lost its data.
     Replaced {
-        /// The id of the directory that it had.
+        /// The id recorded for the peer.
         known: u64,
     },
-    /// It names no directory, so its release is older than the cluster version.
+    /// The peer sent no directory id, so its release is older than the cluster version.
     Unnamed,
 }
 
 impl DirectoryCheck {
-    /// Checks the directory that a member names. `directory` is 0 if it names none.
+    /// Checks the directory id that `member` has sent. `directory` is 0 if it sent none.
     ///
     /// # Errors
-    /// If none of its messages may count.
+    /// If all messages from that member must be rejected.
     pub fn check(&self, member: u64, directory: u64) -> Result<(), DirectoryError> {
         match self.known.get(&member) {
             _ if directory == 0 && self.is_required => Err(DirectoryError::Unnamed),
@@ -73,7 +73,7 @@ impl DirectoryCheck {
     }
 }
 
-/// The directories of the peers, and the messages that wait until those are durable.
+/// The directory ids of the peers, and the messages that are held until those ids are durable.
 pub(super) struct PeerDirectories {
     /// The id of this member's directory. 0 if it has none, and then it checks nothing.
     own: u64,
@@ -88,7 +88,7 @@ pub(super) struct PeerDirectories {
 }
 
 impl PeerDirectories {
-    /// `saved` are the directories on this member's disk.
+    /// `saved` holds the ids recovered from this member's disk.
     pub(super) fn new(cx: &mut Context, saved: Directories) -> Self {
         let is_injected = cx.config.failpoints().is(Failpoint::IgnoresDirectories);
         let has_id = cx.config.version >= REQUIRED_FROM_VERSION && !is_injected;
@@ -106,10 +106,10 @@ impl PeerDirectories {
         this
     }
 
-    /// A peer has opened a connection. `is_member` says whether this member knows an id as that of a member.
+    /// Handles a peer's handshake. `is_member` tells whether an id belongs to a known member.
     ///
     /// # Errors
-    /// The last output of this member, if the peer knows it by another directory.
+    /// The output with which this member must stop, if the peer has recorded a different directory id for it.
     pub(super) fn handle_handshake(
         &mut self,
         cx: &mut Context,
@@ -177,7 +177,8 @@ impl PeerDirectories {
         None
     }
 
-    /// All writes up to this ticket are durable. Returns the held messages, which have to be admitted again.
+    /// Records that all writes up to ticket `up_to` are durable. Returns the held messages, which must be admitted
+    /// again.
     pub(super) fn handle_synced(&mut self, up_to: u64) -> Vec<(u64, u64, PeerMessage)> {
         if self.unsaved.is_empty() && self.held.is_empty() {
             return Vec::new();
@@ -186,10 +187,10 @@ impl PeerDirectories {
         std::mem::take(&mut self.held)
     }
 
-    /// Takes over what the replicated state says about the members.
+    /// Adopts the directory ids from the replicated state.
     ///
     /// # Errors
-    /// The last output of this member, if the state has another directory for it.
+    /// The output with which this member must stop, if the state has a different directory id for it.
     pub(super) fn handle_state(
         &mut self,
         cx: &mut Context,
@@ -225,13 +226,13 @@ impl PeerDirectories {
         Ok(())
     }
 
-    /// A member that this peer knows by another directory than this member does. One of the two has then counted the
-    /// votes of a member without its data.
+    /// A member for which `peer` and this member have recorded different directory ids. If there is one, either `peer`
+    /// or this member has counted the votes of a member that lost its data.
     pub(super) fn disputed_with(&self, peer: u64) -> Option<u64> {
         self.disputes.get(&peer).copied()
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         kept.add("the id of a directory", self.check.known.keys().copied());
         kept.add("a held message", self.held.iter().map(|it| it.0));

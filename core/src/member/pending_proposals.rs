@@ -10,10 +10,10 @@ use crate::raft::request_id::first_request_id;
 /// Who gets the result of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Proposer {
-    /// A client of this member, by its token.
+    /// A client of this member, identified by its request token.
     Client(u64),
-    /// A client of another member. That member has forwarded the proposal to the leader of this term, as `number` in the
-    /// request `request`.
+    /// A client of `member`, which forwarded the proposal to the leader of `term` as proposal `number` of message
+    /// `request`.
     Remote {
         member: u64,
         term: u64,
@@ -42,7 +42,7 @@ pub(super) enum ProposalState {
     Queued,
     /// Handed to raft on this member.
     InRaft,
-    /// Sent to the leader of this term, in the request with this number. The leader may be this member.
+    /// Sent to `leader` in `term`, in the message numbered `request`. The leader may be this member.
     Sent {
         leader: u64,
         term: u64,
@@ -52,8 +52,8 @@ pub(super) enum ProposalState {
     AppliedByLeader,
 }
 
-/// The proposals by number. All get the same time, so the oldest is the first to expire. Numbers are consecutive, so a ring
-/// buffer holds the proposals: adding, finding and removing one is O(1).
+/// The pending proposals by number. All have the same timeout, so the oldest expires first. Numbers are consecutive,
+/// which allows a ring buffer with O(1) insertion, lookup and removal.
 #[derive(Default)]
 pub(super) struct PendingProposals {
     /// The number of the first proposal in the ring.
@@ -66,7 +66,7 @@ pub(super) struct PendingProposals {
 }
 
 impl PendingProposals {
-    /// Each incarnation has its own numbers: other members may still answer proposals of an earlier one.
+    /// Each incarnation uses its own range of numbers, because peers may still answer the proposals of an earlier one.
     pub(super) fn new(incarnation: u32) -> Self {
         Self {
             first: first_request_id(incarnation),
@@ -101,7 +101,7 @@ impl PendingProposals {
         self.first + self.ring.len() as u64
     }
 
-    /// The proposals that were sent to leaders of earlier terms. Looks at all proposals.
+    /// The proposals that were sent to the leader of a term before `term`. Scans all proposals.
     pub(super) fn sent_before(&self, term: u64) -> Vec<u64> {
         let ring = (self.first..).zip(&self.ring);
         let ring = ring.filter_map(|(number, proposal)| Some((number, proposal.as_ref()?)));
@@ -111,7 +111,7 @@ impl PendingProposals {
         sent.map(|(number, _)| number).collect()
     }
 
-    /// Removes a proposal. None if it already had a result.
+    /// Removes a proposal. Returns `None` if it has already finished.
     pub(super) fn remove(&mut self, number: u64) -> Option<PendingProposal> {
         let proposal = match self.slot(number) {
             Some(slot) => self.ring.get_mut(slot)?.take()?,
@@ -125,7 +125,7 @@ impl PendingProposals {
         Some(proposal)
     }
 
-    /// Removes the next expired proposal. One that was sent stays if its client waits for the result.
+    /// Removes the next expired proposal. A proposal that was already sent is kept if its client awaits the result.
     pub(super) fn take_expired(&mut self, now: Duration) -> Option<PendingProposal> {
         while self.deadline().is_some_and(|deadline| deadline <= now) {
             let number = self.first;
@@ -139,7 +139,7 @@ impl PendingProposals {
         None
     }
 
-    /// An expired proposal that was sent to the present leader, in this term, and whose deadline was not after `deadline`.
+    /// Finds an expired proposal that was sent in `term` and whose deadline is at or before `deadline`.
     pub(super) fn find_lost(&self, deadline: Duration, term: u64) -> Option<u64> {
         let is_lost = |it: &PendingProposal| {
             matches!(it.state, ProposalState::Sent { term: sent, .. } if sent == term)
@@ -158,7 +158,7 @@ impl PendingProposals {
         expired.chain(ring)
     }
 
-    /// Whether a proposal has expired. Then it is not repeated.
+    /// Whether a proposal has expired, in which case it must not be retried.
     pub(super) fn is_expired(&self, number: u64) -> bool {
         self.expired.contains_key(&number)
     }
@@ -173,7 +173,7 @@ impl PendingProposals {
         self.len
     }
 
-    /// The members that have forwarded a proposal, or that one was sent to.
+    /// The members that pending proposals were forwarded from or sent to.
     pub(super) fn members(&self) -> impl Iterator<Item = u64> {
         let all = self.expired.values().chain(self.ring.iter().flatten());
         all.filter_map(|proposal| match (&proposal.proposer, &proposal.state) {

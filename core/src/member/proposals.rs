@@ -1,24 +1,23 @@
-//! Proposals: a client may send its command to any member, which hands it to raft here or forwards it to the leader.
+//! Proposals: any member accepts a client's command, and either hands it to raft or forwards it to the leader.
 //!
-//! The log entry names the member and its number of the proposal. So each member finds the response in its own state machine:
-//! it never crosses the network, and a later read on this member sees the write. The leader only reports the index at which it
-//! has applied the entry, or an error. A member that gets a snapshot instead of the entry learns in this way that it will
-//! never see the response.
+//! A forwarded entry carries the id of the member and its proposal number, so that member finds the response in its own
+//! state machine. Responses never cross the network, and a later read on the same member sees the write. The leader
+//! reports only an error or the index of the entry. From that index, a member that receives a snapshot instead of the
+//! entry learns that it will never see the response.
 //!
-//! All proposals of a step are forwarded in one message, or in several if they are large. Without a leader a proposal waits
-//! for one until its deadline.
+//! The proposals of a step are forwarded together. Without a leader, a proposal waits for one until its deadline.
 //!
 //! # A proposal is never applied twice
 //!
-//! A proposal is repeated only if it was not appended and never will be. There are two ways to know:
-//! - The leader says so. Only the incarnation that led in the term of the request can say it: an earlier one may have received
-//!   the same request.
-//! - The log shows it. A leader appends a proposal only in the term of its request. Entries of that term are committed before
-//!   the first entry of a later term or never (raft §5.4). So once this member has applied an entry of a later term, a
-//!   proposal without a result was not appended. If a snapshot replaced some of the entries, the result is unknown, and the
-//!   client gets an error that says so.
+//! A proposal is retried only if it was not appended and never will be. There are two ways to know this:
+//! - The leader says so. Only the incarnation that led in the request's term can, because an earlier incarnation may
+//!   have received the same request.
+//! - The log shows it. A leader appends a proposal only in the request's term, and entries of that term commit before
+//!   the first entry of a later term or never (raft §5.4). Once this member has applied an entry of a later term, a
+//!   proposal without a result can no longer commit. If a snapshot replaced some of the entries, the client is told
+//!   that the result is unknown.
 //!
-//! A leader ignores a duplicate of a request, and rejects a request that arrives in a later term.
+//! A leader ignores duplicate requests, and rejects a request that arrives in a later term.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -34,7 +33,7 @@ use crate::failpoint::Failpoint;
 use crate::raft::message::{Forwarded, ForwardedResult};
 use crate::raft::outbox::ProposalResult;
 
-/// The proposals without a result, and where they are.
+/// The pending proposals and their progress.
 pub(super) struct Proposals {
     pending: PendingProposals,
     /// The numbers of proposals that wait for a leader, or for the leader to be ready.
@@ -93,7 +92,7 @@ impl Proposals {
 
     // Requests.
 
-    /// A client of this member proposes a command. With `awaits_result` it waits beyond the deadline until the result is known.
+    /// Queues a local client's command. With `awaits_result`, the client waits past the deadline for the result.
     pub(super) fn handle_request(
         &mut self,
         cx: &mut Context,
@@ -114,7 +113,7 @@ impl Proposals {
         self.queue.push_back(number);
     }
 
-    /// This member proposes a command itself. The caller limits how many of these are pending.
+    /// Proposes a command on this member's own behalf. The caller limits how many of these are pending.
     pub(super) fn propose(&mut self, cx: &Context, proposer: Proposer, request: Request) {
         let command = Command::new(request, Caller::Server);
         let number = self.pending.add(PendingProposal {
@@ -131,7 +130,7 @@ impl Proposals {
         cx.propose(cx.term(), number, command);
     }
 
-    /// This member proposes its attributes. Unlike its other proposals, they are forwarded if another member leads.
+    /// Proposes this member's attributes. Unlike other internal proposals, they are forwarded to the leader.
     pub(super) fn propose_attributes(&mut self, cx: &Context, attributes: MemberAttributes) {
         let number = self.pending.add(PendingProposal {
             proposer: Proposer::Attributes,
@@ -143,7 +142,7 @@ impl Proposals {
         self.queue.push_back(number);
     }
 
-    /// Another member forwards proposals of its clients to the leader of this term.
+    /// Handles proposals that another member has forwarded to the leader of `term`.
     pub(super) fn handle_forwarded(
         &mut self,
         cx: &mut Context,
@@ -265,7 +264,7 @@ impl Proposals {
         can_send.then(|| self.retry_at.max(cx.now))
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         kept.add("a forwarded proposal", self.pending.members());
         kept.add("results of proposals", self.remote_results.keys().copied());
@@ -296,7 +295,7 @@ impl Proposals {
 
     // Results.
 
-    /// Takes the results that raft has produced since the last call. They must be answered after the new state is published.
+    /// Takes the results that raft has produced since the last call. Publish the new state before answering them.
     pub(super) fn take_raft_results(&mut self, cx: &mut Context) -> Vec<FinishedProposal> {
         let mut finished = Vec::new();
         loop {
@@ -334,7 +333,7 @@ impl Proposals {
         }
     }
 
-    /// A leader answers forwarded proposals.
+    /// Handles the leader's answers to forwarded proposals.
     pub(super) fn handle_results(
         &mut self,
         cx: &mut Context,
@@ -394,7 +393,7 @@ impl Proposals {
         }
     }
 
-    /// Answers a proposal, or keeps the result for the other member or for this one.
+    /// Responds to a local client, or queues the result for the forwarding member or the internal proposer.
     pub(super) fn respond(&mut self, cx: &mut Context, finished: FinishedProposal) {
         match finished.proposer {
             Proposer::Client(token) => {
@@ -534,7 +533,7 @@ impl Proposals {
         }
     }
 
-    /// Answers expired proposals. `contact_since` is the time since when this member has been in contact with its leader.
+    /// Answers expired proposals. `contact_since` is when this member's current contact with its leader began.
     pub(super) fn expire(
         &mut self,
         cx: &mut Context,

@@ -1,4 +1,4 @@
-//! Publishing: what clients see, and when they see something new.
+//! Builds the state that clients see, and publishes it whenever it changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -226,7 +226,7 @@ fn same_or_new(old: &Arc<[MemberInfo]>, new: Vec<MemberInfo>) -> Arc<[MemberInfo
     }
 }
 
-/// The members with the attributes that they have published, by id.
+/// Lists the members with their published attributes, sorted by id.
 pub(super) fn list_members(
     membership: &MembershipConfig,
     published: &BTreeMap<u64, MemberAttributes>,

@@ -1,13 +1,13 @@
-//! Linearizable reads on any member: raft's read index (§6.4 of the raft dissertation).
+//! Linearizable reads on any member, using raft's read index (§6.4 of the raft dissertation).
 //!
-//! All clients that wait share one read index request. It has three steps:
-//! 1. **Read index**: the leader takes its commit index. Another member asks the leader for a read index.
-//! 2. **Quorum check**: the leader makes sure that there was no later leader when it took the index (`quorum_check.rs`).
-//! 3. **Wait for apply**: the reads go on once this member has applied the log up to the index.
+//! All waiting clients share one read index request, which has three steps:
+//! 1. **Read index**: the leader takes its commit index. A follower asks the leader for it.
+//! 2. **Quorum check**: the leader confirms that no newer leader existed when it took the index (`quorum_check.rs`).
+//! 3. **Wait for apply**: the reads proceed once this member has applied the log up to the index.
 //!
-//! A read index is valid only for clients that waited before it was requested, and only while its leader leads in the same
-//! term, as far as this member knows. Otherwise the clients wait for the next request. They also do if the request takes
-//! longer than an election timeout, since the process may have been paused. Every client has a deadline.
+//! A read index is valid only for clients that were already waiting when it was requested, and only while this member
+//! sees the same leader in the same term. Otherwise the clients wait for the next request. The same happens if a
+//! request takes longer than an election timeout, since the process may have been paused. Every client has a deadline.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -58,11 +58,11 @@ struct Waiter {
 }
 
 enum ReadClient {
-    /// Reads of this member's clients, by their tokens.
+    /// Reads of local clients, identified by their request tokens.
     Reads(Vec<u64>),
     /// Another member's read index request with this number.
     Member { member: u64, number: u64 },
-    /// Only a leader that passes the quorum check may respond to it.
+    /// A lease request, which the leader may answer only after a quorum check.
     LeaseRequest(PendingLeaseRequest),
 }
 
@@ -112,7 +112,7 @@ impl ReadIndex {
         }
     }
 
-    /// Clients of this member want to read.
+    /// Queues the reads of local clients for the next read index request.
     pub(super) fn handle_reads(&mut self, cx: &mut Context, mut tokens: Vec<u64>) {
         let free = cx.config.limits.reads_max - self.reads;
         let rejected = tokens.split_off(tokens.len().min(free));
@@ -126,7 +126,7 @@ impl ReadIndex {
         });
     }
 
-    /// These lease requests have to wait for a quorum check of this leader.
+    /// Queues lease requests for this leader's next quorum check.
     pub(super) fn handle_lease_requests(&mut self, requests: Vec<PendingLeaseRequest>) {
         self.waiting
             .extend(requests.into_iter().map(|request| Waiter {
@@ -135,7 +135,7 @@ impl ReadIndex {
             }));
     }
 
-    /// Another member asks for a read index. It waits only for its newest request.
+    /// Handles another member's read index request. It replaces any request of that member that is still queued.
     pub(super) fn handle_request(&mut self, cx: &mut Context, member: u64, number: u64) {
         if !cx.is_leader() {
             return cx.send(member, number, Forwarded::NoReadIndex);
@@ -148,7 +148,8 @@ impl ReadIndex {
         });
     }
 
-    /// Another member responds with its term and a read index, or with none because it does not lead.
+    /// Handles the response to a read index request: the leader's term and the index, or `None` if the receiver was not
+    /// the leader.
     pub(super) fn handle_response(
         &mut self,
         cx: &Context,
@@ -169,7 +170,7 @@ impl ReadIndex {
         self.results.borrow_mut().push_back((number, result));
     }
 
-    /// A voter responds to a quorum check of this leader.
+    /// Handles a voter's response to this leader's quorum check.
     pub(super) fn handle_quorum_check_response(
         &mut self,
         cx: &mut Context,
@@ -190,7 +191,7 @@ impl ReadIndex {
         }
     }
 
-    /// A message of the request with this number may not have arrived.
+    /// Brings the resend of request `number` forward, because one of its messages may have been lost.
     pub(super) fn handle_unreachable(&mut self, cx: &Context, number: u64) {
         let soon = cx.now + LOST_MESSAGE_PAUSE;
         if let Some(request) = self.request.as_mut()
@@ -200,8 +201,8 @@ impl ReadIndex {
         }
     }
 
-    /// Starts a request for all clients that wait, unless one is in progress. If another member leads, `forward` takes the
-    /// lease requests.
+    /// Starts a request for all waiting clients, unless one is in progress. If another member is the leader, the lease
+    /// requests are passed to `forward`.
     pub(super) fn start(
         &mut self,
         cx: &mut Context,
@@ -249,8 +250,8 @@ impl ReadIndex {
         });
     }
 
-    /// Handles the results of requests, and responds to the reads that may go on and to those that time out. Returns the
-    /// lease requests that this leader may respond to now.
+    /// Handles finished requests, and responds to the reads that can proceed or have timed out. Returns the lease
+    /// requests that this leader may now answer.
     pub(super) fn poll(&mut self, cx: &mut Context) -> Vec<PendingLeaseRequest> {
         self.restart_invalid(cx);
         loop {
@@ -279,7 +280,7 @@ impl ReadIndex {
         }
     }
 
-    /// Answers with an error the reads that wait for apply, and with `all` also those that have no read index yet.
+    /// Fails the reads that are waiting for apply. With `all`, also fails those that have no read index yet.
     pub(super) fn reject_reads(&mut self, cx: &mut Context, error: &RequestError, all: bool) {
         let applying = self.applying.iter_mut().map(|it| &mut it.waiters);
         let request = self.request.iter_mut().map(|it| &mut it.waiters);
@@ -295,7 +296,7 @@ impl ReadIndex {
         }
     }
 
-    /// When to start a request, to send one again, or to time out a client.
+    /// When the next request must be started or resent, or the next client times out.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
         let next = match &self.request {
             // Raft is about to give this leader its read index.
@@ -307,7 +308,7 @@ impl ReadIndex {
         next.into_iter().chain(self.client_deadline()).min()
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         let requested = self.request.iter().map(|it| (it.leader, &it.waiters));
         let applying = self.applying.iter().map(|it| (it.leader, &it.waiters));
@@ -492,7 +493,7 @@ impl ReadIndex {
     }
 }
 
-/// The leader of a term checks whether it has a quorum. A voter responds unless it has voted in a later term.
+/// Responds to the quorum check of the leader of `term`, unless this member has voted in a later term.
 pub(super) fn respond_to_quorum_check(cx: &mut Context, leader: u64, number: u64, term: u64) {
     if cx.log.voted_term() <= term {
         cx.send(leader, number, Forwarded::LeadershipConfirmed { term });

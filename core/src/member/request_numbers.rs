@@ -1,11 +1,11 @@
-//! Numbers for the requests that members forward to each other, and the detection of duplicates.
+//! Numbers the requests that members forward to each other, and detects duplicates.
 
 use crate::raft::request_id::first_request_id;
 use crate::raft::request_id::incarnation_of;
 use crate::sizes::Size;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Numbers the requests of this member, and remembers those of the others.
+/// Assigns numbers to this member's requests, and remembers the numbers received from other members.
 pub(super) struct RequestNumbers {
     next: u64,
     /// The numbers received from each other member, by incarnation, the newest last.
@@ -45,7 +45,7 @@ impl RequestNumbers {
         self.next
     }
 
-    /// Numbers a request of this member.
+    /// Returns the number for a new request of this member.
     pub(super) fn take(&mut self) -> u64 {
         self.next += 1;
         self.next - 1
@@ -67,8 +67,8 @@ impl RequestNumbers {
         true
     }
 
-    /// Forgets removed members, whose requests are rejected anyway. Those of a removed leader are not until it has handed
-    /// over, so its duplicates have to be known until then.
+    /// Forgets removed members, whose requests are rejected anyway. A removed leader is kept until it has handed over,
+    /// because its requests are still accepted and must be checked for duplicates.
     pub(super) fn forget(&mut self, removed: &BTreeSet<u64>, leader: Option<u64>) {
         let now = (removed.len(), leader);
         if std::mem::replace(&mut self.forgotten_at, now) != now {
@@ -77,10 +77,11 @@ impl RequestNumbers {
         }
     }
 
-    /// Forgets senders whose addition was truncated, once in a term. No removal ever names them.
+    /// Forgets senders whose addition was truncated from the log, since no removal will ever name them. Runs once per
+    /// term.
     ///
-    /// An entry of this term must be applied. Until then a later leader may bring back the addition, with the proposals
-    /// behind it.
+    /// Call this only after an entry of `term` has been applied. Until then, a later leader may restore the addition
+    /// and the proposals that follow it.
     pub(super) fn forget_unlisted(&mut self, term: u64, is_listed: impl Fn(u64) -> bool) {
         if std::mem::replace(&mut self.unlisted_forgotten_in, term) != term {
             self.received.retain(|id, _| is_listed(*id));

@@ -1,8 +1,8 @@
-//! Requests of clients: which protocol takes a request, and when it is rejected instead.
+//! Routes each client request to the protocol that handles it, or rejects it.
 //!
-//! Each request gets its deadline from `Context::request_deadline` and its one response through `Context::respond`. In
-//! between, its protocol holds it. Only that protocol knows whether an expired request may still take effect, and the
-//! error has to say so.
+//! A request gets its deadline from `Context::request_deadline` and exactly one response through `Context::respond`.
+//! Its protocol owns it in between. Only that protocol knows whether an expired request may still take effect, which
+//! the error must tell the client.
 
 use super::Member;
 use crate::api::error::RequestError;
@@ -69,7 +69,7 @@ impl Member {
         is_stalled.then_some(STALLED)
     }
 
-    /// Rejects the reads that would wait until the disk works again. Their clients can ask another member.
+    /// Rejects the reads that would have to wait for a stalled disk, so that their clients can try another member.
     pub(super) fn reject_stalled_reads(&mut self) {
         if self.is_stalled_without_leader() {
             self.read_index.reject_reads(&mut self.cx, &STALLED, true);

@@ -1,12 +1,12 @@
 //! Snapshot check: a leader compares its state with that of other voters before it sends a snapshot.
 //!
-//! The receiver of a snapshot has the leader's state and the leader's hash from then on. If the leader were corrupt, the
-//! two would be a majority of three, and the corruption check would blame the only healthy member.
+//! The receiver of a snapshot inherits the leader's state and hash. If the leader were corrupt, the two would form a
+//! majority in a cluster of three, and the corruption check would blame the only healthy member.
 //!
-//! A snapshot is sent as soon as a majority of the voters has the leader's hash at its index or a later one. Without
-//! such a majority it is withheld if any voter disagrees, or while a voter that could answer has not. If all voters that
-//! have the entries are down, nobody can check the state, and the cluster needs the receiver for its quorum. Then the
-//! snapshot is sent unchecked.
+//! A snapshot is sent as soon as a majority of the voters agree with the leader's hash at the snapshot's index or a
+//! later one. Without such a majority, it is withheld if any voter disagrees, or while a voter that could answer has
+//! not done so. If all voters that have the entries are down, nobody can verify the state, and the cluster needs the
+//! receiver for its quorum. In that case the snapshot is sent unchecked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,21 +38,21 @@ pub(super) struct SnapshotCheck {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Send,
-    /// Voters have to be asked, or have yet to answer.
+    /// Voters still have to be asked, or have not answered yet.
     Wait,
-    /// This voter has another state.
+    /// The voter with this id has a different state.
     Withhold(u64),
 }
 
 impl SnapshotCheck {
-    /// A member has sent a message.
+    /// Records that a member has sent a message.
     pub(super) fn handle_message(&mut self, cx: &Context, from: u64) {
         if !self.waiting.is_empty() && cx.published.members.iter().any(|it| it.id == from) {
             self.heard.insert(from);
         }
     }
 
-    /// Lets snapshots go that have passed. Returns whether the others need a new comparison.
+    /// Releases the snapshots that have passed the check. Returns whether the remaining ones need a new comparison.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context,

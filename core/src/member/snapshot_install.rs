@@ -1,4 +1,4 @@
-//! Snapshot install: takes in the chunks of the leader's snapshot and installs it when it is complete.
+//! Receives the chunks of the leader's snapshot, and installs the snapshot once it is complete.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::raft::snapshot_receive::{
 use crate::raft::snapshot_send::Chunk;
 use crate::raft::types::{Snapshot, Vote};
 
-/// The snapshot that arrives, and the installation of complete ones.
+/// Tracks the incoming snapshot and its installation.
 pub(super) struct SnapshotInstall {
     incoming: IncomingSnapshot,
     installer: Installer,
@@ -30,10 +30,10 @@ impl SnapshotInstall {
         }
     }
 
-    /// A leader sends a chunk. If the snapshot contradicts what this member has applied, it is not installed.
+    /// Handles a chunk from a leader. A snapshot that contradicts what this member has applied is not installed.
     ///
     /// # Errors
-    /// The last output of this member.
+    /// The output with which this member must stop.
     pub(super) fn handle_chunk(
         &mut self,
         cx: &Context,
@@ -66,12 +66,12 @@ impl SnapshotInstall {
         Ok(())
     }
 
-    /// Drops a snapshot that has stopped arriving.
+    /// Drops an incomplete snapshot whose chunks have stopped arriving.
     pub(super) fn poll(&mut self, cx: &Context) {
         self.incoming.drop_expired(cx.now);
     }
 
-    /// When the snapshot that arrives is dropped if there is no further chunk.
+    /// When the incomplete snapshot is dropped unless another chunk arrives.
     pub(super) fn deadline(&self) -> Option<Duration> {
         self.incoming.deadline()
     }

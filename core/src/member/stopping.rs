@@ -1,4 +1,4 @@
-//! How a member stops taking part, and what becomes of the clients that wait.
+//! Stops a member or marks it as corrupt, and answers the clients that are waiting.
 
 use super::Member;
 use super::corruption_check::CorruptionChange;
@@ -6,7 +6,8 @@ use crate::api::error::RequestError;
 use crate::member::Output;
 
 impl Member {
-    /// Answers all waiting clients and takes no part from now on. The last output says why.
+    /// Answers all waiting clients and stops participating in the cluster. `last` is the final output and gives the
+    /// reason.
     pub(super) fn stop(&mut self, last: Output) {
         let error = RequestError::Stopped;
         self.is_stopped = true;
@@ -20,7 +21,7 @@ impl Member {
         self.cx.output(last);
     }
 
-    /// Reports what a corruption check has changed. A corrupt member also rejects the reads that wait.
+    /// Reports a change of the corruption status. A member that has become corrupt also rejects its waiting reads.
     pub(super) fn report_corruption(&mut self) {
         match self.corruption_check.take_change() {
             Some(CorruptionChange::Corrupt {

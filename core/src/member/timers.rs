@@ -1,4 +1,4 @@
-//! Everything that can wake a member without an input.
+//! The timers that can wake a member without an input.
 
 use std::time::Duration;
 
@@ -17,34 +17,34 @@ pub enum Timer {
     ProposalForwarding,
     /// A heartbeat is due, or the leader has been silent for too long.
     CheckQuorum,
-    /// A linearizable read has to go on, or times out.
+    /// A linearizable read needs its next step, or times out.
     ReadIndex,
     /// The next slice of a background compaction is due.
     BackgroundCompaction,
-    /// A lease expires, or a lease request has to go on.
+    /// A lease expires, or a lease request needs its next step.
     Leases,
     /// The next auto compaction is due.
     AutoCompaction,
-    /// A change of the membership has to go on, or times out.
+    /// A membership change needs its next step, or times out.
     MembershipChange,
     /// A leader transfer times out.
     LeaderTransfer,
-    /// An incoming snapshot is given up.
+    /// An incomplete incoming snapshot times out.
     SnapshotInstall,
     /// A snapshot waits until other voters confirm the leader's state.
     SnapshotCheck,
-    /// The other members are asked who the members are.
+    /// It is time to ask the peers for the member list.
     MemberDiscovery,
     /// The next corruption check is due.
     CorruptionCheck,
-    /// A write of the log has waited for another half of an election timeout.
+    /// A WAL write has waited for another half election timeout.
     LogStall,
     /// The attributes of this member are proposed again.
     Attributes,
 }
 
 impl Member {
-    /// The next timeout and what it is for.
+    /// The time of the next timeout, and the timer that causes it.
     pub fn next_timer(&self) -> Option<(Duration, Timer)> {
         if self.is_stopped {
             return None;

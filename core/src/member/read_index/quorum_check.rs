@@ -1,10 +1,10 @@
-//! The quorum check of a read index: a leader makes sure that there was no later leader when it took the index.
+//! The quorum check of a read index: the leader confirms that no newer leader existed when it took the index.
 //!
-//! The leader asks the other voters. A voter responds if it has voted in no later term. A leader of a later term needs votes
-//! from a quorum, and every two quorums share a member, which then voted after its response. So when the first voter
-//! responded, no later leader had been elected, and the asking leader knew of everything that was committed by then. This
-//! depends neither on clocks nor on how long messages take. The leader may even have been replaced when the responses
-//! arrive.
+//! The leader asks the other voters, and each responds unless it has voted in a later term. A newer leader needs votes
+//! from a quorum. Any two quorums share a member, and that member can only have voted after it responded. So no newer
+//! leader had been elected when the first voter responded, and the asking leader knew of every entry committed until
+//! then. The argument depends neither on clocks nor on message delays. It holds even if the leader has been deposed by
+//! the time the responses arrive.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct QuorumCheck {
 }
 
 impl QuorumCheck {
-    /// The check of an index that this leader took in this term.
+    /// Starts the check for an `index` that this leader took in `term`.
     pub(super) fn new(cx: &Context, term: u64, index: u64) -> Self {
         // The leader counts itself like the others: its vote in a later term may be on its way to the disk.
         let own = (cx.log.voted_term() <= term).then_some(cx.id);
@@ -40,13 +40,13 @@ impl QuorumCheck {
         }
     }
 
-    /// A voter has responded. Returns whether there is a quorum.
+    /// Records a voter's response. Returns whether a quorum has now responded.
     pub(super) fn handle_response(&mut self, from: u64) -> bool {
         self.responded.insert(from);
         self.has_quorum()
     }
 
-    /// Whether a majority of every voter set in force has responded.
+    /// Whether a majority of the voters has responded. In a joint configuration, both voter sets need a majority.
     pub(super) fn has_quorum(&self) -> bool {
         let mut configs = self.membership.membership().get_joint_config().iter();
         configs.all(|voters| 2 * voters.intersection(&self.responded).count() > voters.len())
