@@ -1,4 +1,4 @@
-//! Requests, responses, keys and errors of the client API. This layer knows no store.
+//! Requests, responses, keys and errors of the client API. This layer does not depend on the store.
 
 pub mod alarm;
 pub mod auth;

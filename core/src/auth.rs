@@ -1,8 +1,8 @@
-//! Users, roles, and what each request needs.
+//! Users, roles and permission checks.
 //!
-//! [`AuthStore`] is replicated state. Each change makes a new one, in which the permissions of every user are merged
-//! already. It is published with the keys, so a check takes no lock, and sees the rights of exactly
-//! the log index that it reads. It allocates nothing, except a set of the leases in a transaction.
+//! [`AuthStore`] is part of the replicated state. Each change produces a new store, in which every user's permissions
+//! are already merged. The store is published together with the keys, so a check takes no lock and sees the permissions
+//! at exactly the log index that is being read. A check allocates only to track the leases of a transaction.
 
 mod access;
 mod encoding;

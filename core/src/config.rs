@@ -12,19 +12,19 @@ use crate::storage::snapshot;
 /// The configuration of a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MemberConfig {
-    /// The member's id. No other member of the cluster ever has the same.
+    /// The member's id. It is never reused within the cluster.
     pub id: u64,
-    /// The highest cluster version that this member knows: [`crate::state::cluster::VERSION`], except where a
-    /// simulation plays an older release.
+    /// The highest cluster version that this member supports. This is [`crate::state::cluster::VERSION`], unless the
+    /// simulator is emulating an older release.
     pub version: u32,
-    /// The id of this member's data directory. With 0 the member does not check those of its peers either.
+    /// The id of this member's data directory. If it is 0, the member does not check the ids of its peers either.
     pub directory_id: u64,
     /// What this member publishes about itself once it has a leader. `None` to publish nothing.
     pub attributes: Option<MemberAttributes>,
     /// The initial members of a new cluster, with their peer URLs. Empty if this member waits until it is added.
     pub initial_members: BTreeMap<u64, Vec<String>>,
-    /// The members of the cluster that this member joins, with their peer URLs. It accepts only their messages until its
-    /// log lists the members. If this is empty, it accepts all messages until then.
+    /// The members of the cluster that this member joins, with their peer URLs. Until its own log lists the members, it
+    /// accepts messages only from these, or from anyone if the map is empty.
     pub known_members: BTreeMap<u64, Vec<String>>,
     /// The interval of heartbeats. A heartbeat and its reply may take a quarter of the election timeout.
     pub heartbeat: Duration,
@@ -34,18 +34,19 @@ pub struct MemberConfig {
     pub pre_vote: bool,
     /// How long a request may take before it fails with [`crate::api::error::RequestError::TimedOut`].
     pub request_timeout: Duration,
-    /// Log entries between two snapshots in memory. After a snapshot the log in memory is compacted.
+    /// The number of log entries between two in-memory snapshots. The in-memory log is compacted after each snapshot.
     pub snapshot_entries: u64,
-    /// Log entries kept in memory before the snapshot, for followers that lag a little.
+    /// The number of entries before the snapshot that stay in memory, for followers that lag slightly.
     pub catch_up_entries: u64,
-    /// A checkpoint is written to the disk after this many bytes of log.
+    /// The minimum number of WAL bytes between two checkpoints. Half the size of the last checkpoint is used if that is
+    /// more.
     pub checkpoint_log_bytes: u64,
-    /// A checkpoint is also written after this many entries. None for no such limit.
+    /// The number of entries after which a checkpoint is written regardless of size. `None` disables this trigger.
     pub checkpoint_entries: Option<u64>,
-    /// How often the remaining time of a lease is recorded. A new leader continues from the record. None to record nothing:
-    /// then a new leader gives every lease its full TTL.
+    /// How often the remaining time of a lease is recorded in the log, for a new leader to resume from. With `None`, a
+    /// new leader gives every lease its full TTL.
     pub lease_record_interval: Option<Duration>,
-    /// What this member compacts while it leads.
+    /// The auto compaction policy, which applies while this member is the leader.
     pub auto_compaction: AutoCompaction,
     /// The maximum number of learners.
     pub learners_max: usize,
@@ -57,7 +58,7 @@ pub struct MemberConfig {
     pub limits: MemberLimits,
     /// The seed of the random number generator (for election timeouts). It differs per member and per start.
     pub seed: u64,
-    /// A random id of this process run. Messages that carry another one are stale.
+    /// A random id of this run of the process. It separates this run's request numbers from those of earlier runs.
     pub incarnation: u32,
     /// The injected faults.
     #[cfg(feature = "failpoints")]
@@ -81,7 +82,7 @@ impl MemberConfig {
 
 #[cfg(test)]
 impl MemberConfig {
-    /// A member without a cluster, with the usual times and limits.
+    /// A test configuration with typical timeouts and limits, and without any other members.
     pub(crate) fn usual(id: u64) -> Self {
         Self {
             id,
@@ -112,47 +113,48 @@ impl MemberConfig {
     }
 }
 
-/// Limits that are the same in every server. The small clusters of a simulation would never reach them, so simulations set
-/// lower ones.
+/// Limits that are the same in every server. Simulations lower them, because their small clusters would never reach the
+/// defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberLimits {
-    /// Pending proposals. Further ones are rejected at once.
+    /// The maximum number of pending proposals. Further ones are rejected immediately.
     pub proposals_max: usize,
-    /// Waiting linearizable reads. Further ones are rejected at once.
+    /// The maximum number of waiting linearizable reads. Further ones are rejected immediately.
     pub reads_max: usize,
-    /// The log in memory is compacted by at least this many entries.
+    /// The minimum number of entries that a compaction of the in-memory log removes.
     pub compaction_entries: u64,
-    /// The log in memory is compacted when its entries have this many bytes.
+    /// The size in bytes at which the in-memory log is compacted.
     pub log_bytes_max: usize,
-    /// Bytes of entries that such a compaction keeps, for followers that lag a little.
+    /// The bytes of entries that such a compaction keeps for followers that lag slightly.
     pub log_bytes_kept: usize,
-    /// Bytes of entries that are kept for active followers that lag. If a quarter of the state is more, that much is kept.
+    /// The maximum bytes of entries kept for active followers that lag. A quarter of the state's size is used if that
+    /// is more.
     pub log_bytes_held_max: usize,
-    /// Bytes by which the log grows before a postponed compaction is tried again.
+    /// How many bytes the log must grow before a postponed compaction is retried.
     pub log_bytes_step: usize,
-    /// Bytes of entries in one read of the log for a follower. It always returns at least one entry.
+    /// The maximum bytes of entries in one log read for a follower. A read always returns at least one entry.
     pub read_bytes: usize,
-    /// Bytes of unconfirmed entries per follower. No further append starts beyond that. The last one may exceed it.
+    /// The maximum bytes of unacknowledged entries per follower. The append that reaches the limit may exceed it.
     pub append_bytes: usize,
-    /// Bytes of proposals, or of responses to lease requests, after which the next message begins.
+    /// The size in bytes at which forwarded proposals, or responses to lease requests, are split into another message.
     pub message_bytes: usize,
-    /// Bytes in a chunk of a snapshot, at most [`snapshot::PAYLOAD_BYTES`].
+    /// The size of a snapshot chunk in bytes, at most [`snapshot::PAYLOAD_BYTES`].
     pub chunk_bytes: usize,
-    /// Changes that background compaction checks in one slice.
+    /// The number of changes that background compaction examines in one slice.
     pub compaction_changes: usize,
-    /// The work of applied entries, as [`crate::mvcc::work::Work`] counts it, after which the member pauses for other tasks.
-    /// A larger delete of a range, or a revocation of a lease with many keys, is applied in steps of this size.
+    /// How much apply work, in the units of [`crate::mvcc::work::Work`], the member does before it pauses for other
+    /// tasks. A larger range delete or lease revocation is applied in steps of this size.
     pub apply_work: u64,
     /// The minimum length of that pause.
     pub apply_pause: Duration,
-    /// Expired leases that are revoked at the same time.
+    /// The maximum number of revocations of expired leases in flight.
     pub lease_revokes: usize,
-    /// Leases that are checked in one step, and leases in one record.
+    /// The maximum number of leases checked for expiry in one step, and listed in one entry of remaining times.
     pub lease_checks: usize,
-    /// Entries that the target of a leader transfer may lack. There is no leader until it has them, and it is not elected if
-    /// that takes longer than an election timeout.
+    /// The maximum number of entries by which the target of a leader transfer may lag. The cluster has no leader until
+    /// the target has them, and the target is not elected if that takes longer than an election timeout.
     pub transfer_entries: u64,
-    /// The size of those entries in bytes.
+    /// The maximum total size of the entries that the target of a leader transfer lacks, in bytes.
     pub transfer_bytes: usize,
 }
 
@@ -181,14 +183,14 @@ impl Default for MemberLimits {
     }
 }
 
-/// What the leader compacts by itself.
+/// The policy by which the leader compacts the key history automatically.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AutoCompaction {
-    /// Nothing.
+    /// No auto compaction.
     #[default]
     Off,
-    /// Everything that was overwritten longer ago than this; not zero.
+    /// Keeps the history for this long. Must not be zero.
     Periodic(Duration),
-    /// Everything but this many revisions; not 0.
+    /// Keeps this many revisions. Must not be 0.
     Revisions(u64),
 }

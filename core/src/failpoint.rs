@@ -1,6 +1,5 @@
-//! Injected faults. The simulator uses them to prove that its checkers can fail. They exist only with the feature
-//! `failpoints`, which does not compile without debug assertions. Without the feature every query returns false at compile
-//! time.
+//! Injected faults, which the simulator uses to prove that its checkers can fail. They exist only with the `failpoints`
+//! feature, which requires debug assertions. Without the feature, every check is constant false.
 
 /// An injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,7 +10,7 @@ pub enum Failpoint {
     PromotesEarly,
     /// New members get the ids of removed members.
     ReusesMemberIds,
-    /// Followers also count leases down, from what they know, and have the leader revoke them.
+    /// Followers also count leases down, using their own state, and ask the leader to revoke them.
     FollowersRevokeLeases,
     /// A follower answers renewals from its own state.
     FollowersRenewLeases,
@@ -35,7 +34,7 @@ pub enum Failpoint {
     AcceptsNonMembers,
     /// A member stops after a single removal notice, no matter who sends it.
     TrustsOneRemovalNotice,
-    /// The last read index is used again: by a leader until it learns of another one, by others for a moment.
+    /// The last read index is reused: by a leader until it learns of a newer leader, and briefly by followers.
     ReusesReadIndex,
     /// A message with proposals that arrives twice is accepted twice.
     AcceptsDuplicateProposals,
@@ -49,7 +48,7 @@ pub enum Failpoint {
     StartsEarly,
     /// Unsynced watchers get progress notifications.
     ProgressTooEarly,
-    /// An unsynced watcher gets the newest value of a key as the previous one.
+    /// An unsynced watcher gets a key's latest value as its previous value.
     NewestAsPrevious,
     /// An unsynced watcher never gets the previous value of a key.
     OmitsPrevious,
@@ -61,15 +60,15 @@ pub enum Failpoint {
     ShowsPartialDeletes,
     /// The quota still counts what background compaction has freed.
     CountsCompactedBytes,
-    /// Rights are checked only when a write arrives, and not when it is applied.
+    /// Permissions are checked only when a write arrives, not when it is applied.
     SkipsAuthAtApply,
-    /// A watcher goes on after its user has lost the right.
+    /// A watcher keeps running after its user has lost permission.
     KeepsDeniedWatchers,
     /// The request numbers of removed members are kept.
     KeepsRemovedSenders,
-    /// The view with a removal lists the removed member, if an operator or a peer had named it.
+    /// The view that contains a removal still lists the removed member if an operator or a peer had named it.
     ListsRemovedMembers,
-    /// A member continues the backups in its folder, whichever history they are of.
+    /// A member continues the backups in its folder even if they belong to another history.
     ContinuesAnyBackups,
     /// A restore that finds several histories takes the highest revision.
     RestoresAnyHistory,
@@ -77,25 +76,25 @@ pub enum Failpoint {
     RestoresFirstFileOfRevision,
     /// A backup is never dated before the previous one, and a time in the future counts as recent.
     TrustsBackupTimes,
-    /// A restore to a time believes the times of backups that contradict their order.
+    /// A restore to a point in time trusts backup timestamps even if they contradict the order of the backups.
     RestoresByWrongClock,
-    /// A backup counts as soon as it is uploaded.
+    /// A backup counts as complete as soon as it is uploaded, without verification.
     CountsUnverifiedBackups,
     /// A leader whose disk hangs goes on leading.
     LeadsWithHungDisk,
     /// The history of another watcher may be read between two fragments.
     InterruptsFragments,
-    /// The request to cancel a compacted watcher has no answer.
+    /// A request to cancel a compacted watcher gets no response.
     CancelsCompactedSilently,
     /// Live events overtake the last queued ones of another watcher.
     OvertakesOtherWatchers,
-    /// A proposal without a result is repeated, though a snapshot may have replaced its entry.
+    /// A proposal without a result is retried even though a snapshot may have replaced its entry.
     RetriesBehindSnapshot,
-    /// A member with another data directory than before is accepted.
+    /// A member is accepted even though its data directory id has changed.
     IgnoresDirectories,
     /// The ids of the peers' data directories are not written to the disk.
     ForgetsDirectories,
-    /// A leader that was elected with another data directory of some member may truncate the log.
+    /// A leader may truncate a follower's log even though the two disagree about some member's data directory id.
     TruncatesDisputedEntries,
     /// The hashes that members compare lack users, roles, quotas, alarms and the attributes of members.
     ComparesOnlyEffects,

@@ -1,7 +1,7 @@
-//! The core of MetaStore: a pure, deterministic state machine. Inputs and the time go in, outputs and the next deadline
-//! come out. There is no clock, thread, socket, file or random number in here that is not an argument.
+//! The core of MetaStore: a pure, deterministic state machine. It takes inputs and the current time, and returns
+//! and its next deadline. It has no clock, threads, IO or source of randomness of its own.
 //!
-//! The layers, from the lowest to the highest. A layer imports lower ones only.
+//! The modules form layers, listed here from lowest to highest. A layer imports only lower ones.
 //!
 //! | layer | what it holds |
 //! |---|---|
@@ -19,7 +19,7 @@
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
 //! | [`flight_recorder`] | a member's inputs as bytes, and their replay |
 //!
-//! [`failpoint`] and [`sizes`] lie below all: there the simulator injects faults and lowers constants.
+//! Every layer may use [`failpoint`] and [`sizes`], through which the simulator injects faults and lowers constants.
 
 #![forbid(unsafe_code)]
 

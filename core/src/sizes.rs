@@ -1,19 +1,19 @@
-//! Sizes that are constants on a server, and that a simulation can lower.
+//! Sizes that are constants in a server but can be lowered in a simulation.
 //!
-//! A simulated cluster has a few dozen keys and a few thousand entries, so it rarely fills a leaf or a batch. Most limits
-//! are in the configuration of a member for that reason. The sizes here are not: they are used far from it, and some in the
-//! innermost loops. With the feature `failpoints` they can be lowered for a whole thread. Without it each is its constant at
-//! compile time, and nothing is counted.
+//! A simulated cluster has a few dozen keys and a few thousand entries, so it rarely fills a leaf or a batch. Most
+//! limits are part of the member's configuration for that reason. The sizes here are used where the configuration is
+//! not available, some of them in hot loops. With the `failpoints` feature they can be lowered per thread. Without it
+//! they are compile-time constants, and nothing is counted.
 
 #[cfg(feature = "failpoints")]
 use std::cell::Cell;
 
-/// A size. Its constant, and the reason for that value, are where it is used.
+/// Names an adjustable size. The constant and its rationale are defined where the size is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Size {
     /// Keys in a leaf of the keyspace. At least 2, so that a leaf can be split.
     LeafKeys,
-    /// Records in a chunk of the history of a key. At least 2, with which the first chunk begins.
+    /// Records in a chunk of a key's history. At least 2, because the first chunk starts with two records.
     ChunkRecords,
     /// Revisions in a block of the event log.
     BlockRevisions,
@@ -29,22 +29,22 @@ pub enum Size {
     DigestInterval,
     /// Stored hashes of the state.
     Digests,
-    /// Ranges of a transaction that does not wait for background compaction. May be 0.
+    /// Ranges that a transaction may have without waiting for background compaction. May be 0.
     RangesBeforeCompaction,
     /// Numbers of another member's requests that are remembered.
     RequestNumbers,
-    /// Terms that a member remembers to have led.
+    /// Terms of its own leadership that a member remembers.
     LedTerms,
 }
 
 impl Size {
-    /// Whether an amount is at least this size, whose constant is `usual`.
+    /// Whether `amount` is at least this size. `usual` is the value of the constant.
     #[inline(always)]
     pub(crate) fn is_reached(self, amount: usize, usual: usize) -> bool {
         self.counted(amount >= self.measured(amount, usual))
     }
 
-    /// Whether an amount is more than this size, whose constant is `usual`.
+    /// Whether `amount` exceeds this size. `usual` is the value of the constant.
     #[inline(always)]
     pub(crate) fn is_exceeded(self, amount: usize, usual: usize) -> bool {
         self.counted(amount > self.measured(amount, usual))
@@ -53,7 +53,7 @@ impl Size {
 
 #[cfg(not(feature = "failpoints"))]
 impl Size {
-    /// The constant.
+    /// Returns `usual`, because sizes cannot be lowered in this build.
     #[inline(always)]
     pub(crate) const fn or(self, usual: usize) -> usize {
         usual
@@ -65,7 +65,7 @@ impl Size {
         usual
     }
 
-    /// Returns whether the size is reached.
+    /// Returns `is_reached` without counting it.
     #[inline(always)]
     pub(crate) const fn counted(self, is_reached: bool) -> bool {
         is_reached
@@ -74,7 +74,7 @@ impl Size {
 
 #[cfg(feature = "failpoints")]
 impl Size {
-    /// Lowers this size on this thread, before any store or member exists there.
+    /// Lowers this size for the current thread. Call it before the thread creates any store or member.
     pub fn lower_to(self, size: usize) {
         LOWERED.with(|all| all[self as usize].set(size));
     }
@@ -84,7 +84,7 @@ impl Size {
         REACHED.with(|all| all[self as usize].get())
     }
 
-    /// The most by which an amount was above this size on this thread.
+    /// The largest amount by which this size was exceeded on this thread.
     pub fn largest_excess(self) -> usize {
         EXCESS.with(|all| all[self as usize].get())
     }
@@ -98,12 +98,12 @@ impl Size {
         size
     }
 
-    /// The lowered size, or else the constant.
+    /// Returns the lowered size, or `usual` if the size was not lowered.
     pub(crate) fn or(self, usual: usize) -> usize {
         LOWERED.with(|all| all[self as usize].get()).min(usual)
     }
 
-    /// Counts that the size is reached, if it is. Returns whether it is.
+    /// Increments this size's counter if `is_reached`, and returns `is_reached`.
     pub(crate) fn counted(self, is_reached: bool) -> bool {
         if is_reached {
             REACHED.with(|all| all[self as usize].update(|times| times + 1));

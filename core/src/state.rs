@@ -67,7 +67,7 @@ pub struct StateView {
     pub applied: u64,
     /// The keys and their history.
     pub kv: View,
-    /// See [`Store::bytes_in_use`]: approximately the size of the keys, without leases.
+    /// The approximate size of the keys in bytes, excluding leases. See [`Store::bytes_in_use`].
     pub bytes_in_use: u64,
     /// The leases with their keys.
     pub leases: Leases,
@@ -75,7 +75,7 @@ pub struct StateView {
     pub auth: Arc<AuthStore>,
     /// The cluster version and the alarms.
     pub cluster: ClusterState,
-    /// The quotas of prefixes and the rate limits of users, both sorted.
+    /// The prefix quotas and the per-user rate limits, both sorted.
     pub quotas: Arc<Quotas>,
     /// The published attributes of the members, by member id.
     pub members: BTreeMap<u64, MemberAttributes>,
@@ -95,7 +95,7 @@ pub struct StateMetadata<'a> {
     pub auth: AuthStore,
     /// The cluster version and the alarms.
     pub cluster: ClusterState,
-    /// The quotas of prefixes and the rate limits of users.
+    /// The prefix quotas and the per-user rate limits.
     pub quotas: Quotas,
     /// The ids of all removed members.
     pub removed: Vec<u64>,
@@ -127,10 +127,10 @@ impl State {
         }
     }
 
-    /// Restores the state from a checkpoint. It has no limits until it is told the learners.
+    /// Restores the state from a checkpoint. The voters' quotas take effect only after `set_learners` is called.
     ///
     /// # Errors
-    /// A description, if the leases do not match the keys, or there are too many quotas.
+    /// A description of the problem, if the leases do not match the keys or there are too many quotas.
     pub fn restore(
         mut kv: Store,
         applied: Option<u64>,
@@ -154,7 +154,8 @@ impl State {
         })
     }
 
-    /// Restores the state from a snapshot in memory. It has no limits until it is told the learners.
+    /// Restores the state from an in-memory snapshot. The voters' quotas take effect only after `set_learners` is
+    /// called.
     pub fn from_view(view: &StateView, applied: u64) -> Self {
         let mut kv = Store::from_view(view.kv.clone(), view.bytes_in_use);
         kv.leases = view.leases.clone();
@@ -172,8 +173,8 @@ impl State {
         }
     }
 
-    /// Applies the entry at `index`. An error is a replicated result too: every member gets the same one, and the entry
-    /// changes nothing but, if the store is full, the NOSPACE alarm.
+    /// Applies the entry at `index`. Errors are deterministic too: every member gets the same one. A failed entry
+    /// changes nothing, except that it raises the NOSPACE alarm if the store is full.
     ///
     /// # Panics
     /// If `index` does not follow the last applied index.
@@ -364,7 +365,7 @@ impl State {
         self.applied = Some(index);
     }
 
-    /// Applies an entry that removes members. No new member gets one of their ids.
+    /// Applies an entry that removes members. Their ids are recorded so that they are never reused.
     ///
     /// # Panics
     /// See [`State::apply`].
@@ -380,19 +381,20 @@ impl State {
         }
     }
 
-    /// These are the members now. Only the survivor of a forced new cluster can have been removed before.
+    /// Takes a current member, one of `ids`, off the list of removed members. This only happens to the survivor of
+    /// `--force-new-cluster`.
     pub(crate) fn readmit_members(&mut self, mut ids: impl Iterator<Item = u64>) {
         if let Some(id) = ids.find(|id| self.removed.contains(id)) {
             Arc::make_mut(&mut self.removed).remove(&id);
         }
     }
 
-    /// What a member has published last.
+    /// The attributes that a member published most recently.
     pub fn attributes(&self, member_id: u64) -> Option<&MemberAttributes> {
         self.members.get(&member_id)
     }
 
-    /// The members that have published the id of their data directory, each with that id.
+    /// Pairs of member id and data directory id, for the members that have published one.
     pub fn directories(&self) -> impl Iterator<Item = (u64, u64)> {
         let ids = self
             .members
@@ -431,7 +433,8 @@ impl State {
         &self.kv
     }
 
-    /// Removes compacted records. Looks at no more than `changes_max` changes. Local: no response depends on it.
+    /// Removes compacted records, examining at most `changes_max` changes. This is local housekeeping that affects no
+    /// response.
     pub fn remove_compacted(&mut self, changes_max: usize) -> CompactionProgress {
         self.kv.remove_compacted(changes_max)
     }

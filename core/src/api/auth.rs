@@ -1,6 +1,6 @@
-//! Who makes a request, and the log entries that change users and roles.
+//! The caller of a request, and the log entries that change users and roles.
 //!
-//! No password and no token gets this far. The server hashes both before it proposes anything.
+//! Passwords and tokens never appear in these types. The server hashes both before it proposes anything.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use metastore_proto::etcdserverpb::{
     AuthUserRevokeRoleRequest,
 };
 
-/// Who makes a request. It counts only while auth is enabled.
+/// The caller of a request. It is ignored while auth is disabled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Caller {
     /// A client without a token and without a certificate.
@@ -18,27 +18,27 @@ pub enum Caller {
     Anonymous,
     /// A client whose token is unknown, expired or forged.
     InvalidToken,
-    /// A member itself, which may do everything.
+    /// A member acting on its own behalf. It has all permissions.
     Server,
-    /// A client that has proved this name.
+    /// A client that has authenticated as this user.
     User(Arc<str>, Credential),
 }
 
-/// How a client has proved its name, which decides for how long the proof counts.
+/// How a client has authenticated. This determines how long the authentication stays valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Credential {
     /// The common name of a verified certificate.
     Certificate,
-    /// A password that was right at this auth revision. It counts until the password changes, the user is deleted, or
-    /// auth is disabled.
+    /// A password that was verified at this auth revision. It stays valid until the password changes, the user is
+    /// deleted, or auth is disabled.
     Login(u64),
-    /// A JWT of this auth revision. As in etcd, it gives access to keys at that revision only.
+    /// A JWT issued at this auth revision. As in etcd, it gives access to keys only until the auth revision changes.
     Jwt(u64),
 }
 
 impl Caller {
-    /// The caller of a stream, or of a wait for a lock. Such a call cannot send a new token, so its JWT must outlast
-    /// changes of other users and of roles.
+    /// Adapts the caller for a stream or a wait for a lock. Such a call cannot send a new token, so its JWT is treated
+    /// like a password login, which survives changes to roles and to other users.
     #[must_use]
     pub fn long_lived(self) -> Self {
         match self {
@@ -50,7 +50,7 @@ impl Caller {
     }
 }
 
-/// A change of users and roles. The tags are part of the log format. Never reuse one.
+/// A change to users and roles. The tags are part of the log format. Never reuse one.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum AuthChange {
     /// Enables or disables auth.
@@ -62,25 +62,25 @@ pub enum AuthChange {
     /// Deletes the user of this name.
     #[prost(string, tag = "3")]
     UserDelete(String),
-    /// Replaces a password. A user without a password stays one.
+    /// Replaces a user's password. A user created without a password still has none afterwards.
     #[prost(message, tag = "4")]
     UserChangePassword(UserPassword),
-    /// Gives a role to a user.
+    /// Grants a role to a user.
     #[prost(message, tag = "5")]
     UserGrantRole(AuthUserGrantRoleRequest),
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     #[prost(message, tag = "6")]
     UserRevokeRole(AuthUserRevokeRoleRequest),
     /// Adds a role of this name, without permissions.
     #[prost(string, tag = "7")]
     RoleAdd(String),
-    /// Deletes the role of this name, and takes it from all users.
+    /// Deletes the role with this name, and revokes it from all users.
     #[prost(string, tag = "8")]
     RoleDelete(String),
-    /// Gives a permission to a role. It replaces one with the same range.
+    /// Grants a permission to a role, replacing any permission with the same range.
     #[prost(message, tag = "9")]
     RoleGrantPermission(AuthRoleGrantPermissionRequest),
-    /// Takes the permission with exactly this range from a role.
+    /// Revokes the permission with exactly this range from a role.
     #[prost(message, tag = "10")]
     RoleRevokePermission(AuthRoleRevokePermissionRequest),
 }
@@ -88,7 +88,7 @@ pub enum AuthChange {
 /// An [`AuthChange`] as a message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AuthRequest {
-    /// `None` if only newer versions know the change. Such a command cannot be decoded.
+    /// `None` if the change comes from a newer release. Decoding such a command fails.
     #[prost(oneof = "AuthChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub change: Option<AuthChange>,
 }
@@ -113,16 +113,16 @@ impl fmt::Debug for UserPassword {
     }
 }
 
-/// Tells all members a new simple token. Each keeps it in memory; the replicated state does not change.
+/// Announces a new simple token to all members. Each keeps it in memory; the replicated state does not change.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Login {
     /// The name of the user.
     #[prost(string, tag = "1")]
     pub user: String,
-    /// The auth revision at which the password was right.
+    /// The auth revision at which the password was verified.
     #[prost(uint64, tag = "2")]
     pub auth_revision: u64,
-    /// SHA-256 of the random part of the token. A reader of the log cannot make the token from it.
+    /// The SHA-256 of the token's random part. The token cannot be reconstructed from the log.
     #[prost(bytes = "vec", tag = "3")]
     pub token_digest: Vec<u8>,
 }

@@ -1,8 +1,8 @@
-//! The commands in the log.
+//! The commands in the raft log.
 //!
-//! Applied to equal states, a command must give equal states. So everything is decided before it is proposed: it
-//! depends on no clock, randomness or local setting. The messages are those of the API, so there is no conversion
-//! between client and log, and unknown enum values are kept.
+//! Applying a command must be deterministic, so anything that depends on a clock, on randomness or on local settings is
+//! decided before the command is proposed. Commands reuse the protobuf messages of the API, which avoids a conversion
+//! and preserves unknown enum values.
 
 use std::fmt;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub enum Request {
     /// Publishes the name and the client URLs of a member.
     #[prost(message, tag = "5")]
     Publish(MemberAttributes),
-    /// Grants a lease. Its id and TTL are already chosen.
+    /// Grants a lease. The proposer has already chosen its id and TTL.
     #[prost(message, tag = "6")]
     LeaseGrant(LeaseGrantRequest),
     /// Revokes a lease at the request of a client and deletes its keys.
@@ -61,18 +61,19 @@ pub enum Request {
     /// Raises or disarms an alarm.
     #[prost(message, tag = "12")]
     Alarm(AlarmChange),
-    /// Sets or removes quotas of prefixes and rate limits of users.
+    /// Sets or removes prefix quotas and per-user rate limits.
     #[prost(message, tag = "13")]
     Quotas(Quotas),
-    /// Begins a new history. Only `--force-new-cluster` writes it. (Tags 14 and 15 are the caller and the origin.)
+    /// Begins a new history. Only `--force-new-cluster` writes this entry. (Tags 14 and 15 are used for the caller and
+    /// the origin.)
     #[prost(message, tag = "16")]
     NewHistory(NewHistory),
 }
 
-/// The beginning of a history that may differ from other continuations of the log before it.
+/// Marks a fork in the log: other members may have continued the preceding log differently.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct NewHistory {
-    /// Its id: a random number that is not 0.
+    /// The id of the new history: a nonzero random number.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
 }
@@ -97,23 +98,23 @@ pub struct MemberAttributes {
     /// The advertised client URLs.
     #[prost(string, repeated, tag = "3")]
     pub client_urls: Vec<String>,
-    /// Memory for the keys, their history and the leases, in bytes. 0 if the member has no limit.
+    /// The member's memory quota for keys, their history and leases, in bytes. 0 means no limit.
     #[prost(uint64, tag = "4")]
     pub memory_quota_bytes: u64,
-    /// The highest cluster version that the member knows.
+    /// The highest cluster version that the member supports.
     #[prost(uint32, tag = "5")]
     pub version: u32,
-    /// A random number that stands for the member's data directory. 0 below cluster version 3.
+    /// The random id of the member's data directory. 0 below cluster version 3.
     #[prost(uint64, tag = "6")]
     pub directory_id: u64,
-    /// Its `--quota-backend-bytes`. 0 if it has no such limit, and below cluster version 3.
+    /// The member's `--quota-backend-bytes`. 0 if it has no such limit, and below cluster version 3.
     #[prost(uint64, tag = "7")]
     pub backend_quota_bytes: u64,
 }
 
 impl MemberAttributes {
-    /// The attributes without the fields that this cluster version lacks. An older member would drop those from its log
-    /// and its state, and differ from the others after its upgrade.
+    /// Clears the fields that `cluster_version` does not have. An older member would drop them from its log and state,
+    /// and would then differ from the others after its upgrade.
     pub(crate) fn at_version(&self, cluster_version: u32) -> Self {
         match cluster_version >= 3 {
             true => self.clone(),
@@ -126,14 +127,14 @@ impl MemberAttributes {
     }
 }
 
-/// The bytes are not a command of this version.
+/// Why a command could not be decoded.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CommandError {
     /// Invalid protobuf.
     Malformed(prost::DecodeError),
-    /// A request that only newer versions know.
+    /// The request is of a kind that only newer releases know.
     Unknown,
-    /// Not exactly one request.
+    /// The bytes do not hold exactly one request.
     Misframed,
 }
 
@@ -164,18 +165,18 @@ struct Body {
     encoded_len: usize,
 }
 
-/// The member whose client sent the request, if another member proposed it. It gets the result by applying the entry
-/// itself. The state does not depend on the origin.
+/// Identifies the member whose client sent a forwarded request. That member gets the result by applying the entry
+/// itself. The origin has no effect on the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     /// The member id.
     pub member: u64,
-    /// The number of the proposal on that member. It is different after a restart.
+    /// The member's number for the proposal. Numbers are not reused after a restart.
     pub number: u64,
 }
 
 impl Command {
-    /// A request of this caller, whose rights are checked when the entry is applied.
+    /// Creates a command. The caller's permissions are checked when the entry is applied.
     pub fn new(request: Request, caller: Caller) -> Self {
         let encoded_len = caller_len(&caller) + request.encoded_len();
         Self {
@@ -203,7 +204,7 @@ impl Command {
         self.origin
     }
 
-    /// The same request with an origin.
+    /// Returns a copy of this command with the given origin.
     pub fn with_origin(&self, origin: Origin) -> Self {
         Self {
             body: Arc::clone(&self.body),
@@ -233,8 +234,8 @@ impl Command {
     /// Decodes a command. An empty or unknown request is an error: if this member skipped an entry that others applied,
     /// their states would diverge.
     ///
-    /// The outer field is read here and not by a protobuf message. Decoders limit the nesting depth, so another level
-    /// would reject requests from the log that were accepted from a client.
+    /// The outer field is parsed by hand instead of through a wrapper message. Protobuf decoders limit the nesting
+    /// depth, so an extra level could make a request that was accepted from a client undecodable in the log.
     pub fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
         let (origin, rest) = split_origin(bytes)?;
         let (caller, mut rest) = split_caller(rest).ok_or(CommandError::Misframed)?;

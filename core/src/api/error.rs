@@ -1,6 +1,7 @@
-//! The errors of client requests, with the exact texts of etcd.
+//! The errors of client requests.
 //!
-//! `Display` gives that text. Clients use it to find the typed error.
+//! `Display` produces etcd's exact text, which clients match to recover the typed error. The exceptions are the
+//! variants of [`RequestError`] about leaders, timeouts, overload and shutdown, which the server translates.
 
 use std::fmt;
 
@@ -17,7 +18,7 @@ pub enum KvError {
     ValueProvided,
     /// `ignore_lease` together with a lease.
     LeaseProvided,
-    /// A transaction has too many operations or compares. The limit is shared with nested transactions.
+    /// A transaction has too many operations or compares. Nested transactions count against the same limit.
     TooManyOperations,
     /// A transaction puts a key twice, or puts a key that it may also delete.
     DuplicateKey,
@@ -94,7 +95,7 @@ pub enum MembershipError {
     NotInSync,
     /// The maximum number of learners is reached.
     TooManyLearners,
-    /// After the change, too few voters would have started.
+    /// Too few of the voters after the change have ever started to form a quorum.
     NotEnoughStarted,
     /// Too few voters are connected to the leader.
     Unhealthy,
@@ -147,11 +148,11 @@ impl std::error::Error for TransferError {}
 /// An error of authentication, of authorization, or of a change of users and roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthError {
-    /// The caller has no name, or a new user has none.
+    /// The caller is anonymous, or the name of a new user is empty.
     UserEmpty,
     /// The token is unknown, forged or no longer valid.
     InvalidToken,
-    /// The JWT is of another auth revision. The client has to log in again.
+    /// The JWT was issued at a different auth revision. The client must log in again.
     OldRevision,
     /// The user lacks a permission, or the role root.
     PermissionDenied,
@@ -214,7 +215,7 @@ impl fmt::Display for AuthError {
 
 impl std::error::Error for AuthError {}
 
-/// The limit that leaves no space for a request.
+/// The limit that a request would exceed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpaceError {
     /// The store has reached the backend quota of a voter.
@@ -223,7 +224,7 @@ pub enum SpaceError {
     Memory,
     /// An operator has raised a NOSPACE alarm.
     Alarm,
-    /// The leases of this user have used up their share of the quota.
+    /// This user's leases have used up their budget, which is a fixed fraction of the quota.
     Leases,
     /// A prefix has reached its quota.
     Prefix(Box<PrefixFull>),
@@ -234,9 +235,9 @@ pub enum SpaceError {
 pub struct PrefixFull {
     /// The prefix.
     pub prefix: Vec<u8>,
-    /// Bytes under it.
+    /// The bytes currently stored under the prefix.
     pub used_bytes: u64,
-    /// Its quota, in bytes.
+    /// The quota of the prefix, in bytes.
     pub allowed_bytes: u64,
     /// Bytes that the write may add.
     pub charge: u64,
@@ -262,7 +263,8 @@ impl fmt::Display for SpaceError {
 
 impl std::error::Error for SpaceError {}
 
-/// The error of an entry that changed nothing, except that it may have raised NOSPACE. It is the same on every member.
+/// Why applying an entry failed. Every member gets the same error. The entry changed nothing, except that it may have
+/// raised the NOSPACE alarm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApplyError {
     /// An error of a key-value request.
@@ -271,11 +273,11 @@ pub enum ApplyError {
     Lease(LeaseError),
     /// An error of a membership request.
     Membership(MembershipError),
-    /// The caller may not do this, or a change of users and roles is invalid.
+    /// The caller lacks permission, or a change to users and roles is invalid.
     Auth(AuthError),
     /// A CORRUPT alarm is raised.
     Corrupt,
-    /// There is no space for it.
+    /// The entry would exceed a quota.
     NoSpace(SpaceError),
 }
 
@@ -330,7 +332,7 @@ pub enum RequestError {
     Membership(MembershipError),
     /// The leader transfer failed.
     Transfer(TransferError),
-    /// This member is corrupt: its state differs from that of the others. Or a CORRUPT alarm is raised.
+    /// This member's state differs from that of the others, or a CORRUPT alarm is active.
     Corrupt,
     /// This member is not the leader. Nothing changed.
     NotLeader {
@@ -343,19 +345,19 @@ pub enum RequestError {
     TooManyRequests,
     /// The request timed out. A write may or may not have happened.
     TimedOut,
-    /// Like `TimedOut`, for a request that arrived while the previous leader was being lost.
+    /// Like `TimedOut`, for a request that arrived shortly before a leader change.
     TimedOutLeaderLost,
-    /// Like `TimedOut`, if this member was disconnected from its leader, or as leader from the quorum, and is connected
-    /// again.
+    /// Like `TimedOut`, for a request during which this member temporarily lost contact with its leader or, as the
+    /// leader, with the quorum.
     TimedOutDisconnected,
     /// The member is stopping. A write may or may not have happened.
     Stopped,
-    /// No leader accepted the request in time. Nothing changed and nothing will.
+    /// No leader accepted the request in time. It has not taken effect and never will.
     DeadlineExceeded,
-    /// The caller may not do this, or a change of users and roles is invalid. Nothing changed.
+    /// The caller lacks permission, or a change to users and roles is invalid. Nothing changed.
     Auth(AuthError),
-    /// There is no space for the command. Nothing changed. Each member finds this result in its own state machine, so it
-    /// is never sent to another one.
+    /// The command would exceed a quota. Nothing changed. Each member finds this result in its own state machine, so it
+    /// is never sent between members.
     NoSpace(SpaceError),
 }
 

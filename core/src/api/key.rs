@@ -70,7 +70,7 @@ impl<'a> KeyRange<'a> {
         }
     }
 
-    /// The `range_end` of a request for it.
+    /// The `range_end` field of a request for this range.
     pub fn end(&self) -> &'a [u8] {
         match self {
             KeyRange::One(_) => &[],
@@ -89,7 +89,7 @@ impl<'a> KeyRange<'a> {
     }
 }
 
-/// The `range_end` for all keys that begin with a prefix. A single zero byte if no key is after them.
+/// The `range_end` that selects all keys with `prefix`. It is a single zero byte if the range has no upper bound.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let Some(last) = prefix.iter().rposition(|byte| *byte < u8::MAX) else {
         return vec![0];

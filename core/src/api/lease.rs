@@ -1,7 +1,7 @@
-//! Leases, as clients ask for them and as the log records them.
+//! Lease requests of clients, and the log entries about leases.
 //!
-//! An id can be revoked and granted again. So whatever was decided about a lease earlier names it by its id and by the
-//! index of the entry that granted it.
+//! A lease id can be revoked and granted again. Entries that the leader proposes about an existing lease therefore
+//! identify it by both its id and the index of the entry that granted it.
 
 use crate::api::key::Keys;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ pub struct LeaseExpiry {
     pub granted_index: u64,
 }
 
-/// The remaining time of leases. The next leader continues the countdown from it.
+/// The remaining time of several leases. The next leader resumes the countdown from these values.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RemainingTimes {
-    /// In any order.
+    /// The leases, in any order.
     #[prost(message, repeated, tag = "1")]
     pub leases: Vec<RemainingTime>,
 }
@@ -61,7 +61,7 @@ pub struct LeaseTerms {
     /// The last recorded remaining time. 0 if there is none.
     #[prost(int64, tag = "4")]
     pub remaining_seconds: i64,
-    /// Whose share of the quota it uses. `None` for nobody's, and below cluster version 3.
+    /// The owner whose lease budget this lease counts against. `None` if there is none, and below cluster version 3.
     #[prost(fixed32, optional, tag = "5")]
     pub owner: Option<u32>,
 }
@@ -69,7 +69,7 @@ pub struct LeaseTerms {
 /// A request to the lessor, with the token for its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRequest {
-    /// Chosen by the caller. Unique among open requests.
+    /// A number that the sender chooses. It is unique among the sender's pending requests.
     pub token: u64,
     /// The request.
     pub kind: LeaseRequestKind,
@@ -130,7 +130,7 @@ pub struct LeaseStatus {
     pub keys: Keys,
 }
 
-/// The lease that this request may create or remove.
+/// The id of the lease that this request may create or remove.
 pub(crate) fn affected_lease(request: &Request) -> Option<i64> {
     match request {
         Request::LeaseGrant(grant) => Some(grant.id),

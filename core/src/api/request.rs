@@ -11,12 +11,12 @@ use crate::api::membership::MembershipChange;
 pub enum ClientRequest {
     /// Proposes a command.
     Propose(Command),
-    /// The same for a client that must know the result. If it is unknown at the deadline, the client waits until it is
-    /// known, or until no member can know it any more.
+    /// Proposes a command for a client that must learn the result. If the result is unknown at the deadline, the client
+    /// keeps waiting until it is known or can no longer be determined.
     ProposeWithoutTimeout(Command),
     /// A request to the lessor.
     Lease(LeaseRequestKind),
-    /// Prepares a linearizable read.
+    /// Waits for a read index, in preparation for a linearizable read.
     ReadIndex,
     /// Changes the membership. The leader makes one change at a time.
     ChangeMembership(MembershipChange),

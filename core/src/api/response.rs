@@ -57,7 +57,7 @@ pub enum CommandResponse {
     Compact {
         /// The response.
         response: CompactionResponse,
-        /// Whether the client also waits until the compacted records are removed.
+        /// Whether the response is held back until the compacted records are removed.
         physical: bool,
     },
     /// The attributes of a member were published.
@@ -66,7 +66,7 @@ pub enum CommandResponse {
     HistoryBegun,
     /// The response to granting a lease.
     LeaseGranted(LeaseGrantResponse),
-    /// The response to revoking a lease. Expired leases have it too.
+    /// The response to revoking a lease, by a client or on expiry.
     LeaseRevoked(LeaseRevokeResponse),
     /// The remaining time of leases was recorded.
     LeaseRemainingRecorded,
@@ -74,17 +74,17 @@ pub enum CommandResponse {
     AuthChanged {
         /// The auth revision after it.
         auth_revision: u64,
-        /// The revision of the keys. Later ones are under the new rights.
+        /// The store revision at the time of the change. The new permissions apply to all later revisions.
         revision: i64,
     },
     /// An alarm was raised or disarmed.
     AlarmChanged {
-        /// Whether it was raised before.
+        /// Whether the alarm was active before the change.
         was_active: bool,
     },
     /// A change of quotas was applied.
     QuotasChanged {
-        /// If not, nothing has changed: there would be too many.
+        /// False if the change was rejected because there would be too many quotas.
         is_accepted: bool,
     },
     /// A login was applied.

@@ -1,4 +1,4 @@
-//! Checks of requests that do not depend on the state, in the order of etcd.
+//! Request validation that does not depend on the state. The checks run in the same order as in etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -15,7 +15,8 @@ use crate::api::key::KeyRange;
 /// Limits of transactions, from the configuration of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TxnLimits {
-    /// Maximum number of operations, and of compares, in a transaction. Nested transactions share it.
+    /// The maximum number of operations, and of compares, in a transaction. Nested transactions count against the same
+    /// limit.
     pub txn_operations_max: usize,
 }
 
@@ -85,7 +86,7 @@ pub fn delete_range(request: &DeleteRangeRequest, _limits: &TxnLimits) -> Result
     }
 }
 
-/// Accepts every compaction, because the checks of its revision need the state.
+/// Accepts every compaction request, because its revision can only be checked against the state.
 pub fn compaction(_request: &CompactionRequest, _limits: &TxnLimits) -> Result<(), KvError> {
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a request needs, and whether its caller has that. Errors and their order are those of etcd 3.7.
+//! Permission checks. The errors, and the order in which they are checked, match etcd 3.7.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,34 +15,34 @@ use crate::api::key::{KeyRange, Keys};
 use crate::mvcc::leases::Leases;
 use crate::mvcc::txn::is_read_only;
 
-/// What a caller wants.
+/// The kind of access that a request needs.
 #[derive(Debug, Clone, Copy)]
 pub enum Access<'a> {
-    /// What needs no name. Only an invalid token is rejected.
+    /// Needs no authentication. Only an invalid token is rejected.
     Public,
-    /// What every user may do.
+    /// Allowed for any authenticated user.
     AnyUser,
-    /// What only users with the role root may do.
+    /// Allowed only for users with the root role.
     Root,
-    /// To see the roles of this user: root, and the user.
+    /// Reads the roles of this user. Allowed for root and for that user.
     GetUser(&'a str),
-    /// To see the permissions of this role: root, and users who have it.
+    /// Reads the permissions of this role. Allowed for root and for users who have the role.
     GetRole(&'a str),
-    /// To read or watch every key of a range.
+    /// Reads or watches a range. Needs read permission for the whole range.
     Read(KeyRange<'a>),
-    /// To see the keys of a lease.
+    /// Lists the keys of a lease. Needs read permission for all of them.
     ReadKeys(&'a Keys),
-    /// To renew or revoke this lease, which decides about every key on it.
+    /// Renews or revokes this lease. Needs write permission for every key attached to it.
     WriteLease(i64),
-    /// To execute a request. A transaction needs the rights for both branches, at all depths.
+    /// Executes a request. A transaction needs permission for both branches, including nested transactions.
     Execute(&'a Request),
 }
 
 impl AuthStore {
-    /// Checks that a caller has an access. `leases` are those of the same log index.
+    /// Checks that `caller` is allowed `access`. `leases` must come from the same log index as this store.
     ///
     /// # Errors
-    /// Only while auth is enabled: if the caller is not a valid user, or lacks the right.
+    /// If auth is enabled and the caller is not a valid user or lacks permission.
     pub fn authorize(
         &self,
         caller: &Caller,
@@ -66,8 +66,9 @@ impl AuthStore {
         .access(access)
     }
 
-    /// The number under which the leases of this caller are counted, since each owner has only a share of the quota.
-    /// `None` while auth is disabled, and for root: they have no limit. All callers who may write no key are one owner.
+    /// The owner id under which this caller's leases are counted against the per-owner lease budget. Returns `None`,
+    /// meaning no limit, for root and while auth is disabled. All users without any write permission share one owner
+    /// id.
     pub fn lease_owner(&self, caller: &Caller) -> Option<u32> {
         let Caller::User(name, _) = caller else {
             return None;

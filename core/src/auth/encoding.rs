@@ -1,4 +1,5 @@
-//! Users and roles in a checkpoint. Equal stores give equal bytes. Merged permissions are not written.
+//! The encoding of users and roles in a checkpoint. Equal stores encode to equal bytes. Merged permissions are not
+//! stored.
 
 use std::sync::Arc;
 
@@ -40,7 +41,7 @@ struct EncodedRole {
 }
 
 impl AuthStore {
-    /// `None` for a store that was never changed.
+    /// Encodes the store, or returns `None` if it has never been changed.
     pub(crate) fn encode(&self) -> Option<EncodedAuth> {
         let users = self.users.iter().map(|(name, user)| EncodedUser {
             password: UserPassword {

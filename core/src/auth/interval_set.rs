@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use crate::api::key::{KeyRange, Keys};
 
-/// An immutable set of keys. A lookup takes logarithmic time, and mostly compares numbers.
+/// An immutable set of keys. A lookup takes logarithmic time and mostly compares integers instead of byte strings.
 #[derive(Default)]
 pub(super) struct IntervalSet {
     intervals: Vec<Interval>,
@@ -23,7 +23,7 @@ struct Interval {
 }
 
 impl IntervalSet {
-    /// The union of ranges, none of which is empty.
+    /// Builds the union of `ranges`, which must all be non-empty.
     pub(super) fn new<'a>(ranges: impl Iterator<Item = KeyRange<'a>>) -> Self {
         let mut ranges: Vec<KeyRange> = ranges.collect();
         ranges.sort_by_key(KeyRange::start);
@@ -69,7 +69,7 @@ impl IntervalSet {
         }
     }
 
-    /// Whether the set has every key of a range. Of an empty range it must have the start, as in etcd.
+    /// Whether the set contains every key of `range`. As in etcd, an empty range is covered if its start is.
     pub(super) fn covers(&self, range: KeyRange<'_>) -> bool {
         self.find(range.start())
             .is_some_and(|interval| match (range, &interval.end) {
@@ -83,7 +83,7 @@ impl IntervalSet {
         self.intervals.is_empty()
     }
 
-    /// Whether the set has all these keys. It looks at one key per interval, however many there are.
+    /// Whether the set contains all of `keys`. It examines at most one key per interval.
     pub(super) fn covers_all(&self, keys: &Keys) -> bool {
         let mut next = keys.0.get_min();
         while let Some(key) = next {

@@ -12,15 +12,15 @@ use crate::api::auth::{AuthChange, UserPassword};
 use crate::api::error::AuthError;
 use crate::api::key::KeyRange;
 
-/// The name of the role that may do everything, and of the user who always has it while auth is enabled.
+/// The name of the role that has all permissions, and of the user who must have that role while auth is enabled.
 pub const ROOT: &str = "root";
 
-/// All users and roles. Cloning is O(1). It has no `Debug`, because it holds the hashes of passwords.
+/// All users and roles. Cloning is O(1). It does not implement `Debug`, because it holds password hashes.
 #[derive(Clone)]
 pub struct AuthStore {
     pub(super) enabled: bool,
     pub(super) revision: u64,
-    /// The revision after auth was last disabled. Earlier logins have ended.
+    /// The auth revision after auth was last disabled. Earlier logins are invalid.
     pub(super) disabled_revision: u64,
     pub(super) users: OrdMap<Arc<str>, Arc<User>>,
     pub(super) roles: OrdMap<Arc<str>, Role>,
@@ -32,7 +32,7 @@ pub(super) type Role = OrdMap<(Vec<u8>, Vec<u8>), i32>;
 #[derive(Clone, Default)]
 pub(super) struct User {
     pub(super) password_hash: Option<Vec<u8>>,
-    /// The revision after the user was added or got a new password. Earlier logins have ended.
+    /// The auth revision after the user was added or got a new password. Earlier logins are invalid.
     pub(super) password_revision: u64,
     pub(super) roles: BTreeSet<String>,
     pub(super) rights: Arc<Rights>,
@@ -59,7 +59,7 @@ impl Default for AuthStore {
 }
 
 impl AuthStore {
-    /// Whether rights are checked.
+    /// Whether auth is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
@@ -69,7 +69,7 @@ impl AuthStore {
         self.revision
     }
 
-    /// Whether this store has a change that the other, of the same log, has not.
+    /// Whether this store includes a change that `other` does not. Both must come from the same log.
     pub fn is_newer_than(&self, other: &Self) -> bool {
         (self.revision, self.enabled) > (other.revision, other.enabled)
     }
@@ -93,7 +93,7 @@ impl AuthStore {
         Ok(user.roles.iter().cloned().collect())
     }
 
-    /// The permissions of a role, sorted by key. Root has one, for all keys.
+    /// The permissions of a role, sorted by key. The root role has a single permission, which covers all keys.
     ///
     /// # Errors
     /// If there is no such role.
@@ -112,7 +112,7 @@ impl AuthStore {
     /// The bcrypt hash that the password of a login must match.
     ///
     /// # Errors
-    /// The error of any login of this user.
+    /// If auth is disabled, or the user does not exist or has no password. A login fails with the same error.
     pub fn password_hash(&self, user: &str) -> Result<&[u8], AuthError> {
         if !self.enabled {
             return Err(AuthError::NotEnabled);
@@ -123,10 +123,11 @@ impl AuthStore {
             .ok_or(AuthError::NoPasswordUser)
     }
 
-    /// Applies a change of a caller who may make it. One without an effect keeps the revision, and so ends no JWT.
+    /// Applies a change that has already been authorized. A change without effect keeps the auth revision, and so does
+    /// not invalidate any JWT.
     ///
     /// # Errors
-    /// etcd's error for an invalid change. Nothing has changed then.
+    /// etcd's error if the change is invalid. The store is then unchanged.
     pub fn apply(&mut self, change: &AuthChange) -> Result<(), AuthError> {
         if self.enabled && locks_root_out(change) {
             return Err(AuthError::InvalidManagement);
@@ -287,7 +288,7 @@ impl AuthStore {
         self.compile(users);
     }
 
-    /// Merges the permissions of these users, once for all who have the same roles.
+    /// Merges the permissions of `users`. Users with the same roles share the result.
     pub(super) fn compile(&mut self, users: &[Arc<str>]) {
         let mut compiled = BTreeMap::new();
         for name in users {
@@ -325,7 +326,7 @@ fn locks_root_out(change: &AuthChange) -> bool {
     }
 }
 
-/// Whether a permission names a key, a range of keys, or all keys from one on.
+/// Whether a permission covers a single key, a non-empty range, or all keys from some key onwards.
 pub(super) fn has_valid_range(permission: &Permission) -> bool {
     let Permission { key, range_end, .. } = permission;
     !key.is_empty() && (range_end.is_empty() || range_end == b"\0" || key < range_end)

@@ -8,21 +8,21 @@ use metastore_proto::authpb::{self, Permission, UserAddOptions};
 
 use super::store::{AuthStore, Role, User, has_valid_range, permissions};
 
-/// etcd's three buckets of auth. It has no `Debug`, because it holds the hashes of passwords.
+/// The contents of etcd's three auth buckets. It does not implement `Debug`, because it holds password hashes.
 #[derive(Clone, Default, PartialEq)]
 pub struct StoredAuth {
-    /// Whether rights are checked.
+    /// Whether auth is enabled.
     pub enabled: bool,
     /// The auth revision.
     pub revision: u64,
-    /// By name.
+    /// The users by name.
     pub users: BTreeMap<String, authpb::User>,
-    /// By name.
+    /// The roles by name.
     pub roles: BTreeMap<String, authpb::Role>,
 }
 
 impl AuthStore {
-    /// All users and roles. Stores that allow the same logins and have the same permissions give equal ones.
+    /// Converts all users and roles to etcd's representation, which omits the revisions at which logins became invalid.
     pub fn to_stored(&self) -> StoredAuth {
         let users = self.users.iter().map(|(name, user)| {
             let user = authpb::User {
@@ -52,7 +52,8 @@ impl AuthStore {
         }
     }
 
-    /// etcd does not say when a password was set. So all logins before the auth revision have ended, as in etcd.
+    /// Converts from etcd's representation. etcd does not record when a password was set, so all logins from before the
+    /// current auth revision are treated as invalid, as they are in etcd.
     pub(crate) fn from_stored(stored: StoredAuth) -> Self {
         let mut store = Self {
             enabled: stored.enabled,

@@ -1,4 +1,4 @@
-//! Tokens as text. Anybody can send these bytes. Keys, randomness and the clock are the server's.
+//! Parses and formats auth tokens. The input is untrusted. The server supplies the keys, the randomness and the time.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -6,12 +6,13 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 
-/// The letters of a simple token: 91 bits.
+/// The number of random letters in a simple token, which gives 91 bits of entropy.
 pub const SECRET_LETTERS: usize = 16;
 /// The longest JWT that is read, in bytes.
 pub const JWT_BYTES_MAX: usize = 16 << 10;
 
-/// The token in the metadata `token` and `authorization` of a request. As in etcd, the first wins even if it is bad.
+/// Extracts the token from a request's `token` and `authorization` metadata. As in etcd, `token` takes precedence even
+/// if it is invalid.
 pub fn from_metadata<'a>(
     token: Option<&'a [u8]>,
     authorization: Option<&'a [u8]>,
@@ -25,12 +26,12 @@ pub fn from_metadata<'a>(
 pub struct SimpleToken {
     /// ASCII letters.
     pub secret: [u8; SECRET_LETTERS],
-    /// The index of the login. A member that has not applied it yet cannot know the token.
+    /// The log index of the login entry. A member cannot know the token until it has applied that entry.
     pub index: u64,
 }
 
 impl SimpleToken {
-    /// `None` unless [`SimpleToken::encode`] gives exactly this text.
+    /// Parses a token. Accepts only the exact text that [`SimpleToken::encode`] produces.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let (secret, [b'.', digits @ ..]) = text.split_first_chunk()? else {
             return None;
@@ -57,9 +58,9 @@ pub struct Claims {
     pub username: String,
     /// The auth revision of the login.
     pub revision: u64,
-    /// When the token ends, in seconds since 1970. Tokens from other issuers may have no end.
+    /// The expiry time, in seconds since the Unix epoch. Tokens from other issuers may have none.
     pub exp: Option<f64>,
-    /// When it begins.
+    /// The time before which the token is not valid, in seconds since the Unix epoch.
     pub nbf: Option<f64>,
 }
 
@@ -71,8 +72,8 @@ struct Header {
 }
 
 impl Claims {
-    /// The claims of a token, if it names this algorithm and `verify` accepts its message and signature. No JSON is
-    /// read before that. The caller has to check [`Claims::is_valid_at`].
+    /// Returns the claims of a token if `verify` accepts its message and signature, and its header names `algorithm`.
+    /// No JSON is parsed before the signature is verified. The caller must still check [`Claims::is_valid_at`].
     pub fn verify(
         token: &[u8],
         algorithm: &str,
@@ -90,16 +91,17 @@ impl Claims {
         decode(claims)
     }
 
-    /// Whether the token counts at this time, in seconds since 1970.
+    /// Whether the token is valid at `now`, in seconds since the Unix epoch.
     pub fn is_valid_at(&self, now: f64) -> bool {
         self.exp.is_none_or(|exp| now < exp) && self.nbf.is_none_or(|nbf| nbf <= now)
     }
 }
 
-/// A JWT for a user and an auth revision, which ends at `exp` seconds since 1970.
+/// Creates a JWT for a user and an auth revision. It expires at `exp`, in seconds since the Unix epoch. `sign` computes
+/// the signature of a message.
 ///
 /// # Errors
-/// That of `sign`, which makes the signature of a message.
+/// If `sign` fails.
 pub fn sign_jwt<E>(
     (username, revision): (&str, u64),
     exp: u64,

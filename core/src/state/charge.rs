@@ -1,7 +1,8 @@
-//! The charge of a request: the most bytes that it may add to the store.
+//! The charge of a request: an upper bound on the bytes that it adds to the store.
 //!
-//! The rules are etcd's: 256 bytes beside the key and the value of a put, 64 for a lease, and for a transaction its more
-//! expensive branch. Unlike in etcd, a put with `ignore_value` is charged for the value that it writes again.
+//! The rules are etcd's. A put costs its key and value plus 256 bytes, a lease costs 64 bytes, and a transaction costs
+//! as much as its more expensive branch. Unlike in etcd, a put with `ignore_value` is charged for the value that it
+//! rewrites.
 
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -13,7 +14,7 @@ use crate::mvcc::{Record, View};
 /// Charged for a put in addition to its key and value, in bytes.
 const PUT_OVERHEAD_BYTES: u64 = 256;
 
-/// The bytes that a request may add to this view. 0 if it needs no space: such a request is never refused.
+/// The bytes that a request may add to `view`. A request with a charge of 0 is never rejected for lack of space.
 pub(super) fn of(request: &Request, view: &View) -> u64 {
     match request {
         Request::Put(put) => of_put(put, view),
@@ -33,7 +34,7 @@ pub(super) fn of(request: &Request, view: &View) -> u64 {
     }
 }
 
-/// A transaction cannot put a key twice, so the value that `ignore_value` keeps is always that of the view.
+/// The charge of a put. A transaction cannot put a key twice, so `ignore_value` always keeps the value in `view`.
 pub(super) fn of_put(put: &PutRequest, view: &View) -> u64 {
     let value = match put.ignore_value {
         true => live(view, &put.key).map_or(&[][..], Record::value),

@@ -23,8 +23,8 @@ pub struct Checkpoint {
     pub view: View,
     /// Everything except the keys.
     pub description: SnapshotMetadata,
-    /// Whether this is a snapshot from the leader. It is installed once it is durable, and the member cannot catch up
-    /// before.
+    /// Whether this is a snapshot received from the leader. It is installed only once it is durable, so the member
+    /// cannot catch up until the write finishes.
     pub awaited: bool,
 }
 
@@ -42,7 +42,7 @@ pub struct SnapshotMetadata {
 }
 
 impl SnapshotMetadata {
-    /// Encodes the metadata. The time depends on the number of leases.
+    /// Encodes the metadata. The cost grows with the number of leases.
     pub fn encode(&self) -> Vec<u8> {
         let written = EncodedMetadata {
             meta: self.meta.clone(),
@@ -64,7 +64,7 @@ pub(crate) struct EncodedMetadata {
     pub(crate) meta: Vec<u8>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) members: Vec<MemberAttributes>,
-    /// The leases without their keys. The records have the keys.
+    /// The leases without their keys, which are restored from the lease ids in the records.
     #[prost(message, repeated, tag = "3")]
     pub(crate) leases: Vec<LeaseTerms>,
     /// The ids of all removed members.

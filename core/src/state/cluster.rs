@@ -1,12 +1,14 @@
-//! What holds for the whole cluster: its version and its alarms.
+//! Cluster-wide state: the cluster version and the alarms.
 //!
-//! The cluster version lets members of different releases work together. Each member publishes the highest version
-//! that it knows. The entry after which all know a higher one raises the cluster version, and nothing lowers it. So:
+//! The cluster version lets members of different releases work together. Each member publishes the highest version that
+//! it supports. The cluster version rises with the entry after which all members support a higher one, and it never
+//! falls. Changes to the code must follow these rules:
 //!
-//! - A new kind of entry, field or peer message needs a new [`VERSION`], and must not be sent below it.
-//! - A changed rule of apply needs one too, and must keep the old rule below it. Then an old log replays to the state
-//!   that it had.
-//! - A member that finds a cluster version above its own stops.
+//! - A new kind of entry, field or peer message needs a new [`VERSION`], and must not be sent at lower cluster
+//!   versions.
+//! - A change to how entries are applied also needs a new version, and must keep the old behaviour at lower ones, so
+//!   that an old log still replays to the same state.
+//! - A member stops if the cluster version is higher than its own.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,7 @@ use metastore_proto::etcdserverpb::AlarmType;
 use crate::api::alarm::{Alarm, AlarmChange};
 use crate::api::command::{MemberAttributes, Request};
 
-/// The highest cluster version that this release knows.
+/// The highest cluster version that this release supports.
 ///
 /// | version | release | new in it |
 /// |---|---|---|
@@ -31,11 +33,12 @@ pub struct ClusterState {
     /// See [`VERSION`].
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// In the order in which they were raised.
+    /// The active alarms, in the order in which they were raised.
     #[prost(message, repeated, tag = "2")]
     pub alarms: Vec<Alarm>,
-    /// Tells this history from those of other clusters that were started with the same flags. 0 until the first member
-    /// has published the id of its data directory. `--force-new-cluster` replaces it with a random number.
+    /// Distinguishes this cluster's history from that of other clusters started with the same flags. It is the first
+    /// data directory id that any member publishes, and 0 until then. `--force-new-cluster` replaces it with a random
+    /// number.
     #[prost(uint64, tag = "3")]
     pub history_id: u64,
 }
@@ -65,7 +68,7 @@ impl ClusterState {
         self.alarms.iter().any(|it| it.kind() == AlarmType::Corrupt)
     }
 
-    /// Whether a CORRUPT alarm stops this request.
+    /// Whether an active CORRUPT alarm blocks this request.
     pub(super) fn stops(&self, request: &Request) -> bool {
         use Request::{Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
         self.stops_writes()
@@ -75,13 +78,14 @@ impl ClusterState {
             )
     }
 
-    /// A member that has never started does not count.
+    /// Raises the cluster version to the highest one that all members support. Members that have never started are
+    /// ignored.
     pub(super) fn raise_version(&mut self, members: &BTreeMap<u64, MemberAttributes>) {
         let common = members.values().map(|it| it.version).min();
         self.version = self.version.max(common.unwrap_or(0));
     }
 
-    /// Returns whether there was such an alarm before.
+    /// Raises or disarms an alarm. Returns whether it was active before.
     pub(super) fn change_alarm(&mut self, change: &AlarmChange) -> bool {
         let is_same =
             |it: &Alarm| (it.member_id, it.kind) == (change.alarm.member_id, change.alarm.kind);

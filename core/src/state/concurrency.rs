@@ -1,5 +1,5 @@
-//! The keys of locks and elections. Each client has one key below the name, attached to its lease; this is its lock key.
-//! The oldest key owns the name. When it is deleted, the next oldest key does.
+//! The keys behind locks and elections. Each client creates one key under the name, its lock key, and attaches it to
+//! its lease. The oldest key owns the name. When that key is deleted, ownership passes to the next oldest.
 
 use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -33,17 +33,17 @@ pub struct LockKey {
 /// The position of a lock key in the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueuePosition {
-    /// It is the oldest lock key and owns the name.
+    /// The key is the oldest lock key and owns the name.
     Owner,
-    /// It waits. This is the next older lock key.
+    /// The key waits for this one, the next older lock key.
     WaitingFor(Vec<u8>),
-    /// Its key was deleted, by a client or because its lease ended.
+    /// The key was deleted, by a client or because its lease expired or was revoked.
     Lost,
 }
 
 impl LockKey {
-    /// Reads the response to the transaction that campaigns for the name. Returns the lock key, and the record of its key if the
-    /// same lease had campaigned for the name before. `revision` is the revision of the response.
+    /// Interprets the response to a [`create_key`] transaction, whose header has `revision`. Returns the lock key and,
+    /// if the same lease already had a key for the name, the existing key-value pair.
     pub fn from_response(
         name: &[u8],
         lease: i64,
@@ -88,7 +88,7 @@ impl LockKey {
         Ok(before.map_or(QueuePosition::Owner, |kv| QueuePosition::WaitingFor(kv.key)))
     }
 
-    /// The watches for deletes of the next older lock key and of this one, from revision `from` on.
+    /// Two watches, starting at revision `from`, for the deletion of the next older lock key `before` and of this key.
     pub fn watches(&self, before: &[u8], from: i64) -> [WatchCreateRequest; 2] {
         [before, &self.key].map(|key| WatchCreateRequest {
             key: key.to_vec(),
@@ -99,7 +99,7 @@ impl LockKey {
     }
 }
 
-/// Campaigns for a name with a lease. If the lease has a lock key already, reads it.
+/// A transaction that creates the lease's lock key for `name`, or reads the key if it already exists.
 pub fn create_key(name: &[u8], lease: i64, value: Vec<u8>) -> TxnRequest {
     let key = key(name, lease);
     let get = RangeRequest {
@@ -127,10 +127,10 @@ pub fn update_value(key: &[u8], revision: i64, lease: i64, value: Vec<u8>) -> Tx
     }
 }
 
-/// Writes a lock key again without changes, if it still has this create revision.
+/// Rewrites a lock key without changing it, if it still has this create revision.
 ///
-/// Clients must do this with a lock key that an earlier call of the same lease made. That call may have been cancelled. Then
-/// it does not delete the key any more, because the key has a new mod revision.
+/// A call must do this when it takes over a lock key from an earlier call with the same lease. The earlier call may
+/// have been cancelled, and the new mod revision keeps its cleanup from deleting the key.
 pub fn touch_key(key: &[u8], revision: i64) -> TxnRequest {
     let put = PutRequest {
         key: key.to_vec(),
@@ -190,7 +190,7 @@ pub fn key(name: &[u8], lease: i64) -> Vec<u8> {
     [&prefix(name)[..], hexadecimal(lease).as_bytes()].concat()
 }
 
-/// The name of the lock or election, if this is the lock key of this lease.
+/// The name of the lock or election, if `key` is a lock key of `lease`.
 pub fn name_of(key: &[u8], lease: i64) -> Option<&[u8]> {
     key.strip_suffix(hexadecimal(lease).as_bytes())?
         .strip_suffix(b"/")

@@ -1,7 +1,8 @@
-//! Digest: a running checksum of the effects of all entries. Members compare histories with it, without reading states.
+//! The digest: a running checksum of the effects of all entries. It lets members compare their histories without
+//! scanning their states.
 //!
-//! The digest has the effects on keys and leases. From cluster version 3 on, members compare the rest of the state, too.
-//! That part is hashed as it is encoded in a checkpoint, so a new field is covered without a change here.
+//! The digest covers the effects on keys and leases. From cluster version 3, members also compare the rest of the
+//! state. That part is hashed in its checkpoint encoding, so new fields are covered automatically.
 
 use std::sync::{Arc, Weak};
 
@@ -15,7 +16,8 @@ use crate::api::response::CommandResponse;
 use crate::auth::AuthStore;
 use crate::mvcc::{Changes, Record, Store};
 
-/// Equal on two members if every entry had the same effects on both. The cost depends on the size of the effects.
+/// A checksum that is equal on two members if every entry had the same effects on both. Updating it takes time
+/// proportional to the size of an entry's effects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest(u32);
 
@@ -92,7 +94,8 @@ pub(crate) struct StateHasher {
 }
 
 impl StateHasher {
-    /// The digest, combined with everything that it leaves out. Members of older releases compare only the digest.
+    /// The digest combined with the parts of the state that it does not cover. Below cluster version 3 this is just the
+    /// digest, which is all that older releases compare.
     pub(crate) fn hash(&mut self, state: &State) -> u32 {
         // A new field of the state does not compile until it is hashed, or left out on purpose.
         let State {

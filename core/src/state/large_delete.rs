@@ -1,9 +1,9 @@
-//! Entries that delete many keys. They are applied in small steps, so that only other entries wait meanwhile.
+//! Applies entries that delete many keys in small steps, so that they do not block the member.
 //!
-//! A delete of a range and the end of a lease are never rejected for their size, unlike a transaction. The steps work
-//! on a copy, which replaces the state when the entry is complete. So a checkpoint, a snapshot or a crash during the
-//! delete has the state before it. Between two steps the member does everything else, such as heartbeats and reads of
-//! the published view. Only later entries wait, and reads that must see the delete.
+//! Unlike transactions, range deletes and lease revocations are never rejected for their size. The steps work on a
+//! copy, which replaces the state when the entry is complete, so a checkpoint, a snapshot or a crash during the delete
+//! sees the state before it. Between steps the member continues its other work, such as sending heartbeats. Only later
+//! entries, and reads that must see the delete, have to wait.
 
 use super::{Digest, State};
 use crate::api::command::{Command, Request};
@@ -18,8 +18,8 @@ pub(crate) struct LargeDelete {
 }
 
 impl State {
-    /// Starts applying an entry, if it only deletes keys, and more than `keys_max` of them. Until
-    /// [`State::finish_large_delete`], no other entry is applied and no compacted record is removed.
+    /// Starts a stepwise delete if the entry does nothing but delete more than `keys_max` keys. Until
+    /// [`State::finish_large_delete`], the caller must not apply other entries or remove compacted records.
     pub(crate) fn begin_large_delete(
         &self,
         command: &Command,

@@ -1,7 +1,7 @@
-//! Quotas of prefixes: one tenant cannot fill the store for the others.
+//! Prefix quotas, which keep one tenant from filling the store for everyone else.
 //!
-//! The quotas are replicated, together with the rate limits of users, and checked like the quota of the whole store. The
-//! size of a prefix includes its history, or a tenant could fill the store by overwriting one key.
+//! The quotas are replicated together with the per-user rate limits, and are checked like the quota of the whole store.
+//! The size of a prefix includes its history; otherwise a tenant could fill the store by overwriting a single key.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use super::{charge, reserve};
 use crate::api::command::Request;
 use crate::api::error::{PrefixFull, SpaceError};
 
-/// The most quotas of prefixes, and the most rate limits. Equal on all members, or their states diverge.
+/// The maximum number of prefix quotas, and separately of rate limits. It must be the same on all members, or their
+/// states would diverge.
 pub const QUOTAS_MAX: usize = 1024;
 
 /// The quotas after a change, sorted by prefix and by user. `None` if there would be more than [`QUOTAS_MAX`].
@@ -32,14 +33,14 @@ pub(super) fn changed(quotas: &Quotas, change: &Quotas) -> Option<Quotas> {
     (changed.prefixes.len().max(changed.users.len()) <= QUOTAS_MAX).then_some(changed)
 }
 
-/// The calls a second that a user may begin. `None` without a limit.
+/// The number of calls per second that `user` may start, or `None` if there is no limit.
 pub fn rate_limit(quotas: &Quotas, user: &str) -> Option<u32> {
     let index = quotas.users.binary_search_by(|it| (*it.user).cmp(user));
     Some(quotas.users[index.ok()?].calls_per_second)
 }
 
-/// Checks that a request fits under each of its prefixes with a quota. A transaction is charged for the more expensive
-/// branch.
+/// Checks a request against the quota of every prefix that it writes to. A transaction is charged for its more
+/// expensive branch.
 pub(super) fn check(space: &Space<'_>, request: &Request) -> Result<(), SpaceError> {
     if space.prefix_sizes.is_empty() {
         return Ok(());

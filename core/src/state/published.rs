@@ -24,19 +24,19 @@ pub struct Published {
     pub auth: Arc<AuthStore>,
     /// The cluster version and the alarms.
     pub cluster: ClusterState,
-    /// The quotas of prefixes and the rate limits of users, both sorted.
+    /// The prefix quotas and the per-user rate limits, both sorted.
     pub quotas: Arc<Quotas>,
-    /// The sizes of those prefixes, in the same order.
+    /// The sizes of the prefixes that have a quota, in the same order as the quotas.
     pub prefix_sizes: PrefixSizes,
-    /// The leases with their keys, for checks of permissions and of shares. Empty while auth is disabled: a change of a shared map has to
-    /// copy a part of it.
+    /// The leases with their keys, for checking permissions and per-owner lease budgets. Empty while auth is disabled,
+    /// because sharing the map makes every change to it copy some nodes.
     pub leases: Leases,
     /// Approximate size of the keys, their history and the leases on this member, in bytes. It includes compacted records
     /// until they are removed.
     pub bytes_in_use: u64,
     /// Bytes that compactions have freed since this member started or installed a snapshot.
     pub removed_bytes: u64,
-    /// What counts against the limits.
+    /// The usage that counts against the limits.
     pub usage: Usage,
     /// The limits of the store. Below cluster version 3, the backend quota is that of this member.
     pub limits: Limits,
@@ -46,30 +46,30 @@ pub struct Published {
     pub committed: u64,
     /// The current term.
     pub term: u64,
-    /// The leader, if known. It is unknown if this member heard nothing from it for an election timeout. On the leader
-    /// itself, it is unknown if no quorum responded for as long.
+    /// The leader, or `None` if this member has not heard from one for an election timeout. On the leader itself, it is
+    /// `None` if no quorum has responded for that long.
     pub leader: Option<u64>,
-    /// Whether a read of this view is linearizable. That is so if this member leads and is the only voter: then no
-    /// write is acknowledged before it is in a published view.
+    /// Whether reading this view is linearizable without a read index. This holds if this member is the leader and the
+    /// only voter, because then no write is acknowledged before it is in a published view.
     pub reads_need_no_quorum: bool,
     /// The error for all client requests, including serializable reads. `None` if they are served.
     pub rejection: Option<RequestError>,
-    /// For how long a write of the log has waited for its sync, rounded down to halves of an election timeout. `None` if
-    /// none has waited that long.
+    /// How long a WAL write has been waiting for its fsync, rounded down to a multiple of half an election timeout.
+    /// `None` if no write has waited that long.
     pub log_stalled_for: Option<Duration>,
-    /// The members that this one talks to, by id: those in the newest membership of the log, committed or not, and
-    /// those that others have announced before the log has them.
+    /// The members that this member communicates with, sorted by id. These are the members in the log's latest
+    /// membership, committed or not, plus those learned from peers that the log does not list yet.
     pub members: Arc<[MemberInfo]>,
-    /// The members at the last applied entry, by id. Clients see these. Before the first entry, a new cluster has its
-    /// initial members.
+    /// The members as of the last applied entry, sorted by id. This is the list that clients see. Before the first
+    /// entry is applied, a new cluster lists its initial members.
     pub committed_members: Arc<[MemberInfo]>,
-    /// The last compactions since this member started or installed a snapshot, oldest first. The first view with a
-    /// compaction still has the compacted records.
+    /// The most recent compactions since this member started or installed a snapshot, oldest first. The first view that
+    /// lists a compaction still contains the compacted records.
     pub compactions: Arc<[Compaction]>,
 }
 
 impl Published {
-    /// Checks that a caller has an access at this index.
+    /// Checks that `caller` is allowed `access` at this index.
     ///
     /// # Errors
     /// See [`AuthStore::authorize`].
@@ -77,13 +77,14 @@ impl Published {
         self.auth.authorize(caller, access, &self.leases)
     }
 
-    /// The alarms that count. Below cluster version 3, the state may still hold a NOSPACE alarm that has ended.
+    /// The active alarms. This omits NOSPACE alarms whose cause is gone, which the state may still hold below cluster
+    /// version 3.
     pub fn alarms(&self) -> impl Iterator<Item = &Alarm> {
         let alarms = self.cluster.alarms.iter();
         alarms.filter(|it| !self.space().has_ended(it))
     }
 
-    /// What decides whether a request has space at this index.
+    /// The data needed to check a request against the quotas at this index.
     pub fn space(&self) -> Space<'_> {
         Space {
             view: &self.view,
@@ -103,7 +104,7 @@ impl Published {
         crc32c::crc32c_append(self.view.state_hash(), &auth)
     }
 
-    /// The state before raft has started: these keys, and no status yet.
+    /// The published state before raft has started: the given keys, with all status fields empty.
     pub fn at_start(view: View, bytes_in_use: u64) -> Self {
         Self {
             view,

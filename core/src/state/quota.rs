@@ -1,12 +1,12 @@
-//! Quota: how much a request may add to the store, and whether there is space for it.
+//! Quotas: decides whether the store has space for a request.
 //!
-//! There are two limits. The backend quota limits the size of the records, and the memory quota limits everything that
-//! the state needs in memory. Each member publishes its own, and the smallest of any voter applies to all: a member that
-//! cannot hold the state could not even restart.
+//! There are two limits. The backend quota limits the size of the records, and the memory quota limits the memory that
+//! the state needs. Each member publishes its own quotas, and the smallest among the voters applies to all, because a
+//! member that cannot hold the state could not even restart.
 //!
-//! From cluster version 3 on, apply decides. [`Space::check`] reads only the replicated state, so every member refuses the
-//! same entries, and raises and ends the NOSPACE alarm at the same entries. Admission runs the same check on the
-//! published state, to spare the log what would be refused anyway.
+//! From cluster version 3, the decision is made at apply. [`Space::check`] reads only replicated state, so all members
+//! reject the same entries, and raise and clear the NOSPACE alarm at the same indexes. Admission runs the same check on
+//! the published state, to keep writes that would be rejected anyway out of the log.
 
 use std::collections::BTreeMap;
 
@@ -25,32 +25,32 @@ use crate::mvcc::leases::Leases;
 use crate::mvcc::store::{LEASE_MEMORY_BYTES, LEASE_QUOTA_BYTES};
 use crate::mvcc::{PrefixSizes, Record, Store, View};
 
-/// The first cluster version in which apply checks the space.
+/// The first cluster version in which quotas are enforced at apply.
 pub const CHECKED_AT_APPLY_SINCE: u32 = 3;
 
 /// The leases of one owner may take this part of each quota.
 const LEASE_SHARE_DIVISOR: u64 = 8;
 
-/// The limit of one member.
+/// A quota, and the member that published it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limit {
     /// The member id.
     pub member: u64,
-    /// Bytes. Never 0.
+    /// The quota in bytes. Never 0.
     pub bytes: u64,
 }
 
-/// The smallest limits of the voters, running or not. `None` where none of them has one.
+/// The smallest quotas among all voters, including those that are down. A field is `None` if no voter has that quota.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Of [`Usage::bytes`].
+    /// The limit on [`Usage::bytes`].
     pub backend: Option<Limit>,
-    /// Of [`Usage::memory_bytes`].
+    /// The limit on [`Usage::memory_bytes`].
     pub memory: Option<Limit>,
 }
 
 impl Limits {
-    /// Among equal limits, that of the first member is named.
+    /// Finds the smallest quotas among `voters`. In a tie, the first member is reported.
     pub(super) fn smallest<'a>(voters: impl Iterator<Item = &'a MemberAttributes> + Clone) -> Self {
         let smallest = |bytes: fn(&MemberAttributes) -> u64| {
             let limits = voters.clone().map(|it| Limit {
@@ -66,11 +66,11 @@ impl Limits {
     }
 }
 
-/// What counts against the limits. It is equal on all members at one index, because compacted records do not count even
-/// while they are still in memory.
+/// The usage that counts against the limits. It is the same on all members at a given index, because compacted records
+/// are excluded even while they are still in memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// The size of the keys, their history and the leases.
+    /// The size of the keys, their history and the leases, in bytes.
     pub bytes: u64,
     /// An estimate of the memory that the same data and their indexes take.
     pub memory_bytes: u64,
@@ -85,7 +85,8 @@ impl Usage {
         }
     }
 
-    /// The value of [`Usage::bytes`] at which the store is full, if new data are like the existing data.
+    /// The value of [`Usage::bytes`] at which the store is full, assuming that each further byte takes one byte of
+    /// memory. `None` if there is no limit.
     pub fn bytes_max(self, limits: Limits) -> Option<u64> {
         let by_memory = limits.memory.map(|limit| {
             let free = limit.bytes.saturating_sub(self.memory_bytes);
@@ -98,7 +99,7 @@ impl Usage {
     }
 }
 
-/// The parts of one state that decide whether a request has space.
+/// The parts of a state that are needed to check a request against the quotas.
 #[derive(Clone, Copy)]
 pub struct Space<'a> {
     pub(super) view: &'a View,
@@ -112,10 +113,11 @@ pub struct Space<'a> {
 }
 
 impl Space<'_> {
-    /// Checks whether there is space for a command. Only puts and lease grants need any.
+    /// Checks whether there is space for a command. Only puts, including those in transactions, and lease grants need
+    /// any.
     ///
     /// # Errors
-    /// The first limit that it would exceed. Those of the whole store come first.
+    /// The first limit that the command would exceed. The limits of the whole store are checked first.
     pub fn check(&self, command: &Command) -> Result<(), SpaceError> {
         let request = command.request();
         let charge = charge::of(request, self.view);
@@ -159,8 +161,8 @@ impl Space<'_> {
         }
     }
 
-    /// The alarm that apply raises when it refuses an entry with this error. A single request that is too large for a
-    /// store with much free space raises none.
+    /// The alarm that apply raises when it rejects an entry with `error`, if any. An oversized request raises no alarm
+    /// unless the store is at least 90% full.
     pub fn alarm_after(&self, error: &SpaceError) -> Option<Alarm> {
         let is_of_store = matches!(error, SpaceError::Backend | SpaceError::Memory);
         if !is_of_store
@@ -178,7 +180,7 @@ impl Space<'_> {
         })
     }
 
-    /// Whether an alarm that the cluster raised by itself has ended: 5% are freed, or the limits have risen.
+    /// Whether an automatically raised alarm is over: usage has dropped by 5%, or no limit is 90% used any more.
     pub(super) fn has_ended(&self, alarm: &Alarm) -> bool {
         alarm
             .until_bytes
@@ -209,8 +211,8 @@ fn is_near(bytes: u64, quota: u64) -> bool {
     bytes >= quota - quota / 10
 }
 
-/// The prefix under which reports count a key. It ends at the second slash after the first byte, like
-/// `/registry/pods/`, or else at the first.
+/// The prefix under which reports group a key. It ends at the second slash, as in `/registry/pods/`, or at the first if
+/// there is only one. A leading slash is not counted.
 pub fn reported_prefix(key: &[u8]) -> &[u8] {
     let end = (1..key.len()).filter(|at| key[*at] == b'/').take(2).last();
     &key[..end.map_or(0, |at| at + 1)]

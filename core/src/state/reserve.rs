@@ -1,15 +1,15 @@
-//! The reserve: which writes may exceed a quota, and how far.
+//! The reserve: which writes may exceed a quota, and by how much.
 //!
-//! Some writes are needed to get out of a full store. Kubernetes updates an object before it deletes it, and writes a
-//! key before it compacts. The leaders of clients must be able to renew their keys meanwhile.
+//! Recovering from a full store takes some writes. Kubernetes updates an object before it deletes it, and writes
+//! `compact_rev_key` before it compacts. Clients that use leader election must also be able to renew their keys.
 //!
 //! | write | may exceed a quota by |
 //! |---|---|
-//! | overwrites that make no value much larger | the reserve |
-//! | the write before a compaction, to an existing key with any prefix | twice the reserve |
-//! | the same without a prefix, or directly under a prefix with a quota | any amount, for a few versions of that key |
+//! | overwrites that do not make any value much larger | the reserve |
+//! | an existing `compact_rev_key` under any prefix | twice the reserve |
+//! | `compact_rev_key` at the root, or directly under a prefix with a quota | any amount, for a few versions of the key |
 //!
-//! The last row depends on no other key, because deletes are never refused and their tombstones may use up any reserve.
+//! The last case is unlimited because deletes are never rejected, and their tombstones could use up any reserve.
 
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp};
@@ -40,7 +40,8 @@ fn bytes(quota: u64) -> u64 {
     (quota / 20).max(SMALL_RESERVE_BYTES.min(quota / 4))
 }
 
-/// Whether a request may go on although it does not fit. With its charge, `after` bytes of the quota would be used.
+/// Whether a request that exceeds `quota` is allowed anyway. `after` is the usage in bytes including the request's
+/// charge.
 pub(super) fn admits(space: &Space<'_>, request: &Request, after: u64, quota: u64) -> bool {
     let is_within = |reserves: u64| after <= quota.saturating_add(reserves * bytes(quota));
     if let Some((key, prefix)) = announced_compaction(space.view, request) {

@@ -1,4 +1,4 @@
-//! How apply keeps the state within its limits: it refuses entries, and raises and ends the NOSPACE alarm.
+//! Enforces the quotas at apply: rejects entries that do not fit, and raises and clears the NOSPACE alarm.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ impl State {
         self.limits = Limits::smallest(members.filter(|it| !self.learners.contains(&it.member_id)));
     }
 
-    /// Refuses a command for which there is no space.
+    /// Rejects a command that does not fit, and raises the NOSPACE alarm if the store is nearly full.
     pub(super) fn check_space(&mut self, command: &Command) -> Result<(), ApplyError> {
         let Some(space) = self.enforced_space() else {
             return Ok(());
@@ -41,7 +41,7 @@ impl State {
         Err(ApplyError::NoSpace(error))
     }
 
-    /// Removes the NOSPACE alarms that have ended. Call it after each entry that may free space or raise a limit.
+    /// Clears the NOSPACE alarms whose cause is gone. Call this after every entry that may free space or raise a limit.
     pub(crate) fn end_alarms(&mut self) {
         if !self.cluster.alarms.is_empty()
             && let Some(space) = self.enforced_space()
