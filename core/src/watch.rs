@@ -1,8 +1,8 @@
-//! Watch: sends changes of keys to clients, in order of revision.
+//! Watch: delivers key changes to clients in revision order.
 //!
-//! There is one hub for each thread that serves client connections. A hub only reads published views, so watchers cost
-//! the writer nothing. A view includes the event log. The revisions that a new view adds are sent to synced watchers.
-//! Unsynced watchers read older revisions from the same log, or from the histories of their keys.
+//! Each thread that serves client connections has one hub. A hub reads only published views, so watchers never slow
+//! down the writer. A view includes the event log, and the revisions that a new view adds are sent to the synced
+//! watchers. Unsynced watchers read older revisions from the same log, or from the history of their key.
 
 mod catch_up;
 mod config;

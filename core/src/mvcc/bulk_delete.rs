@@ -1,4 +1,5 @@
-//! Bulk delete: deletes many keys in one revision, but in small steps, on a copy that nobody sees until it is complete.
+//! Bulk delete: deletes many keys in one revision, but in small steps. The steps work on a private copy of the store,
+//! which replaces the original when the delete is complete.
 
 use std::sync::Arc;
 
@@ -90,7 +91,7 @@ impl Store {
         }
     }
 
-    /// Commits a delete that [`BulkDelete::is_done`] as one revision.
+    /// Commits a finished delete (see [`BulkDelete::is_done`]) as one revision.
     pub(crate) fn finish_delete(&mut self, delete: BulkDelete) -> BulkDeleteResponse {
         assert!(delete.is_done(), "an unfinished delete is not committed");
         assert!(

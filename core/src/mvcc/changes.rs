@@ -11,12 +11,12 @@ pub struct Change {
     pub previous: Option<Record>,
 }
 
-/// The changes of all commands applied so far, in order. Commands only append.
+/// An append-only list of the changes that commands have made, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Changes(Vec<Change>);
 
 impl Changes {
-    /// No changes.
+    /// Creates an empty list.
     pub fn new() -> Self {
         Changes::default()
     }

@@ -3,15 +3,16 @@
 use super::history::Trim;
 use super::{CompactionProgress, Store};
 
-/// The progress of background compaction: the next change to pass, and the compact revision it last finished.
+/// The progress of background compaction: the next change to visit, and the compact revision of the last finished pass.
 ///
-/// It passes every change from the last finished compact revision to the current one. The first is included, because a
-/// tombstone at that revision was kept. Once the last change of a key at or below the compact revision is passed,
-/// everything removable of that key is gone.
+/// A pass visits every change from the last finished compact revision to the current one. The former is included
+/// because tombstones at that revision were kept. Once the pass has visited a key's last change at or below the compact
+/// revision, all removable records of that key are gone.
 ///
-/// The compact revision may move during the pass. If a change was passed before, either it was the last one of its key
-/// and the key is complete, or a later one is still to be passed. The exception are changes exactly at the old compact
-/// revision, which were kept. If the pass has reached them, it goes back and passes them again.
+/// The compact revision may advance during a pass. A change that was already visited needs no second visit: either it
+/// was the key's last change and the key is done, or a later change of the key is still ahead. The exception is changes
+/// exactly at the old compact revision, which were kept. If the pass has reached them, it goes back and visits them
+/// again.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CompactionCursor {
     revision: i64,
@@ -47,7 +48,7 @@ impl Store {
         self.cursor.finished == self.view.compact_revision
     }
 
-    /// Removes compacted records. Looks at no more than `keys_max` changes.
+    /// Removes compacted records, examining at most `keys_max` changes.
     ///
     /// Existing views are not affected. Members may call this at different times, because no response depends on it.
     pub fn remove_compacted(&mut self, keys_max: usize) -> CompactionProgress {

@@ -7,7 +7,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, i
 
 use super::record::Record;
 
-/// The fields of a record that a response has, beside the key and its revisions.
+/// Selects which optional fields of a record a response includes. The key, revisions and version are always included.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields {
     value: bool,
@@ -36,7 +36,8 @@ impl Fields {
         }
     }
 
-    /// Appends a record as a `KeyValue` field of another message. `append` gets the key, and then the value.
+    /// Appends a record as a `KeyValue` field of an enclosing message. `append` is called to write the key and the
+    /// value.
     pub(crate) fn encode(
         self,
         tag: u32,
@@ -48,7 +49,7 @@ impl Fields {
         self.encode_fields(record, bytes, append);
     }
 
-    /// The same as a message of its own.
+    /// Appends the fields of a record's `KeyValue`, without a tag or length before them.
     pub(super) fn encode_fields(
         self,
         record: &Record,
@@ -101,7 +102,7 @@ pub(crate) fn record_len(record: &Record) -> usize {
     Fields::ALL.len(record)
 }
 
-/// Appends what comes before the `len` bytes of a field.
+/// Appends the tag and length of a length-delimited field with `len` bytes of content.
 pub(crate) fn encode_field_head(tag: u32, len: usize, bytes: &mut Vec<u8>) {
     encode_key(tag, WireType::LengthDelimited, bytes);
     encode_varint(len as u64, bytes);
@@ -122,7 +123,7 @@ fn bytes_len(content: &[u8]) -> usize {
     }
 }
 
-/// The size of a field with a tag of one byte.
+/// The encoded size of a length-delimited field with a one-byte tag and `len` bytes of content.
 pub(crate) fn field_len(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }

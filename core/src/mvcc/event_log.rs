@@ -8,11 +8,11 @@ use im::OrdMap;
 use super::record::Record;
 use crate::sizes::Size;
 
-/// The records of every revision from the oldest kept to the newest. Cloning is O(1).
+/// The records of every revision, from the oldest one kept to the newest. Cloning is O(1).
 ///
-/// Revisions are contiguous and each wrote at least one record, so the index of a revision is computed. The records are
-/// shared with the histories. Full blocks are in a persistent map and the newest block is beside it, so an append
-/// touches only one block.
+/// Revisions are contiguous and each has at least one record, so the position of a revision can be computed. The
+/// records are shared with the key histories. Full blocks live in a persistent map and the newest block is kept outside
+/// it, so an append touches only one block.
 #[derive(Clone, Debug)]
 pub struct EventLog {
     full: OrdMap<i64, Arc<[RevisionRecords]>>,
@@ -85,7 +85,7 @@ impl EventLog {
         Some(&written?[self.index_in_block(revision)])
     }
 
-    /// The records of a revision, to keep.
+    /// The records of a revision, as a shared handle that can outlive the log.
     pub(crate) fn share(&self, revision: i64) -> Arc<ManyRecords> {
         match self.get(revision) {
             Some(RevisionRecords::Many(many)) => Arc::clone(many),
@@ -96,8 +96,8 @@ impl EventLog {
         }
     }
 
-    /// Whether a revision has several deletes in the order of their keys, and nothing else. A delete of a range and the
-    /// end of a lease do, and only they can be of any size.
+    /// Whether a revision consists only of several deletes in key order. Range deletes and lease revocations produce
+    /// such revisions, and they are the only commands whose size is unbounded.
     pub(crate) fn is_sorted_delete(&self, revision: i64) -> bool {
         matches!(self.get(revision), Some(RevisionRecords::Many(many)) if many.is_sorted_delete)
     }
@@ -133,8 +133,8 @@ impl EventLog {
         self.append(RevisionRecords::One(record));
     }
 
-    /// Drops the revisions below `revision`, which must not be above the newest. Their records are released also where
-    /// the rest of their block stays: nothing counts them any more, and each may be large.
+    /// Drops the revisions below `revision`, which must not be above the newest one. Their records are released even if
+    /// the rest of their block stays, because they may be large and no longer count against any quota.
     pub fn drop_below(&mut self, revision: i64) {
         if revision <= self.first {
             return;

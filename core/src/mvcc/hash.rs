@@ -1,4 +1,4 @@
-//! Hashes that members compare to detect different states.
+//! Hashes that members compare to detect diverging states.
 
 use metastore_proto::etcdserverpb::HashKvResponse;
 
@@ -16,8 +16,8 @@ pub struct Compaction {
 }
 
 impl Compaction {
-    /// The hash of the key history up to the new compact revision, as it was before the compaction. Members keep it and
-    /// compare it later, when that history is gone.
+    /// The hash of the key history up to the new compact revision, as it was before this compaction. Members store the
+    /// hash so that they can compare it after that history is gone.
     ///
     /// `view` must be taken after the compaction and before its background removal. Otherwise records above the
     /// previous compact revision may be missing.

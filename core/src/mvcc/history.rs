@@ -19,16 +19,16 @@ use crate::sizes::Size;
 /// So a put copies at most one chunk, a lookup is logarithmic, and dropping a history never recurses deeply.
 #[derive(Clone, Debug)]
 pub enum History {
-    /// A single record.
+    /// The key has a single record.
     One(Record),
-    /// Two or more.
+    /// The key has two or more records.
     Many(Arc<Chunks>),
 }
 
-/// Two or more records: closed chunks by their first position, and the open chunk with the newest records.
+/// Two or more records: the closed chunks, indexed by their first position, and an open chunk with the newest records.
 ///
-/// A transaction may change a key more than once, so a chunk can end and the next one begin within one revision. That
-/// is why chunks are found by position, not by revision.
+/// A transaction may change a key more than once, so one revision can span two chunks. Chunks are therefore indexed by
+/// position, not by revision.
 #[derive(Debug)]
 pub struct Chunks {
     closed: OrdMap<Position, Arc<[Record]>>,
@@ -41,7 +41,7 @@ pub struct Chunks {
 pub enum Trim {
     /// Records of this many bytes were removed. Others remain.
     Freed(u64),
-    /// All records are removable, with this many bytes. The caller must remove the key.
+    /// All records, this many bytes in total, are removable. The caller must remove the key.
     AllRemovable(u64),
 }
 
@@ -151,10 +151,10 @@ impl History {
     }
 
     /// Removes records that a compaction at `compact` does not keep. Background compaction calls this for every change
-    /// of the key, with the revision of the change in `passing`.
+    /// of the key, with the revision of that change in `passing`.
     ///
-    /// Only the last change at or below the compact revision removes everything. Each earlier one removes at most one
-    /// whole chunk, so that the removal of a million versions is spread over many calls.
+    /// Only the call for the last change at or below the compact revision removes everything. Each earlier call removes
+    /// at most one chunk, so that removing a million versions is spread over many calls.
     pub fn trim(&mut self, compact: i64, passing: i64) -> Trim {
         let Some((retained_from, removal)) = self.removable(compact, passing) else {
             return Trim::Freed(0);

@@ -80,7 +80,7 @@ impl Keyspace {
         self.push_with(kept.key(), |_| record);
     }
 
-    /// Makes the newest record of `key` from its history so far, adds it and returns it.
+    /// Appends a record to the history of `key` and returns it. `make` builds the record from the existing history.
     pub fn push_with(
         &mut self,
         key: &[u8],
@@ -108,8 +108,8 @@ impl Keyspace {
         record
     }
 
-    /// Adds the record that `make` returns, if any, to each history of the leaf that covers `from`. Returns the start
-    /// of the next leaf.
+    /// Calls `make` with the newest record of each key in the leaf that covers `from`, and appends the record that it
+    /// returns, if any. Returns the start of the next leaf.
     ///
     /// This is several times as fast as changing the keys one by one.
     pub fn push_to_leaf(
@@ -448,7 +448,7 @@ impl Leaf {
 }
 
 impl<'a> Run<'a> {
-    /// Number of keys in the run with a newest record that a compaction at `compact` keeps.
+    /// The number of keys in the run whose newest record survives a compaction at `compact`.
     pub fn retained_keys(&self, compact: i64) -> usize {
         match self.whole {
             Some(leaf) if leaf.live == leaf.histories.len() => leaf.live,
@@ -460,14 +460,14 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Whether a compaction at `compact` removes all keys of the run. Only the summary of the leaf is read, so `false`
-    /// may be wrong.
+    /// Whether a compaction at `compact` removes all keys of the run. Only the leaf's summary is consulted, so false
+    /// negatives are possible.
     pub fn is_compacted(&self, compact: i64) -> bool {
         self.whole
             .is_some_and(|leaf| leaf.live == 0 && leaf.mod_revision_max < compact)
     }
 
-    /// Whether [`Run::live_at`] knows its result without looking at the keys.
+    /// Whether [`Run::live_at`] can answer from the leaf's summary, without reading the keys.
     pub fn has_count_at(&self, at: i64) -> bool {
         self.whole.is_some_and(|leaf| leaf.mod_revision_max <= at)
     }

@@ -1,7 +1,8 @@
-//! A protobuf message that is encoded while it is read.
+//! A protobuf message that is encoded lazily, as it is read.
 //!
-//! It points to the records of the store. Small ones are copied a few kilobytes at a time, large keys and values never.
-//! So a response needs 16 bytes for each record, however large the records are and however slowly its client reads.
+//! The message holds references to the store's records. Small records are copied a few kilobytes at a time, and large
+//! keys and values are never copied. A response therefore needs 16 bytes per record, regardless of how large the
+//! records are and how slowly the client reads.
 
 use std::collections::VecDeque;
 use std::vec;
@@ -41,7 +42,7 @@ impl LazyMessage {
         }
     }
 
-    /// A message whose only field has this number and holds this message.
+    /// Wraps this message as field `tag` of an otherwise empty message.
     pub fn nested(mut self, tag: u32) -> Self {
         let mut head = Vec::new();
         encode_field_head(tag, self.remaining, &mut head);
@@ -49,7 +50,7 @@ impl LazyMessage {
         self
     }
 
-    /// The memory for the unread bytes, without the records themselves.
+    /// The memory that the unread part of the message holds, in bytes, excluding the records themselves.
     pub fn memory_bytes(&self) -> usize {
         let bytes = self.parts.iter().map(|part| match part {
             Part::Encoded(bytes) => bytes.len(),

@@ -1,6 +1,6 @@
 //! The lease table: all leases with their TTLs and attached keys.
 //!
-//! A snapshot has the leases without their keys. The decoder attaches the keys again when it reads their records.
+//! A checkpoint stores the leases without their keys. The decoder reattaches the keys as it reads their records.
 
 use im::OrdMap;
 
@@ -25,7 +25,7 @@ pub struct Lease {
     pub ttl_seconds: i64,
     /// The last recorded remaining time. 0 means the full TTL.
     pub remaining_seconds: i64,
-    /// Whose share of the quota it uses, see [`crate::auth::AuthStore::lease_owner`].
+    /// The owner whose lease budget this lease counts against. See [`crate::auth::AuthStore::lease_owner`].
     pub owner: Option<u32>,
     /// The attached keys.
     pub keys: Keys,
@@ -73,7 +73,7 @@ impl Leases {
         self.counts.get(&owner).copied().unwrap_or(0)
     }
 
-    /// Gives a lease that was just granted its owner.
+    /// Sets the owner of a lease that was just granted.
     pub(crate) fn set_owner(&mut self, id: i64, owner: u32) {
         let lease = self.by_id.get_mut(&id).expect("the lease was just granted");
         lease.owner = Some(owner);
@@ -144,7 +144,7 @@ impl Leases {
         }
     }
 
-    /// Moves a key between leases, because its newest record names another one. 0 means no lease.
+    /// Moves a key from lease `from` to lease `to`. An id of 0 means no lease.
     pub(crate) fn move_key(&mut self, key: &[u8], from: i64, to: i64) {
         if from == to {
             return;

@@ -1,10 +1,10 @@
-//! The sizes of some prefixes, and which of them a key begins with.
+//! Tracks the sizes of a set of key prefixes, and finds the prefixes that match a key.
 
 use std::sync::Arc;
 
 use crate::api::key::Key;
 
-/// The bytes under each of some prefixes, counted as [`super::Store::retained_bytes`] counts them. Prefixes may be nested.
+/// The bytes stored under each tracked prefix, counted as in [`super::Store::retained_bytes`]. Prefixes may be nested.
 /// Cloning is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrefixSizes(Option<Table>);
@@ -17,7 +17,7 @@ struct Table {
 }
 
 impl PrefixSizes {
-    /// These prefixes, which ascend, with their bytes.
+    /// Builds the table from pairs of a prefix and its size in bytes. The prefixes must be in ascending order.
     pub(super) fn new<'a>(sizes: impl Iterator<Item = (&'a [u8], u64)>) -> Self {
         let (mut prefixes, mut bytes) = (Vec::<(Key, Option<usize>)>::new(), Vec::new());
         for (prefix, size) in sizes {
@@ -44,10 +44,10 @@ impl PrefixSizes {
         tables.flat_map(|it| (0..it.bytes.len()).map(|index| it.entry(index)))
     }
 
-    /// The prefix at this position of [`PrefixSizes::iter`].
+    /// The prefix at position `index` of [`PrefixSizes::iter`], and its size in bytes.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `index` is out of range.
     pub fn at(&self, index: usize) -> (&Key, u64) {
         self.0.as_ref().expect("there are prefixes").entry(index)
     }

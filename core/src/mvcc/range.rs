@@ -42,8 +42,8 @@ pub(crate) struct RangeResult<'a> {
     pub(crate) count: usize,
 }
 
-/// Finds the records for [`read`]. Not for requests with `count_only`. `count` is the number of keys in the range, if
-/// it is known.
+/// Finds the records for [`read`]. The request must not be `count_only`. `count` is the number of keys in the range, if
+/// it is already known.
 pub(crate) fn find<'a>(
     keyspace: &'a Keyspace,
     at: i64,
@@ -81,8 +81,8 @@ pub(crate) fn find<'a>(
     }
 }
 
-/// Counts the keys in the range, and adds to `work` what that and [`find`] cost on this member. Unlike [`count_work`],
-/// it is no part of the replicated state, and values cost nothing unless they are compared.
+/// Counts the keys in the range, and adds the local cost of counting and of [`find`] to `work`. Unlike with
+/// [`count_work`], the cost may differ between members, and values cost nothing unless the range is sorted by value.
 ///
 /// # Errors
 /// If the total exceeds the limit.
@@ -169,7 +169,8 @@ pub(crate) fn count_work(
     ))
 }
 
-/// The revision that a range inside a command reads. 0 includes the changes of the command.
+/// The revision at which a range inside a command is read. A request for revision 0 also sees the command's own
+/// changes.
 pub(crate) fn at_revision(request: &RangeRequest) -> i64 {
     match request.revision {
         ..=0 => i64::MAX,
@@ -186,7 +187,7 @@ pub(crate) fn limit(request: &RangeRequest) -> Option<usize> {
     })
 }
 
-/// Whether the response is in key order and only the limit excludes records.
+/// Whether the request returns keys in ascending order and has no revision filters.
 pub fn is_in_key_order(request: &RangeRequest) -> bool {
     matches!(Order::of(request), Order::Key) && !has_filters(request)
 }

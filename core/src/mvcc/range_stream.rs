@@ -1,4 +1,4 @@
-//! Range stream: one range response in chunks that all read the same view.
+//! Range stream: a range response split into chunks, all read from the same view.
 
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
@@ -9,10 +9,11 @@ use super::{View, header};
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 
-/// Returns the chunks of one range response. There is at least one. Only the last one has a header, `more` and `count`.
+/// An iterator over the chunks of one range response. It yields at least one chunk. Only the last chunk has a header,
+/// `more` and `count`.
 ///
-/// The chunks are disjoint and ordered. Merged they equal the response of [`View::range`]. Each takes bounded work, so a
-/// chunk is short or even empty where many keys are deleted.
+/// The chunks are disjoint and ordered, and together they equal the response of [`View::range`]. The work per chunk is
+/// bounded, so a chunk may be short or even empty where many keys are deleted.
 #[derive(Clone, Debug)]
 pub struct RangeStream {
     view: View,
@@ -77,9 +78,9 @@ impl RangeStream {
         self.at
     }
 
-    /// Whether the revision of the stream was compacted since.
+    /// Whether a compaction at `compact_revision` has passed the revision that this stream reads.
     ///
-    /// The stream could continue, because its view still has the records. But clients expect the compacted error.
+    /// The stream could continue, because its view still has the records, but clients expect the compacted error.
     pub fn overtaken_by(&self, compact_revision: i64) -> bool {
         self.at < compact_revision
     }

@@ -74,7 +74,7 @@ impl Record {
         &self.0[self.key_start() + self.short(KEY_LENGTH) as usize..]
     }
 
-    /// The bytes that this record counts for in sizes and costs. All members must agree on them.
+    /// The size of this record for quotas and costs, in bytes. It must be the same on all members.
     pub fn size(&self) -> u64 {
         (self.0.len() + OVERHEAD_BYTES) as u64
     }
@@ -100,7 +100,7 @@ impl Record {
         }
     }
 
-    /// The packed bytes, as written to snapshots.
+    /// The packed bytes, as written to checkpoints and snapshots.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -163,16 +163,16 @@ impl fmt::Debug for Record {
     }
 }
 
-/// The numbers of a put.
+/// The numeric fields of a put's record.
 #[derive(Clone, Copy, Debug)]
 pub struct PutNumbers {
     /// Mod revision and sub revision.
     pub position: Position,
     /// The revision that created the key.
     pub create_revision: i64,
-    /// 1 if this put creates the key.
+    /// The version of the key: 1 if this put creates it.
     pub version: i64,
-    /// 0 for none.
+    /// The lease id, or 0 for none.
     pub lease: i64,
 }
 

@@ -1,4 +1,5 @@
-//! Retained records: those that belong to the state. Other records were compacted and are not removed yet.
+//! Retained records: those that are part of the replicated state, as opposed to compacted records that have not been
+//! removed yet.
 
 use super::history::History;
 use super::{Record, View};
@@ -7,17 +8,17 @@ use crate::api::key::KeyRange;
 use crate::mvcc::work::Work;
 
 impl View {
-    /// Every record that no compaction may remove, ordered by key and position.
+    /// Every record that survives the current compact revision, ordered by key and position.
     ///
-    /// Members with the same revision and compact revision have the same ones, however far their background compaction
-    /// is.
+    /// Members with the same revision and compact revision have the same retained records, regardless of the progress
+    /// of their background compaction.
     pub(crate) fn retained(&self) -> impl Iterator<Item = &Record> {
         let histories = self.keyspace.histories(KeyRange::ALL);
         histories.flat_map(|history| history.retained(self.compact_revision))
     }
 
-    /// The newest record of each key that belongs to the state, in key order. A tombstone does until a compaction may
-    /// remove it. The cost of scanning a range is the number of these records.
+    /// The newest retained record of each key in `range`, in key order. This includes tombstones until they are
+    /// compacted. The cost of scanning a range is the number of these records.
     pub(crate) fn newest_retained<'a>(
         &'a self,
         range: KeyRange<'a>,
@@ -43,7 +44,7 @@ impl View {
 }
 
 impl Record {
-    /// Whether a key with this newest record belongs to the state.
+    /// Whether a key with this newest record survives a compaction at `compact`.
     pub(crate) fn is_retained(&self, compact: i64) -> bool {
         !self.is_tombstone() || self.mod_revision() >= compact
     }

@@ -1,7 +1,7 @@
-//! Selection: the records that answer a read, before any of them is copied.
+//! Selection: finds the records that answer a read, without copying them.
 //!
-//! The cost of a read is counted before its records are collected. So a caller can try a read with a low limit, and
-//! repeat it elsewhere if it is expensive.
+//! The cost of a read is counted before its records are collected. A caller can therefore try a read with a low work
+//! limit, and repeat it on another thread if it turns out to be expensive.
 
 use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_proto::etcdserverpb::{
@@ -20,7 +20,7 @@ use crate::api::key::KeyRange;
 const TAG_RESPONSES: u32 = 3;
 const TAG_RESPONSE_RANGE: u32 = 1;
 
-/// The result of a range. It keeps its records alive, and not the view.
+/// The result of a range request. It keeps its records alive, but not the view.
 #[derive(Debug)]
 pub struct RangeSelection {
     /// The header of the response. Only the revision is set.
@@ -42,10 +42,10 @@ pub struct TxnSelection {
 }
 
 impl View {
-    /// Selects what [`View::range`] returns.
+    /// Selects the records that [`View::range`] returns.
     ///
     /// # Errors
-    /// Those of the range, and [`KvError::TooManyOperations`] if it exceeds the limit of `work`.
+    /// The errors of [`View::range`], and [`KvError::TooManyOperations`] if the read exceeds the limit of `work`.
     pub fn select_range(
         &self,
         request: &RangeRequest,
@@ -58,11 +58,11 @@ impl View {
         self.select(request, count)
     }
 
-    /// Like [`View::select_range`], but the records take at most `bytes_max` when they are encoded. The first one is
-    /// always there, so that a client makes progress. `more` says whether any were left out.
+    /// Like [`View::select_range`], but limits the encoded size of the records to `bytes_max`. The first record is
+    /// always included, so that the client makes progress. `more` is set if any were left out.
     ///
     /// # Errors
-    /// The same.
+    /// See [`View::select_range`].
     pub fn select_page(
         &self,
         request: &RangeRequest,
@@ -91,11 +91,12 @@ impl View {
         self.select_range(&limited, work)
     }
 
-    /// Selects what [`View::txn_read_only`] returns. `None` if several ranges may need more than `memory_max` bytes
-    /// together. A single range has no such limit: it needs a fraction of what its keys take in the store.
+    /// Selects the records that [`View::txn_read_only`] returns. Returns `None` if the selections of all ranges but the
+    /// largest may need more than `memory_max` bytes. The largest is exempt, because a single range needs only a
+    /// fraction of the memory that its keys take in the store.
     ///
     /// # Errors
-    /// Those of the transaction, and [`KvError::TooManyOperations`] if it exceeds the limit of `work`.
+    /// The errors of the transaction, and [`KvError::TooManyOperations`] if it exceeds the limit of `work`.
     pub fn select_txn(
         &self,
         request: &TxnRequest,
@@ -187,7 +188,7 @@ fn fit<'a>(
 }
 
 impl RangeSelection {
-    /// The number of keys in the range, whatever the limit and the filters are.
+    /// The number of keys in the range, regardless of the limit and the filters.
     pub fn count(&self) -> i64 {
         self.count
     }
@@ -208,13 +209,13 @@ impl RangeSelection {
         }
     }
 
-    /// The size of the same response, in bytes.
+    /// The encoded size of the response, in bytes.
     pub fn encoded_len(&self) -> usize {
         let (before, after) = self.around_records();
         before.encoded_len() + self.kvs_bytes + after.encoded_len()
     }
 
-    /// Appends its bytes.
+    /// Appends the encoded response to `bytes`.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         let (before, after) = self.around_records();
         before.encode_raw(bytes);
@@ -226,7 +227,7 @@ impl RangeSelection {
         after.encode_raw(bytes);
     }
 
-    /// The same bytes, encoded while they are read.
+    /// The response as a message that is encoded lazily.
     pub fn into_message(self) -> LazyMessage {
         let (before, after) = self.around_records();
         let mut message = LazyMessage::from(before.encode_to_vec());
@@ -256,7 +257,7 @@ impl TxnSelection {
         self.succeeded
     }
 
-    /// The results of the ranges of that branch.
+    /// The results of the ranges in the branch that was taken.
     pub fn ranges(&self) -> &[RangeSelection] {
         &self.ranges
     }
@@ -278,7 +279,7 @@ impl TxnSelection {
         }
     }
 
-    /// The bytes of the same response.
+    /// The response as a message that is encoded lazily.
     pub fn into_message(mut self) -> LazyMessage {
         let ranges = std::mem::take(&mut self.ranges);
         let mut message = LazyMessage::from(self.into_response().encode_to_vec());

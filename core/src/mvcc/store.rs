@@ -19,10 +19,10 @@ use crate::api::error::{KvError, LeaseError};
 use crate::api::lease::{LeaseExpiry, LeaseTerms, RemainingTimes};
 use crate::mvcc::leases::Leases;
 
-/// The state and everything needed to change it.
+/// The mutable key-value store.
 ///
-/// Every method either returns an error and changes nothing, or takes effect as a whole in one new revision. Requests
-/// must have passed [`crate::api::validate`]. Only what depends on the state is checked here.
+/// Every write either returns an error and changes nothing, or takes effect atomically in at most one new revision.
+/// Requests must have passed [`crate::api::validate`]; the store checks only what depends on the state.
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(crate) view: View,
@@ -61,7 +61,7 @@ impl Store {
         Store::from_view(View::empty(), 0)
     }
 
-    /// It reads all records, to count their usage.
+    /// Creates a store from a view. This reads all records to compute their usage.
     pub(crate) fn from_view(view: View, bytes_in_use: u64) -> Self {
         let cursor = CompactionCursor::finished_at(view.compact_revision);
         Store {
@@ -96,12 +96,13 @@ impl Store {
         self.view.clone()
     }
 
-    /// Bytes of all records on this member, including compacted ones that are not removed yet. Members can differ.
+    /// The size in bytes of all records on this member, including compacted ones that have not been removed yet. It can
+    /// differ between members.
     pub fn bytes_in_use(&self) -> u64 {
         self.bytes_in_use
     }
 
-    /// Bytes of the records that are not compacted. They are equal on all members.
+    /// The size in bytes of the records that are not compacted. It is the same on all members.
     pub fn retained_bytes(&self) -> u64 {
         self.usage.total.record_bytes
     }
@@ -111,21 +112,21 @@ impl Store {
         self.removed_bytes
     }
 
-    /// The sizes of the prefixes of [`Store::count_prefixes`].
+    /// The sizes of the prefixes that were passed to [`Store::count_prefixes`].
     pub fn prefix_sizes(&self) -> &PrefixSizes {
         &self.usage.prefix_sizes
     }
 
-    /// Keeps the sizes of these prefixes from now on. It reads all records under those that are new.
+    /// Sets the prefixes whose sizes are tracked. This reads all records under each newly added prefix.
     ///
     /// # Panics
-    /// If they do not ascend.
+    /// If the prefixes are not in ascending order.
     pub fn count_prefixes<'a>(&mut self, prefixes: impl Iterator<Item = &'a [u8]>) {
         self.usage.set_prefixes(&self.view, prefixes);
     }
 
-    /// An estimate of the memory of the records that are not compacted, of their indexes and of the leases, in bytes. It
-    /// is equal on all members.
+    /// The estimated memory, in bytes, of the uncompacted records, their indexes and the leases. It is the same on all
+    /// members.
     pub fn memory_bytes(&self) -> u64 {
         let revisions = self.view.revision - self.view.compact_revision.max(FIRST_REVISION);
         self.retained_bytes()
@@ -186,10 +187,11 @@ impl Store {
         self.leases.record_remaining(&times.leases);
     }
 
-    /// Completes the leases of a decoded snapshot. Until then they have only their keys.
+    /// Restores the TTLs and other terms of the leases after a checkpoint or snapshot has been decoded, which restores
+    /// only their keys.
     ///
     /// # Errors
-    /// A description, if `terms` and keys do not match.
+    /// A description of the problem, if `terms` and the keys do not match.
     pub fn restore_leases(&mut self, terms: &[LeaseTerms]) -> Result<(), &'static str> {
         self.leases.restore_terms(terms)
     }
@@ -219,7 +221,8 @@ impl Store {
         Ok(response)
     }
 
-    /// Sets the compact revision, without reading a record. [`Store::remove_compacted`] then removes the compacted ones.
+    /// Sets the compact revision without reading any records. [`Store::remove_compacted`] removes the compacted ones
+    /// later.
     pub fn compact(&mut self, request: &CompactionRequest) -> Result<CompactionResponse, KvError> {
         if request.revision > self.view.revision {
             return Err(KvError::FutureRevision);
@@ -287,7 +290,7 @@ const REVISION_BYTES: u64 = 64;
 /// Memory per lease, in bytes.
 pub(crate) const LEASE_MEMORY_BYTES: u64 = 256;
 
-/// What a lease counts against the backend quota, in bytes.
+/// The bytes that a lease counts against the backend quota.
 pub(crate) const LEASE_QUOTA_BYTES: u64 = 64;
 
 impl Default for Store {

@@ -1,4 +1,4 @@
-//! A record as etcd stores it in its bucket `key`, and as HashKV reads it.
+//! The encoding of a record in etcd's `key` bucket, which is also the input of HashKV.
 
 use std::ops::Deref;
 
@@ -6,7 +6,8 @@ use super::Record;
 use super::encoding::{self, Fields, TAG_KEY};
 use super::record::Position;
 
-/// Main revision, `_` and sub revision, both of eight bytes and big-endian. A delete has a `t` after them.
+/// A key in etcd's `key` bucket: the main revision, `_` and the sub revision, each as eight big-endian bytes. A
+/// tombstone has a trailing `t`.
 pub(crate) struct Key {
     bytes: [u8; 18],
     is_tombstone: bool,
@@ -27,7 +28,7 @@ impl Key {
         Self::new(record.position(), record.is_tombstone())
     }
 
-    /// The arguments of [`Key::new`] that give these bytes.
+    /// Parses a key into its position and tombstone flag. This is the inverse of [`Key::new`].
     pub(crate) fn parse(bytes: &[u8]) -> Option<(Position, bool)> {
         let main = i64::from_be_bytes(*bytes.first_chunk()?);
         let sub = u32::from_be_bytes(*bytes.get(13..)?.first_chunk()?);
@@ -44,7 +45,7 @@ impl Deref for Key {
     }
 }
 
-/// Appends a `KeyValue`. That of a delete has only the key.
+/// Appends the record's encoded `KeyValue`. For a tombstone it contains only the key.
 pub(crate) fn encode_value(record: &Record, bytes: &mut Vec<u8>) {
     if record.is_tombstone() {
         encoding::encode_field_head(TAG_KEY, record.key().len(), bytes);

@@ -20,16 +20,16 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     operations(request).all(|operation| matches!(operation.request, Some(Request::RequestRange(_))))
 }
 
-/// Whether a read-only transaction may be answered without a read index. Every range in it must be serializable.
-/// Without operations this is true, so its compares may read old data.
+/// Whether a read-only transaction may be answered without a read index, which requires all its ranges to be
+/// serializable. A transaction without operations qualifies, so its compares may read stale data.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     operations(request).all(|operation| {
         matches!(&operation.request, Some(Request::RequestRange(range)) if range.serializable)
     })
 }
 
-/// Whether a transaction may cost far more than its size suggests. That is possible with ranges or nested transactions:
-/// together they can read one large value many times.
+/// Whether a transaction may cost far more than its size suggests. Key ranges and nested transactions make that
+/// possible, for example by reading one large value many times.
 pub fn may_be_expensive(request: &TxnRequest) -> bool {
     let is_nested = |it: &RequestOp| matches!(it.request, Some(Request::RequestTxn(_)));
     operations(request).any(is_nested) || ranges(request) > 0
@@ -68,8 +68,8 @@ impl Store {
         self.txn_with_limit(request, changes, &mut Work::for_entry(), true)
     }
 
-    /// Like [`Store::txn`], but adds the cost to `work`. Ranges are read only if `with_response`. Their cost is always
-    /// the same.
+    /// Like [`Store::txn`], but adds the cost to `work`. Ranges are read only if `with_response` is set, but are
+    /// charged either way.
     pub(crate) fn txn_with_limit(
         &mut self,
         request: &TxnRequest,
@@ -109,13 +109,13 @@ impl Store {
 }
 
 impl View {
-    /// Runs a transaction that [`is_read_only`].
+    /// Runs a transaction for which [`is_read_only`] is true.
     pub fn txn_read_only(&self, request: &TxnRequest) -> Result<TxnResponse, KvError> {
         let selection = self.select_txn(request, &mut Work::unbounded(), usize::MAX)?;
         Ok(selection.expect("there is no limit").into_response())
     }
 
-    /// Whether the compares of a transaction that [`is_read_only`] are true, and the ranges of that branch.
+    /// Evaluates the compares of a read-only transaction. Returns their result and the ranges of the chosen branch.
     pub(super) fn chosen_ranges<'a>(
         &self,
         request: &'a TxnRequest,
@@ -133,8 +133,8 @@ impl View {
         Ok((branch.succeeded, ranges.collect()))
     }
 
-    /// Whether a transaction certainly costs more than `work_max` on this state. This rejects transactions above
-    /// [`Work::ENTRY_MAX`] before they are in the log, where every member would have to run them.
+    /// Whether a transaction is certain to cost more than `work_max` on this state. The server uses this to reject
+    /// transactions above [`Work::ENTRY_MAX`] before they enter the log, where every member would have to run them.
     ///
     /// Operations after the first write are not counted, because the write may reduce their cost.
     pub fn txn_exceeds(&self, request: &TxnRequest, work_max: u64) -> bool {

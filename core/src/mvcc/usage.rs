@@ -1,8 +1,8 @@
-//! Usage: the space that the retained records take, in all and under the prefixes with a quota.
+//! Usage: the space that the retained records take, in total and under each prefix with a quota.
 //!
-//! Apply refuses entries by these numbers, so they must be equal on all members. They therefore drop at the entry of a
-//! compaction, however long its records stay in memory afterwards. To make that cheap, each write notes in a queue
-//! which compaction will free the record that it replaces.
+//! Apply rejects entries based on these numbers, so they must be the same on all members. They therefore drop as soon
+//! as a compaction is applied, regardless of how long its records stay in memory. To make that cheap, each write notes
+//! in a queue which compaction will free the record that it replaces.
 
 use std::collections::VecDeque;
 
@@ -25,7 +25,7 @@ pub(super) struct Amount {
     pub(super) index_bytes: u64,
 }
 
-/// The usage of a store. It follows from the retained records alone.
+/// The usage of a store. It depends only on the retained records.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Usage {
     pub(super) total: Amount,
@@ -48,7 +48,7 @@ struct Garbage {
 }
 
 impl Usage {
-    /// Counts a whole store, without any prefix.
+    /// Computes the usage of a whole store, without tracking any prefixes.
     pub(super) fn of(view: &View) -> Self {
         let (total, queue) = count(view, b"");
         Self {
@@ -58,7 +58,8 @@ impl Usage {
         }
     }
 
-    /// Counts these prefixes from now on, and no others. They must ascend. It reads all records under the new ones.
+    /// Replaces the set of tracked prefixes, which must be in ascending order. This reads all records under each new
+    /// prefix.
     pub(super) fn set_prefixes<'a>(
         &mut self,
         view: &View,
@@ -110,7 +111,7 @@ impl Usage {
         }
     }
 
-    /// A copy for further changes, without the cost of copying the queues. [`Usage::join`] takes it back.
+    /// Creates a copy that records further changes, without copying the queues. [`Usage::join`] merges it back.
     pub(super) fn fork(&self) -> Self {
         Self {
             total: self.total,
@@ -120,7 +121,7 @@ impl Usage {
         }
     }
 
-    /// Adds the changes of a fork. This usage must not have changed since.
+    /// Merges the changes of a fork. This usage must not have changed since the fork was created.
     pub(super) fn join(&mut self, fork: Self) {
         (self.total, self.prefix_sizes) = (fork.total, fork.prefix_sizes);
         let queues = self.prefix_queues.iter_mut().zip(fork.prefix_queues);
@@ -129,7 +130,8 @@ impl Usage {
         }
     }
 
-    /// Panics if a number is not that of the records, now or after any compaction.
+    /// Recomputes the usage from `view`, and panics if the totals or the amounts that future compactions will free
+    /// differ.
     pub(super) fn validate(&self, view: &View) {
         let (total, queue) = count(view, b"");
         assert_eq!(self.total, total, "the usage is that of the records");

@@ -93,13 +93,14 @@ impl View {
         self.keyspace.get(key)
     }
 
-    /// The same for all keys of a range, in their order.
+    /// The histories of all keys in `range`, in key order. They include compacted records that have not been removed
+    /// yet.
     pub fn histories<'a>(&'a self, range: KeyRange<'a>) -> impl Iterator<Item = &'a History> {
         self.keyspace.histories(range)
     }
 
-    /// This view, in which ranges can still read what a compaction has made unreadable. As for [`Compaction::hash`],
-    /// the view must be taken after the compaction and before its background removal.
+    /// A copy of this view with `compaction` undone, so that ranges can still read the revisions that it compacted. As
+    /// with [`Compaction::hash`], the view must be taken after the compaction and before its background removal.
     #[must_use]
     pub fn without_compaction(&self, compaction: Compaction) -> Self {
         assert!(

@@ -1,18 +1,19 @@
-//! Work: the cost of a log entry, which is the same on all members.
+//! Work: a deterministic measure of the cost of a log entry.
 //!
-//! Every member runs each transaction, and runs it again after a restart. Other writes wait meanwhile. A transaction
-//! that looks at hundreds of millions of keys would stop all writes. So the cost of a transaction is limited to
-//! [`Work::ENTRY_MAX`]. One that exceeds it is rejected without effect by every member at the same index.
+//! Every member runs every transaction, and runs it again after a restart, while all other writes wait. A transaction
+//! that reads hundreds of millions of keys would stall the cluster. The cost of a transaction is therefore limited to
+//! [`Work::ENTRY_MAX`]. Every member rejects a transaction that exceeds the limit, at the same index and without any
+//! effect.
 //!
-//! So the cost may depend only on replicated state. Existing keys and keys deleted since the last compaction count.
-//! Compacted records that are not removed yet do not.
+//! For this to work, the cost may depend only on replicated state. Existing keys and keys deleted since the last
+//! compaction count; compacted records that have not been removed yet do not.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::api::error::KvError;
 
-/// Adds up costs and limits the total.
+/// A counter that adds up costs and enforces a limit on the total.
 #[derive(Debug)]
 pub struct Work {
     done: u64,
@@ -22,11 +23,11 @@ pub struct Work {
 }
 
 impl Work {
-    /// The limit for one transaction in the log. One unit is about one look at a key: 5 ns when whole leaves are
-    /// counted, up to 90 ns. With a million keys, the most expensive transactions took 0.1 s (compares) and 0.2 s
-    /// (65,000 puts or deletes) of CPU time, in a test build.
+    /// The limit for one transaction in the log. One unit is roughly one key read, which takes between 5 ns (when whole
+    /// leaves are counted) and 90 ns. With a million keys, the most expensive transactions took 0.1 s (compares) and
+    /// 0.2 s (65,000 puts or deletes) of CPU time in a test build.
     ///
-    /// This limit and all costs must be equal on all members, or their states diverge.
+    /// This limit and all costs must be the same on all members, or their states would diverge.
     pub const ENTRY_MAX: u64 = 1 << 21;
 
     /// Cost of one key in a scanned range.
@@ -38,17 +39,17 @@ impl Work {
     /// Cost of putting or deleting one key, without its bytes.
     pub const WRITE: u64 = 32;
 
-    /// A count with the limit for log entries.
+    /// A counter with the limit for log entries.
     pub(crate) fn for_entry() -> Self {
         Self::at_most(Self::ENTRY_MAX)
     }
 
-    /// A count without a limit, for work that only this member does.
+    /// A counter without a limit.
     pub(crate) fn unbounded() -> Self {
         Self::at_most(u64::MAX)
     }
 
-    /// A count with this limit.
+    /// A counter with the limit `max`.
     pub fn at_most(max: u64) -> Self {
         Self {
             done: 0,
@@ -57,7 +58,7 @@ impl Work {
         }
     }
 
-    /// A count for a read. Its limit is also exceeded once `cancelled` is set.
+    /// A counter for a read. Once `cancelled` is set, it behaves as if the limit were exceeded.
     pub fn cancellable(max: u64, cancelled: Arc<AtomicBool>) -> Self {
         Self {
             cancelled: Some(cancelled),
@@ -73,7 +74,7 @@ impl Work {
     /// Adds the cost of the next operation.
     ///
     /// # Errors
-    /// If the total exceeds the limit. Then the operation must not run.
+    /// If the total exceeds the limit or the read was cancelled. The operation must then not run.
     pub fn add(&mut self, units: u64) -> Result<(), KvError> {
         self.done = self.done.saturating_add(units);
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);

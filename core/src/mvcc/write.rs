@@ -10,7 +10,7 @@ use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 use crate::mvcc::work::Work;
 
-/// A command that is being applied. All checks that could reject it come before this.
+/// A command that is being applied. All checks that could reject it must have passed already.
 ///
 /// The keyspace changes immediately, so later operations see earlier ones. The revision changes at [`Write::commit`].
 pub(crate) struct Write<'a> {
@@ -30,12 +30,12 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// The state with the changes of this command so far. Only its revision is still the old one.
+    /// The state including this command's changes so far. Its revision has not advanced yet.
     pub(crate) fn view(&self) -> &View {
         &self.store.view
     }
 
-    /// The revision for readers inside the command.
+    /// The revision that responses inside this command report: the new one once anything has changed.
     pub(crate) fn revision(&self) -> i64 {
         self.store.view.revision + i64::from(self.changes.len() > self.first)
     }

@@ -1,4 +1,5 @@
-//! An estimate of what a write will cost, before it is proposed. A server shares the member between its clients by it.
+//! Estimates the cost of a write before it is proposed. The server uses the estimate to divide the member's capacity
+//! fairly among its clients.
 
 use metastore_proto::etcdserverpb::TxnRequest;
 use metastore_proto::etcdserverpb::compare::TargetUnion;
@@ -12,11 +13,11 @@ use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 
 impl View {
-    /// The [`Work`] of a request on this state, with that of its response. Both branches of a transaction count: its
-    /// compares may have another result by the time that it is applied.
+    /// The [`Work`] of applying a request to this state and building its response. Both branches of a transaction are
+    /// counted, because its compares may evaluate differently by the time it is applied.
     ///
     /// # Errors
-    /// [`KvError::TooManyOperations`] if it exceeds the limit of `work`.
+    /// [`KvError::TooManyOperations`] if the cost exceeds the limit of `work`.
     pub fn write_cost(&self, request: &Request, work: &mut Work) -> Result<u64, KvError> {
         match request {
             Request::Put(put) => count_put(self, put, work)?,

@@ -16,7 +16,7 @@ pub(super) struct CatchUp {
     pub(super) next: i64,
 }
 
-/// Reads whole revisions from the next revision of the watcher on. Stops when a response is full, the maximum number of
+/// Reads whole revisions, starting at the watcher's next revision. Stops when the response is full, the step's limit on
 /// changes is reached, or the view ends. `streams` is the number of streams that share the hub.
 pub(super) fn read(
     view: &View,

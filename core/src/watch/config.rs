@@ -4,25 +4,26 @@ use std::time::Duration;
 
 use crate::failpoint::Failpoints;
 
-/// Copying so many bytes counts as much as one change.
+/// Copying this many bytes counts as one change towards the limit of a step.
 pub(super) const BYTES_PER_CHANGE: usize = 512;
 
 /// The configuration of a hub.
 #[derive(Clone, Copy, Debug)]
 pub struct HubConfig {
-    /// The interval of progress notifications. Only watchers without events in between get them.
+    /// The interval between progress notifications. A watcher gets one only if it had no events during the interval.
     pub progress_interval: Duration,
-    /// Responses are fragmented at this size, if the watcher allows it.
+    /// The size in bytes at which responses are fragmented, if the watcher allows it.
     pub fragment_bytes: usize,
-    /// Maximum size of queued responses for one stream, in bytes. Above it, live events are not queued and their
-    /// watchers read the history. One response may exceed it, because a revision is never split.
+    /// The maximum size of one stream's queued responses, in bytes. Beyond it, live events are not queued and their
+    /// watchers become unsynced. One response may exceed the limit, because a revision is never split.
     pub stream_bytes_max: usize,
-    /// The same for all streams of the hub together. If there are many, each gets an equal part of it.
+    /// The maximum size of the queued responses of all streams together, in bytes. When there are many streams, it is
+    /// divided equally among them.
     pub hub_bytes_max: usize,
     /// Number of changes that one step reads or encodes.
     pub changes_per_step: u32,
-    /// Maximum number of events of one revision, summed over all watchers, that are queued. Above it, all watchers read
-    /// the revision from the history. Many changes for many watchers would need too much memory.
+    /// The maximum number of events that one revision may queue, summed over all watchers. Beyond it, the watchers read
+    /// the revision from the history instead, which bounds the memory needed for many changes with many watchers.
     pub events_per_revision_max: usize,
     /// The injected fault.
     #[cfg(feature = "failpoints")]
@@ -53,7 +54,8 @@ impl HubConfig {
         self.step_changes() * BYTES_PER_CHANGE
     }
 
-    /// The maximum size of the queued responses of each of so many streams, in bytes. An empty queue always has room.
+    /// The limit on each stream's queued responses, in bytes, when the hub has `streams` streams. It is at least 1, so
+    /// an empty queue always accepts a response.
     pub(super) fn stream_share(&self, streams: usize) -> usize {
         match streams.saturating_mul(self.stream_bytes_max) <= self.hub_bytes_max {
             true => self.stream_bytes_max,

@@ -23,19 +23,19 @@ use crate::mvcc::View;
 
 /// Serves watch streams from published views.
 ///
-/// The contract:
-/// 1. Every method with a [`View`] argument takes the newest published view. A view older than a previous one changes
-///    nothing. Views may be skipped, except the first one with each compact revision. Only that one still has the
-///    events before the compact revision. If it is skipped, a synced watcher may be cancelled as compacted.
-/// 2. Call [`Hub::next`] for a stream when its reader has room, until it returns [`Next::Idle`]. When there is
-///    something to send again, [`Hub::take_ready`] returns the stream once.
-/// 3. Call [`Hub::handle_timeout`] at [`Hub::poll_timeout`], and after new views.
+/// The caller must follow these rules:
+/// 1. Pass the newest published view to every method that takes a [`View`]. A view older than a previous one changes
+///    nothing. Views may be skipped, except for the first view with each compact revision, because only that one still
+///    has the events before the compact revision. If it is skipped, a synced watcher may be cancelled as compacted.
+/// 2. Call [`Hub::next`] for a stream whenever its reader can accept a response, until it returns [`Next::Idle`]. When
+///    the stream has something to send again, [`Hub::take_ready`] returns it once.
+/// 3. Call [`Hub::handle_timeout`] at the time given by [`Hub::poll_timeout`], and after new views.
 ///
-/// The hub queues the events of a revision for all synced watchers as soon as it gets the view. If a stream has no
-/// room, its watchers read the events from the history later. So a slow reader uses a limited number of bytes, misses
-/// nothing, and does not delay others.
+/// As soon as the hub gets a view, it queues the new events for all synced watchers. If a stream's queue is full, its
+/// watchers read those events from the history later. A slow reader therefore uses bounded memory, misses nothing, and
+/// does not delay other readers.
 ///
-/// A progress notification takes the same queue, behind all events that it covers.
+/// Progress notifications go through the same queue, behind all the events that they cover.
 #[derive(Debug)]
 pub struct Hub {
     settings: HubConfig,
@@ -63,9 +63,9 @@ pub struct StreamKey(usize);
 pub enum Next {
     /// A response to send.
     Response(Response),
-    /// Nothing yet. Call again after serving other streams, because there is more to read or to measure.
+    /// No response is ready yet, but the stream has more work to do. Call again after serving other streams.
     Again,
-    /// Nothing until the stream is ready again.
+    /// There is nothing to send until [`Hub::take_ready`] returns the stream.
     Idle,
 }
 
@@ -77,7 +77,7 @@ impl StreamKey {
 }
 
 impl Hub {
-    /// A hub that sends the changes after `view`.
+    /// Creates a hub whose live events start after the revision of `view`.
     pub fn new(settings: HubConfig, view: &View) -> Self {
         Self {
             settings,
@@ -115,7 +115,7 @@ impl Hub {
             .map(|it| self.tail + 1 - it.next)
     }
 
-    /// All watchers: the stream, the keys, and the revisions that it has yet to read.
+    /// Lists every watcher as its stream, its key range and the number of revisions that it has yet to read.
     pub fn list(&self) -> impl Iterator<Item = (StreamKey, KeyRange<'_>, i64)> {
         self.watchers.iter().map(|(_, it)| {
             let next = if it.unsynced { it.next } else { self.tail + 1 };
@@ -133,13 +133,14 @@ impl Hub {
         self.streams[stream.0].waiting_bytes()
     }
 
-    /// About the memory of the watchers of a stream, and of the ids that they have left, in bytes.
+    /// The approximate memory, in bytes, of a stream's watchers and of the ids that its compacted watchers still
+    /// reserve.
     pub fn watcher_bytes(&self, stream: StreamKey) -> usize {
         let open = &self.streams[stream.0];
         open.watcher_bytes + 2 * size_of::<i64>() * open.compacted_ids.len()
     }
 
-    /// Responds to a request for a watcher with this error, instead of [`Hub::create`].
+    /// Rejects a create request with `reason`. Call this instead of [`Hub::create`].
     pub fn reject(&mut self, stream: StreamKey, reason: &'static str) {
         self.respond(stream, INVALID_WATCH_ID, Content::Refused(reason));
     }
@@ -160,7 +161,7 @@ impl Hub {
         self.ready.retain(|ready| *ready != stream);
     }
 
-    /// Creates a watcher. The next response for it confirms that or has the error.
+    /// Creates a watcher, and queues either the confirmation or the error.
     pub fn create(
         &mut self,
         view: &View,
@@ -203,7 +204,7 @@ impl Hub {
         self.respond(stream, watch_id, Content::Canceled);
     }
 
-    /// Cancels the watchers whose range their stream may no longer read.
+    /// Cancels the watchers whose caller no longer has permission to read their range.
     pub(super) fn cancel_denied(
         &mut self,
         authorize: impl Fn(StreamKey, KeyRange<'_>) -> Result<(), AuthError>,
@@ -218,7 +219,8 @@ impl Hub {
         }
     }
 
-    /// Sends a progress notification for the stream, if all its watchers are synced and have reached their start.
+    /// Queues a progress notification for the stream, provided that all its watchers are synced and the store has
+    /// reached their start revisions.
     pub fn request_progress(&mut self, view: &View, stream: StreamKey) {
         self.advance(view);
         let open = &self.streams[stream.0];

@@ -1,7 +1,8 @@
-//! Events of one revision that are too many, or too long, to encode in one step.
+//! Handles revisions whose events are too many or too large to encode in one step.
 //!
-//! One request can delete a million keys, and a response has a whole revision. Such a response only points to the
-//! records, which all watchers share. It is measured in steps when it is next on its stream, and encoded as it is read.
+//! One request can delete a million keys, and a response must contain a whole revision. Such a response holds only
+//! references to the records, which all watchers share. Its encoded size is computed in steps once it reaches the front
+//! of its stream's queue, and it is encoded as it is read.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -14,7 +15,7 @@ use crate::mvcc::event_log::ManyRecords;
 use crate::mvcc::{Record, View};
 use crate::sizes::Size;
 
-/// Some records of a revision, by their indexes.
+/// A subset of the records of a revision, identified by their indexes.
 #[derive(Clone, Debug)]
 pub(super) struct Selection {
     /// Indexes of `listed` if there is a list, else of the records.
@@ -23,8 +24,8 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Those of the records of one revision that a watcher gets. Only transactions are searched one by one,
-    /// and their work is limited.
+    /// Selects the records of one revision that `watcher` receives. Large deletes are sorted and use binary search.
+    /// Only transactions are scanned linearly, and their size is limited.
     pub(super) fn of(view: &View, records: &[Record], watcher: &Watcher) -> Self {
         let range = &watcher.range;
         let matches = |it: &Record| range.contains(it.key()) && watcher.options.matches(it);
@@ -89,7 +90,7 @@ impl LargeRevision {
     }
 }
 
-/// The large revisions that responses of a hub point to.
+/// The large revisions that a hub's queued responses refer to.
 #[derive(Debug, Default)]
 pub(super) struct LargeRevisions {
     /// By revision, and by whether they have previous values.
@@ -99,7 +100,7 @@ pub(super) struct LargeRevisions {
 }
 
 impl LargeRevisions {
-    /// `selection` is not empty.
+    /// Creates a watcher's events for the selected records of `revision`. `selection` must not be empty.
     pub(super) fn events(
         &mut self,
         view: &View,
@@ -142,8 +143,8 @@ impl LargeRevisions {
         }
     }
 
-    /// Looks up one block of previous values. New views cause a step too, so a client that does not read keeps an old
-    /// view only for a limited number of writes.
+    /// Looks up one block of previous values. Every new view triggers a step too, so a client that stops reading keeps
+    /// an old view alive only for a limited number of writes.
     pub(super) fn step(&mut self) {
         let Some((weak, view, block)) = self.unfinished.pop_front() else {
             return;
@@ -171,14 +172,15 @@ pub(super) struct LargeEvents {
     revision: Arc<LargeRevision>,
     selection: Selection,
     unmeasured: Selection,
-    /// The encoded size of the measured ones.
+    /// The encoded size of the events measured so far, in bytes.
     pub(super) bytes: usize,
-    /// What they count for in a queue, because they keep their records alive.
+    /// The bytes that these events count for in a stream's queue, since they keep their records alive.
     pub(super) queued_bytes: usize,
 }
 
 impl LargeEvents {
-    /// Measures for one step. Returns whether all are measured, which the other methods need.
+    /// Computes the encoded size of one step's worth of events. Returns whether all events have been measured, which
+    /// the other methods require.
     pub(super) fn measure(&mut self) -> bool {
         let step = self.unmeasured.clone().take(self.revision.records_per_step);
         for event in step.map_while(|index| self.revision.event(index)) {
@@ -188,7 +190,8 @@ impl LargeEvents {
         self.unmeasured.len() == 0
     }
 
-    /// Keeps less than `bytes_max`, but at least one event. Returns the rest.
+    /// Splits the events so that `self` keeps fewer than `bytes_max` bytes, but at least one event. Returns the rest,
+    /// if any.
     pub(super) fn cut(&mut self, bytes_max: usize) -> Option<Self> {
         let (mut rest, mut bytes) = (self.clone(), 0);
         for length in self.events().map(Event::entry_len) {
@@ -203,7 +206,7 @@ impl LargeEvents {
         (rest.bytes > 0).then_some(rest)
     }
 
-    /// The encoded events, in pieces of less than `bytes_max` or of one event.
+    /// Encodes the events in pieces. Each piece is smaller than `bytes_max` or consists of a single event.
     pub(super) fn pieces(self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> {
         let mut rest = Some(self);
         std::iter::from_fn(move || {

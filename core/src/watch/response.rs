@@ -26,11 +26,11 @@ pub struct Response {
 pub enum Content {
     /// The watcher was created.
     Created,
-    /// The watcher was not created. Has the exact text of etcd.
+    /// The watcher was not created. The string is the reason that the client sees.
     Refused(&'static str),
     /// The watcher was cancelled on request.
     Canceled,
-    /// The watcher was cancelled because its caller has lost the right to read its range.
+    /// The watcher was cancelled because its caller lost permission to read its range.
     Denied(AuthError),
     /// The watcher was cancelled because its next revision was compacted.
     Compacted {
@@ -66,7 +66,7 @@ pub(super) enum Parts {
     Large(Box<LargeEvents>),
 }
 
-/// The `cancel_reason` of a watcher without the right. etcd sends a status, as Go prints it.
+/// The `cancel_reason` for a watcher that lacks permission. etcd sends a gRPC status in Go's text format.
 pub(super) fn denial_reason(error: AuthError) -> &'static str {
     match error {
         AuthError::UserEmpty => {
@@ -88,7 +88,7 @@ impl Response {
         }
     }
 
-    /// Appends the encoded `WatchResponse`. `stamp` has the other fields of the header.
+    /// Appends the encoded `WatchResponse`. `stamp` supplies all header fields except the revision.
     pub fn encode(&self, stamp: &ResponseHeader, bytes: &mut impl BufMut) {
         let envelope = self.envelope(stamp);
         envelope.encode(bytes).expect("the buffer grows");
@@ -106,7 +106,8 @@ impl Response {
         self.envelope(stamp).encoded_len() + events
     }
 
-    /// The same bytes in pieces of 64 KiB or of one event, if encoding them at once might take long.
+    /// For a large revision, returns the bytes of [`Response::encode`] in pieces of up to 64 KiB, or of one larger
+    /// event. Returns `None` for other responses, which are quick to encode at once.
     pub fn pieces(&self, stamp: &ResponseHeader) -> Option<impl Iterator<Item = Vec<u8>> + use<>> {
         let Content::Events(Events {
             parts: Parts::Large(large),
@@ -121,7 +122,7 @@ impl Response {
         )
     }
 
-    /// Measures the events of a large revision for one step. Returns whether the response can be sent.
+    /// Continues computing the encoded size of a large revision. Returns whether the response is ready to be sent.
     pub(super) fn measure(&mut self) -> bool {
         match &mut self.content {
             Content::Events(Events {
@@ -176,7 +177,7 @@ impl Response {
         }
     }
 
-    /// The maximum size in memory, in bytes. Shared events count in full.
+    /// An upper bound on the memory of this response, in bytes. Shared events count in full.
     pub(super) fn memory_bytes(&self) -> usize {
         let events = match &self.content {
             Content::Events(Events {
@@ -208,8 +209,7 @@ impl Events {
         }
     }
 
-    /// Splits the events at `bytes_max` bytes, but after the first event at the earliest. Returns the rest for another
-    /// response.
+    /// Splits off the events beyond `bytes_max` bytes and returns them for the next fragment. At least one event stays.
     pub(super) fn cut(&mut self, bytes_max: usize) -> Option<Events> {
         if !self.may_cut || self.bytes() < bytes_max {
             return None;

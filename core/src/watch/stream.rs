@@ -9,7 +9,7 @@ use super::response::{Content, Response};
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, u32>,
-    /// Ids of watchers that were cancelled as compacted. The client has not cancelled them yet.
+    /// The ids of watchers that were cancelled as compacted. They stay reserved until the client cancels them too.
     pub(super) compacted_ids: BTreeSet<i64>,
     /// The memory of the watchers, in bytes.
     pub(super) watcher_bytes: usize,
@@ -60,7 +60,7 @@ impl Stream {
         }
     }
 
-    /// Whether live events may be queued.
+    /// Whether the queue holds fewer than `bytes_max` bytes, so that live events may be added.
     pub(super) fn has_room(&self, bytes_max: usize) -> bool {
         self.queued_bytes < bytes_max
     }
@@ -75,7 +75,8 @@ impl Stream {
         self.queue.push_back(response);
     }
 
-    /// Puts the rest of a fragmented response back. It comes next, because clients expect fragments in a row.
+    /// Puts the rest of a fragmented response back at the front of the queue, because clients expect fragments to be
+    /// consecutive.
     pub(super) fn put_back(&mut self, response: Response) {
         self.queued_bytes += response.memory_bytes();
         self.taken = self
@@ -101,7 +102,7 @@ impl Stream {
         }
     }
 
-    /// Takes the next response. `None` if an unsynced watcher comes next.
+    /// Takes the next queued response. Returns `None` if there is none, or if an unsynced watcher goes first.
     pub(super) fn take(&mut self) -> Option<Response> {
         if self.history_is_next && !self.continues_last && self.may_read_history() {
             return None;
@@ -123,7 +124,7 @@ impl Stream {
         self.history.push_back((watcher, serial, self.put));
     }
 
-    /// The next watcher that reads the history, by key and serial. It may have been removed.
+    /// The key and serial of the next watcher to read the history. The watcher may have been removed in the meantime.
     pub(super) fn next_unsynced(&mut self) -> Option<(u32, u64)> {
         if !self.may_read_history() {
             return None;
@@ -141,7 +142,7 @@ impl Stream {
         self.history.push_back((watcher, serial, self.taken));
     }
 
-    /// The unsynced watchers, and perhaps removed ones.
+    /// The keys of the unsynced watchers. Removed watchers may be included.
     pub(super) fn unsynced_watchers(&self) -> impl Iterator<Item = u32> {
         self.history.iter().map(|(watcher, ..)| *watcher)
     }

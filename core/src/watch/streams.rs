@@ -28,14 +28,14 @@ pub trait ViewSource {
     /// The newest published view.
     fn newest(&self) -> impl Deref<Target = Arc<Published>>;
 
-    /// The kept views since the last call, oldest first. See [`super::ViewQueue`] for which ones are kept.
+    /// Takes the views kept since the last call, oldest first. [`super::ViewQueue`] describes which ones are kept.
     fn take(&self) -> Vec<Arc<Published>>;
 }
 
-/// All watch streams of one thread, with views from a [`ViewSource`].
+/// All watch streams of one thread, fed by a [`ViewSource`].
 ///
-/// Every method first takes all published views. So a new watcher does not receive writes that were acknowledged before
-/// it was created.
+/// Every method that acts on watchers first processes all published views. A new watcher without a start revision
+/// therefore never receives writes that were acknowledged before it was created.
 pub struct WatchStreams<S> {
     source: S,
     settings: HubConfig,
@@ -88,7 +88,7 @@ impl Readers {
 pub struct StreamsEnded;
 
 impl<S: ViewSource> WatchStreams<S> {
-    /// No streams.
+    /// Creates an empty set of streams.
     pub fn new(source: S, settings: HubConfig) -> Self {
         Self {
             source,
@@ -110,7 +110,7 @@ impl<S: ViewSource> WatchStreams<S> {
         self.hub.as_ref()
     }
 
-    /// Opens a stream of this caller. It must be closed later.
+    /// Opens a stream for `caller`. It must later be closed with [`WatchStreams::close`].
     pub fn open(&mut self, caller: Caller) -> StreamKey {
         let key = self.hub().open();
         if self.wakers.len() <= key.index() {
@@ -134,8 +134,8 @@ impl<S: ViewSource> WatchStreams<S> {
         }
     }
 
-    /// Creates a watcher. The next response for it confirms that or has the error. [`WatchStreams::poll_timeout`] may be
-    /// earlier afterwards.
+    /// Creates a watcher, and queues either the confirmation or the error. This may move [`WatchStreams::poll_timeout`]
+    /// to an earlier time.
     pub fn create(&mut self, now: Duration, stream: StreamKey, request: &WatchCreateRequest) {
         self.with_newest_published(|hub, published, readers| {
             match readers.authorize(stream, requested_range(request)) {

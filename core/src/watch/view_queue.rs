@@ -6,9 +6,10 @@ use crate::state::published::Published;
 
 /// The queue of views for one hub.
 ///
-/// A new view replaces the last one, except the first view with each compact revision. Only that one still has all
-/// earlier events, because compacted records are removed only after it is published. So a slow hub never misses events
-/// because of a compaction, if it takes the queued views before it reads the newest one.
+/// A new view replaces the previous one, unless that was the first view with its compact revision. Compacted records
+/// are removed only after that view is published, so it is the last one that is sure to have all earlier events. A slow
+/// hub thus never misses events because of a compaction, provided that it takes the queued views before it reads the
+/// newest one.
 #[derive(Default)]
 pub struct ViewQueue {
     views: Vec<Arc<Published>>,

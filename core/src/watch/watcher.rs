@@ -20,14 +20,15 @@ pub(super) struct Watcher {
     /// Unique among all watchers of the hub, including removed ones.
     pub(super) serial: u64,
     pub(super) range: WatchRange,
-    /// Its position in the index.
+    /// The watcher's position in the index.
     pub(super) position: usize,
     /// The requested start revision. 0 if none was requested.
     pub(super) start: i64,
-    /// The first revision that it has not received. While it is synced, this may be below the newest revision.
+    /// The first revision that the watcher has not received. For a synced watcher, this may lag behind the newest
+    /// revision.
     pub(super) next: i64,
     pub(super) unsynced: bool,
-    /// Whether it had no event since the last progress notification.
+    /// Whether the watcher has had no events since the last progress notification.
     pub(super) quiet: bool,
     pub(super) options: WatchOptions,
 }
@@ -43,7 +44,8 @@ pub(super) struct WatchOptions {
 }
 
 impl Watcher {
-    /// About the memory of the watcher and its entries in the indexes, in bytes. An idle one was measured with 250.
+    /// The approximate memory of the watcher and its index entries, in bytes. An idle watcher was measured at 250
+    /// bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let end = match &self.range.end {
             Some(End::Before(key)) => key.as_bytes().len(),

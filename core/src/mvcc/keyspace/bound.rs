@@ -5,10 +5,10 @@ use std::cmp::Ordering;
 
 use crate::api::key::Key;
 
-/// A lower bound of the keys of a leaf. Bounds are ordered by their bytes.
+/// A lower bound on the keys of a leaf. Bounds are ordered by their bytes.
 ///
-/// A lookup compares about twenty bounds, and a put copies about fifty. In a large store many of them would be cache
-/// misses if they were behind pointers. So bounds are kept short, and short ones are inline.
+/// A lookup compares about twenty bounds, and a put copies about fifty. If bounds were behind pointers, many of these
+/// accesses would be cache misses in a large store. Bounds are therefore kept short, and short ones are stored inline.
 #[derive(Clone, Debug)]
 pub(super) enum LeafBound {
     /// The bytes after `len` are zero.
@@ -25,14 +25,14 @@ impl LeafBound {
         Self::new(&[])
     }
 
-    /// The shortest bound after `left` that `right` starts with.
+    /// The shortest prefix of `right` that sorts after `left`.
     pub(super) fn between(left: &[u8], right: &[u8]) -> Self {
         assert!(left < right, "keys are strictly ascending");
         let common = left.iter().zip(right).take_while(|(a, b)| a == b).count();
         Self::new(&right[..=common])
     }
 
-    /// `key` as a bound, if that needs no allocation.
+    /// Converts `key` to a bound if it is short enough to be stored inline.
     #[inline]
     pub(super) fn inline(key: &[u8]) -> Option<Self> {
         let mut bytes = [0; INLINE_BYTES];
