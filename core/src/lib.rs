@@ -1,5 +1,5 @@
 //! The core of MetaStore: a pure, deterministic state machine. It takes inputs and the current time, and returns
-//! and its next deadline. It has no clock, threads, IO or source of randomness of its own.
+//! outputs and its next deadline. It has no clock, threads, IO or source of randomness of its own.
 //!
 //! The modules form layers, listed here from lowest to highest. A layer imports only lower ones.
 //!

@@ -1,4 +1,4 @@
-//! What a connection between two members does, without its socket: queueing, framing, acknowledging and sending again.
+//! The sans-IO part of a connection between two members: queueing, framing, acknowledgements and retransmission.
 
 pub mod frame;
 pub mod send_queue;

@@ -1,9 +1,9 @@
-//! Raft, by openraft. No other folder of the core uses openraft.
+//! Raft, implemented by openraft. No other module of the core uses openraft.
 //!
-//! openraft needs an asynchronous runtime, a log storage, a state machine and a network. Here all four are values on
-//! the member's thread. [`runtime`] polls tasks only when it is told to, and is told the time. [`log_storage`] and
-//! [`state_machine`] hold the log and the state. [`network`] queues messages. So raft is a state machine like the
-//! others: give it an input, run it until it is idle, take its outputs.
+//! openraft needs an async runtime, a log storage, a state machine and a network. Here all four are plain values on the
+//! member's thread. [`runtime`] polls tasks only on request and takes the time as an argument. [`log_storage`] and
+//! [`state_machine`] hold the log and the state, and [`network`] queues messages. Raft thus becomes a state machine
+//! like the rest of the core: give it an input, run it until it is idle, and take its outputs.
 
 mod append_stream;
 pub mod disk_op;
@@ -40,7 +40,7 @@ pub use wire::PEER_PROTOCOL;
 
 use crate::state::checkpoint::BadMetadata;
 
-/// The log position in the metadata of a checkpoint. The log continues after it.
+/// Reads the log id of a checkpoint's last entry from its encoded metadata.
 pub fn position_of(description: &[u8]) -> Result<Option<types::LogId>, BadMetadata> {
     state_machine::position_of(description)
 }

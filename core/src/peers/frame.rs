@@ -1,5 +1,5 @@
-//! Frames of the peer connections: each is one gRPC message (a flag, a length, the message) with a batch of peer
-//! messages.
+//! The frames of peer connections. Each frame is one gRPC message (a compression flag, a length and the payload) that
+//! holds a batch of peer messages.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ const FRAME_BYTES_MAX: usize = 256 << 20;
 /// The longest peer message, in bytes, far above the limit of requests.
 const MESSAGE_BYTES_MAX: usize = 240 << 20;
 
-/// A frame under construction. It writes the fields of [`MessageBatch`] message by message, so that nothing is copied.
+/// A frame under construction. It encodes each message directly as a field of [`MessageBatch`], to avoid a copy.
 pub(super) struct FrameBuilder(Vec<u8>);
 
 /// The key of the only field of [`MessageBatch`].
@@ -28,7 +28,7 @@ const MESSAGES_KEY: u8 = 1 << 3 | 2;
 const LENGTH_BYTES: usize = 4;
 
 impl FrameBuilder {
-    /// An empty frame with room for so many bytes.
+    /// Creates an empty frame with capacity for `bytes` bytes of payload.
     pub(super) fn with_capacity(bytes: usize) -> Self {
         let mut frame = Vec::with_capacity(PREFIX_BYTES + bytes);
         frame.extend_from_slice(&[0; PREFIX_BYTES]);
@@ -61,7 +61,7 @@ impl FrameBuilder {
     }
 }
 
-/// Any protobuf message as a frame.
+/// Encodes any protobuf message as a frame.
 pub fn encode(message: &impl Message) -> Bytes {
     let mut bytes = vec![0; PREFIX_BYTES];
     message
@@ -76,7 +76,7 @@ fn write_length(mut bytes: Vec<u8>) -> Bytes {
     bytes.into()
 }
 
-/// Finds the frames in the data of a stream.
+/// Splits the bytes of a stream into frames.
 #[derive(Default)]
 pub struct FrameDecoder {
     bytes: BytesMut,
@@ -89,7 +89,7 @@ pub struct FrameDecoder {
 pub enum NextFrame {
     /// The contents of a whole frame.
     Contents(Bytes),
-    /// The frame is longer than this sender's may be, and is skipped.
+    /// The frame exceeds the size limit for non-members, and is skipped.
     TooLong,
 }
 
@@ -98,9 +98,9 @@ pub enum NextFrame {
 pub enum FrameError {
     /// A frame is compressed.
     Compressed,
-    /// A frame announces so many bytes, more than any may have.
+    /// A frame announces this length in bytes, which exceeds the limit.
     TooLong(usize),
-    /// The contents of a frame are no batch of messages.
+    /// The contents of a frame are not a valid batch of messages.
     Malformed(prost::DecodeError),
 }
 
@@ -136,7 +136,7 @@ impl FrameDecoder {
         })
     }
 
-    /// The next frame of a sender that is a member or not, if enough of it has arrived.
+    /// The next frame, if enough of it has arrived. Unless `is_member` is set, frames above 64 KiB are skipped.
     pub fn next_from(&mut self, is_member: bool) -> Result<Option<NextFrame>, FrameError> {
         let Some(prefix) = self.bytes.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
@@ -164,8 +164,9 @@ impl FrameDecoder {
     }
 }
 
-/// The peer messages of a frame, and how many of them cannot be decoded. Those count as lost. If one of them ended the
-/// connection, it would be the first on the next connection, and no message would ever get through.
+/// Decodes the peer messages in a frame. Also returns the number of messages that could not be decoded, which count as
+/// lost. They must not close the connection: they would be resent first on the next one, and nothing would ever get
+/// through.
 pub fn decode_messages(contents: Bytes) -> Result<(Vec<PeerMessage>, usize), FrameError> {
     let encoded = MessageBatch::decode(contents).map_err(FrameError::Malformed)?;
     let encoded = encoded.messages;

@@ -1,10 +1,10 @@
-//! The messages for one of the two connections to a member: those that wait, and those that are not acknowledged yet.
+//! The outgoing messages for one of the two connections to a member, both queued and unacknowledged.
 //!
-//! A message stays here until the receiver has acknowledged it. When a connection is replaced, the messages that it may
-//! have lost are sent again on the next one. So a message may arrive twice; members handle it once.
+//! A message stays here until the receiver has acknowledged it. When a connection is replaced, its unacknowledged
+//! messages are resent on the new one. A message may therefore arrive twice, and members must tolerate duplicates.
 //!
-//! Messages are encoded only when the connection can send. Then all that wait share a frame, up to a size. So a message
-//! costs less under load, and nothing is encoded that cannot be sent.
+//! Messages are encoded only when the connection is ready to send, and all waiting messages then share a frame, up to a
+//! size limit. This makes messages cheaper under load, and avoids encoding messages that cannot be sent.
 
 use std::collections::VecDeque;
 use std::ops::Sub;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::frame::FrameBuilder;
 use crate::raft::PeerMessage;
 
-/// The messages for one connection. `T` is a point in time.
+/// The outgoing messages of one connection. `T` is the type of timestamps.
 pub struct SendQueue<T> {
     limits: QueueLimits,
     waiting: VecDeque<QueuedMessage<T>>,
@@ -53,13 +53,13 @@ struct SentFrame<T> {
 /// The limits of a queue.
 #[derive(Debug, Clone, Copy)]
 pub struct QueueLimits {
-    /// Messages that may wait. The next one is returned at once.
+    /// The maximum number of waiting messages. [`SendQueue::push`] rejects further ones.
     pub waiting_messages: usize,
-    /// The same in bytes.
+    /// The maximum total size of the waiting messages, in bytes.
     pub waiting_bytes: usize,
-    /// Unacknowledged bytes after which no further frame is sent.
+    /// The number of unacknowledged bytes at which no further frame is sent.
     pub in_flight_bytes: usize,
-    /// Bytes after which no further message is added to a frame.
+    /// The size in bytes at which no further message is added to a frame.
     pub frame_bytes: usize,
 }
 
@@ -77,11 +77,11 @@ impl Default for QueueLimits {
 /// The health of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Health {
-    /// It is kept.
+    /// Keep using the connection.
     Good,
-    /// Another connection is tried beside it.
+    /// Keep the connection, but try to open a replacement in parallel.
     Suspect,
-    /// It counts as lost.
+    /// Treat the connection as lost.
     Dead,
 }
 
@@ -123,8 +123,8 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         None
     }
 
-    /// Sends on a new connection from now on, and returns its number. It begins with the messages that the previous
-    /// connection may have lost.
+    /// Switches to a new connection and returns its number. The unacknowledged messages of the previous connection are
+    /// sent first.
     pub fn connect(&mut self, now: T) -> u64 {
         self.connection += 1;
         self.frames = 0;
@@ -141,12 +141,12 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         self.connection
     }
 
-    /// The connection is lost. Nothing is sent until there is another.
+    /// Records that the connection was lost. Nothing is sent until the next [`SendQueue::connect`].
     pub fn disconnect(&mut self, now: T) {
         self.connect(now);
     }
 
-    /// The receiver has so many frames of the present connection.
+    /// Records that the receiver has received the first `frames` frames of the current connection.
     pub fn acknowledge(&mut self, now: T, frames: u64) {
         let open = self.frames.saturating_sub(frames);
         while self.in_flight.len() as u64 > open {
@@ -159,13 +159,14 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         self.wake();
     }
 
-    /// When the oldest unacknowledged frame was sent, and the bytes of all.
+    /// When the oldest unacknowledged frame was sent, and the total size of all unacknowledged frames in bytes.
     pub fn in_flight(&self) -> (Option<T>, usize) {
         (self.in_flight.front().map(|it| it.at), self.in_flight_bytes)
     }
 
-    /// Rates the connection by how long the receiver has owed an acknowledgement. If it owes none, an empty frame is sent
-    /// now and then. `is_suspect` says that the other connection to the member was lost since the last acknowledgement.
+    /// Rates the connection by how long an acknowledgement has been outstanding. On an idle connection, this schedules
+    /// an occasional empty frame as a probe. `is_suspect` means that the other connection to the same member was lost
+    /// since the last acknowledgement.
     pub fn check_health(
         &mut self,
         now: T,
@@ -197,10 +198,10 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         std::mem::take(&mut self.too_long)
     }
 
-    /// Checks that the counts of bytes are right.
+    /// Checks that the byte counters match the queued messages.
     ///
     /// # Panics
-    /// If they are not.
+    /// If they do not.
     pub fn validate(&self) {
         assert_eq!(
             self.waiting_bytes,

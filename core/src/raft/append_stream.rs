@@ -1,4 +1,4 @@
-//! Appends to one peer. Several are pending at the same time, and their size is limited.
+//! Pipelined appends to one peer, with limits on the number and size of the appends in flight.
 
 use std::collections::VecDeque;
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! Disaster recovery: the log continues with one member after the others are lost.
+//! Disaster recovery (`--force-new-cluster`): continues the log with a single member after the others are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,15 @@ use crate::api::command::{Command, NewHistory, Request};
 use crate::storage::codec;
 use crate::storage::wal::Record;
 
-/// Appends a membership with only this member and the beginning of a new history to a recovered log, and marks both as
-/// committed. Returns the records that must be durable in the log before the member starts.
+/// Appends two entries to a recovered log and marks them as committed: a membership with only this member, and the
+/// start of a new history. Returns the records that must be durable in the WAL before the member starts.
 ///
-/// `history_id` must be random and not 0: copies of one data directory may be forced, and then go different ways. The
-/// entry that has it needs cluster version 3, which a member of this release reaches as soon as it is alone.
+/// `history_id` must be random and nonzero, because several copies of one data directory may be forced and then
+/// diverge. Its entry needs cluster version 3, which a member of this release reaches as soon as it is alone.
 ///
-/// All entries after the checkpoint are kept, also those that are not known to be committed. The commit position on the
-/// disk lags, so the end of the log may hold acknowledged writes. The log is empty if the member was stopped before it
-/// joined. Then it begins with this membership.
+/// All entries after the checkpoint are kept, even those not known to be committed. The commit index on disk lags, so
+/// the end of the log may hold acknowledged writes. If the member was stopped before it joined, the log is empty and
+/// starts with the new membership.
 pub fn force_new_cluster(
     log: &mut RecoveredLog,
     id: u64,

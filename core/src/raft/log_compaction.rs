@@ -1,9 +1,9 @@
-//! Compacts the log in memory. Entries that no active follower needs are removed. Above a size limit all others are
-//! removed, too.
+//! Compacts the in-memory raft log. Normally it removes only entries that no active follower needs. Above a size limit
+//! it removes entries that followers still need, too.
 //!
-//! openraft makes a snapshot in memory after a number of entries. That only copies a root, and the entries before it
-//! can go. A few thousand transactions of the largest size would be gigabytes, so snapshots are also made by size. The
-//! log on the disk is not affected.
+//! openraft takes an in-memory snapshot after a fixed number of entries, which only copies a root pointer, and the
+//! entries before it can then be purged. A few thousand transactions of the maximum size would take gigabytes, so the
+//! size of the log also triggers snapshots. The WAL is not affected.
 
 use super::log_storage::LogStorage;
 use super::retention::SharedLogRetention;
@@ -11,7 +11,7 @@ use super::runtime::Executor;
 use super::types::{Entry, Raft};
 use crate::config::{MemberConfig, MemberLimits};
 
-/// Watches the size of the log and has openraft purge entries.
+/// Monitors the size of the log and tells openraft when to purge entries.
 pub(crate) struct LogCompaction {
     log: LogStorage,
     retention: SharedLogRetention,
@@ -68,7 +68,7 @@ impl LogCompaction {
         self.log.entries_from(index + 1)
     }
 
-    /// The approximate size of the entries in memory.
+    /// The approximate size of the entries in memory, in bytes.
     pub(crate) fn log_bytes(&self) -> usize {
         self.log.bytes()
     }

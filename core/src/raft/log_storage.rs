@@ -1,7 +1,8 @@
-//! The log storage for openraft. Recent entries are in memory, and every change also goes to the disk, in order.
+//! The log storage for openraft. Recent entries are kept in memory, and every change is also written to the WAL, in
+//! order.
 //!
-//! The log on the disk and this one are compacted independently. openraft purges the entries before its snapshot in
-//! memory. The disk keeps all entries after the last *checkpoint*, because a restart replays them.
+//! The WAL and the in-memory log are compacted independently. openraft purges the entries before its in-memory
+//! snapshot. The WAL keeps all entries after the last *checkpoint*, because a restart replays them.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -28,7 +29,7 @@ pub struct LogStorage {
     read_bytes: usize,
 }
 
-/// The log that a restart finds on the disk.
+/// The raft log as recovered from the WAL at startup.
 #[derive(Debug, Default)]
 pub struct RecoveredLog {
     /// The last durable vote.
@@ -42,13 +43,13 @@ pub struct RecoveredLog {
 }
 
 impl LogStorage {
-    /// The approximate size of the entries in memory.
+    /// The approximate size of the entries in memory, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.log.borrow().bytes
     }
 
-    /// The term of the newest vote that openraft has sent to the disk, or 0. A vote leaves this member only when it is
-    /// durable, so no other member has a vote of a later term from this one.
+    /// The term of the newest vote that openraft has sent to the disk, or 0. A vote is sent to peers only after it is
+    /// durable, so no peer holds a vote from this member for a later term.
     pub(crate) fn voted_term(&self) -> u64 {
         self.log.borrow().vote.map_or(0, |vote| vote.leader_id.term)
     }
@@ -77,7 +78,7 @@ impl LogStorage {
         at.next().is_some_and(|stored| stored.entry.log_id() == id)
     }
 
-    /// The position with this index, if it is in memory or was the last to be purged.
+    /// The log id at `index`, if that entry is in memory or was the last one purged.
     pub(crate) fn id_at(&self, index: u64) -> Option<LogId> {
         let log = self.log.borrow();
         let mut at = log.range(index, index.saturating_add(1));
@@ -86,7 +87,8 @@ impl LogStorage {
         stored.map(|it| it.entry.log_id()).or_else(purged)
     }
 
-    /// The last entry that exceeds `bytes` together with all newer ones. None if all fit.
+    /// The index of the newest entry that does not fit when `bytes` are filled from the end of the log backwards.
+    /// `None` if all entries fit.
     pub(crate) fn last_over_size(&self, bytes: usize) -> Option<u64> {
         let log = self.log.borrow();
         let mut bytes_left = bytes;
@@ -101,12 +103,12 @@ impl LogStorage {
 }
 
 impl RecoveredLog {
-    /// Makes the log continue after its checkpoint. Returns what has to be written to the disk before anything is
+    /// Aligns the log with its checkpoint. Returns the records that must be written to the WAL before anything is
     /// appended.
     ///
-    /// A checkpoint is durable on its own, so after a crash it may be ahead of the synced log: its state has entries
-    /// that only other members had synced, or it came as a snapshot. Then the log starts again right after the
-    /// checkpoint. A second call changes nothing.
+    /// A checkpoint becomes durable independently of the WAL, so after a crash it may be ahead of the synced log. It
+    /// may include entries that only other members had synced, or it may have arrived as a snapshot. The log then
+    /// restarts right after the checkpoint. Calling this again does not change the log.
     pub(super) fn follow_checkpoint(&mut self) -> Vec<Record> {
         let Some(purged) = self.purged else {
             return Vec::new();
@@ -128,7 +130,7 @@ impl RecoveredLog {
         records
     }
 
-    /// The approximate size of the entries.
+    /// The approximate size of the entries, in bytes.
     pub fn bytes(&self) -> u64 {
         self.entries
             .iter()
@@ -153,7 +155,8 @@ struct StoredEntry {
 }
 
 impl LogStorage {
-    /// Starts from the recovered log. If the log on the disk has to start again, the records for that go to the outbox.
+    /// Creates the storage from the recovered log. If the WAL has to restart after the checkpoint, the necessary
+    /// records are queued in the outbox.
     pub(crate) fn new(
         mut recovered: RecoveredLog,
         outbox: SharedOutbox,

@@ -12,7 +12,7 @@ use crate::api::membership::MembershipChange;
 /// All members as openraft stores them.
 pub(crate) type MembershipConfig = Membership<u64, Peer>;
 
-/// The members that clients see as learners. A voter that is still catching up is not among them.
+/// The members that clients see as learners. This excludes voters that are still catching up.
 pub(crate) fn learners(membership: &MembershipConfig) -> impl Iterator<Item = u64> {
     let votes = |id| membership.voter_ids().any(|voter| voter == id);
     let nodes = membership.nodes();
@@ -57,13 +57,14 @@ impl MembershipStep {
         })
     }
 
-    /// Leaves a joint membership that an earlier leader did not leave. None if the membership is not joint.
+    /// The step that completes a joint configuration left behind by an earlier leader. `None` if the membership is not
+    /// joint.
     pub(crate) fn unfinished(membership: &MembershipConfig) -> Option<Self> {
         let joint = membership.get_joint_config().len() > 1;
         joint.then(|| Self(ChangeMembers::AddVoterIds(BTreeSet::new())))
     }
 
-    /// Makes the change. If voters are added or removed, it goes through a joint membership.
+    /// Performs the change. Adding or removing a voter goes through a joint configuration.
     pub(crate) async fn run(self, raft: Raft) -> Result<(), RequestError> {
         match raft.change_membership(self.0, false).await {
             Ok(_) => Ok(()),
@@ -77,7 +78,7 @@ impl MembershipStep {
     }
 }
 
-/// Whether the leader has to complete this membership.
+/// Whether the leader has work left on this membership: it is joint, or a joining voter awaits promotion.
 pub(crate) fn is_unfinished(membership: &MembershipConfig) -> bool {
     MembershipStep::unfinished(membership).is_some() || joining_voters(membership).next().is_some()
 }

@@ -16,7 +16,7 @@ use crate::api::membership::MembershipChange;
 /// Larger lease responses are sent behind heartbeats. An approximate size in bytes.
 const URGENT_BYTES_MAX: usize = 256 << 10;
 
-/// A request or its reply. The call number connects the two.
+/// A request or a reply between members. A reply carries the call number of its request.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct PeerMessage {
     pub(crate) call: u64,
@@ -30,7 +30,7 @@ pub(crate) enum Body {
     Forwarded(Forwarded),
 }
 
-/// The kind of a message, for those who count or trace messages. The content stays opaque.
+/// The kind of a message, for metrics and traces. The content stays opaque.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageKind {
     /// Log entries or a heartbeat.
@@ -43,13 +43,13 @@ pub enum MessageKind {
     Proposals,
     /// A request for a read index.
     ReadIndexRequest,
-    /// The receiver of a read index request is not the leader.
+    /// The reply to a read index request from a member that is not the leader.
     NoReadIndex,
     /// A membership change for the leader.
     Change,
     /// The receiver was removed from the cluster.
     RemovalNotice,
-    /// A leader hands over.
+    /// A leader transfer request.
     Transfer,
     /// Anything else.
     Other,
@@ -65,15 +65,15 @@ pub(crate) enum Forwarded {
     },
     /// The results of proposals.
     ProposalResults(Vec<ForwardedResult>),
-    /// Asks for the index that a state must have reached to contain every write acknowledged before now.
+    /// Asks for a read index: the index that a state must reach to contain every write acknowledged so far.
     ReadIndexRequest,
     /// The read index from the leader of this term.
     ReadIndex { term: u64, index: u64 },
-    /// The receiver of the request is not the leader.
+    /// The member that was asked for a read index is not the leader.
     NoReadIndex,
     /// Sent by the leader of this term. Asks whether the receiver has voted in a later term.
     LeadershipCheck { term: u64 },
-    /// The receiver has not voted in a later term.
+    /// The reply to `LeadershipCheck`: the voter has not voted in a term after this one.
     LeadershipConfirmed { term: u64 },
     /// Requests for the lessor, with the sender's numbers as tokens.
     LeaseRequests(Vec<LeaseRequest>),
@@ -81,8 +81,8 @@ pub(crate) enum Forwarded {
     LeaseResponses(LeaseResponses),
     /// A membership change. Only the leader of this term may make it.
     Change { term: u64, change: MembershipChange },
-    /// The result of the change that was requested in the message with this number, and the leader's applied index at
-    /// that time. If there is no leader, nothing was changed.
+    /// The result of the change requested in the message with the same call number, and the leader's applied index at
+    /// that time. A `NotLeader` error means that nothing was changed.
     ChangeResult {
         index: u64,
         result: Result<(), RequestError>,
@@ -95,14 +95,14 @@ pub(crate) type LeaseResponses = Vec<(u64, Result<LeaseResponse, RequestError>)>
 /// The result of a forwarded proposal.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ForwardedResult {
-    /// The message that brought the proposal. A result for an earlier message says nothing about a later one.
+    /// The number of the message that carried the proposal. A result for an earlier message does not apply to a retry.
     pub(crate) request: u64,
-    /// The sender's number of the proposal.
+    /// The number that the forwarding member gave the proposal.
     pub(crate) number: u64,
     /// The index of the applied entry, or 0.
     pub(crate) index: u64,
-    /// Ok if it was applied, with any response: the sender learns the response from its own state. If there is no
-    /// leader, nothing was appended.
+    /// `Ok` if the entry was applied, whatever its response, which the forwarding member finds in its own state
+    /// machine. A `NotLeader` error means that nothing was appended.
     pub(crate) result: Result<(), RequestError>,
 }
 
@@ -144,7 +144,8 @@ impl Body {
 
 #[cfg(feature = "failpoints")]
 impl PeerMessage {
-    /// Messages by which a non-member can harm a member: that it was removed, and that the sender leads this term.
+    /// Messages with which a non-member could harm a member, for the simulator. They claim that `to` was removed, and
+    /// that `from` leads in `term`.
     pub fn from_non_member(from: u64, to: u64, term: u64) -> Vec<Self> {
         let members = vec![(from, Vec::new()), (to, Vec::new())];
         let mut said = vec![
@@ -217,8 +218,8 @@ impl PeerMessage {
         Some(vote.leader_id.term)
     }
 
-    /// Whether its entries have gaps, also to the position that they should follow. No member sends such a message, and
-    /// a log cannot store the entries.
+    /// Whether this is an append whose entries do not follow `prev_log_id` consecutively. No member sends such a
+    /// message, and the log could not store its entries.
     pub(crate) fn has_gaps(&self) -> bool {
         let Body::Request(Request::Append(rpc) | Request::AppendInOrder(rpc)) = &self.body else {
             return false;
@@ -232,7 +233,8 @@ impl PeerMessage {
         })
     }
 
-    /// Whether it carries a chunk that could be sent only after another one was acknowledged.
+    /// Whether this is a snapshot chunk beyond the initial send window, which is sent only after an earlier chunk was
+    /// acknowledged.
     pub fn is_chunk_beyond_window(&self) -> bool {
         match &self.body {
             Body::Request(Request::Chunk(chunk)) => chunk.number >= CHUNKS_MAX as u64,
@@ -240,8 +242,8 @@ impl PeerMessage {
         }
     }
 
-    /// Whether it carries entries, a chunk of a snapshot or many lease responses, or must stay behind entries. Such a
-    /// message must not delay heartbeats and votes, so send it on a separate connection.
+    /// Whether this message carries entries, a snapshot chunk or large lease responses, or must stay in order behind
+    /// entries. Such messages must not delay heartbeats and votes, so they are sent on a separate connection.
     pub fn is_bulk(&self) -> bool {
         match &self.body {
             Body::Request(Request::Append(rpc)) => !rpc.entries.is_empty(),

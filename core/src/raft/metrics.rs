@@ -1,4 +1,4 @@
-//! What openraft knows of the members: the leader, their logs, and when they last responded.
+//! Reads openraft's metrics: who leads, how far each member has replicated, and when it last responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::state_machine::StateMachineData;
 use super::types::{LogId, Raft, StoredMembership, TypeConfig, Vote};
 
-/// What the leader knows of all members. Empty on other members.
+/// The leader's view of the replication progress of all members. Empty on followers.
 pub(crate) struct Progress {
     /// The last entry that each member is known to have, including the leader.
     pub(crate) matched: BTreeMap<u64, u64>,
@@ -40,8 +40,8 @@ impl Progress {
 pub(crate) struct RaftStatus {
     pub(crate) term: u64,
     pub(crate) leader: Option<u64>,
-    /// When this leader sent the newest message that a quorum has answered. None if it does not lead, or if no quorum
-    /// has answered yet.
+    /// When this leader sent the newest message that a quorum has acknowledged. `None` if this member is not the
+    /// leader, or if no quorum has acknowledged anything yet.
     pub(crate) quorum_answered: Option<Duration>,
     /// The last entry known to be committed.
     pub(crate) committed: u64,
@@ -88,8 +88,8 @@ pub(crate) fn is_only_voter(membership: &StoredMembership, id: u64) -> bool {
     voters.peek().is_some() && voters.all(|voter| *voter == id)
 }
 
-/// Whether this member leads. A removed leader does not lead after it has stepped down, but it may still know itself as
-/// the last leader.
+/// Whether this member is in the leader state. A removed leader that has stepped down is not, although it may still be
+/// the last known leader.
 pub(crate) fn leads(raft: &Raft) -> bool {
     raft.metrics().borrow_watched().state.is_leader()
 }

@@ -41,9 +41,9 @@ pub(crate) enum Request {
     Transfer(TransferLeaderRequest<TypeConfig>),
     /// The receiver was removed from the cluster.
     RemovalNotice,
-    /// Asks whether the receiver's history differs from these hashes.
+    /// Carries the sender's state hashes for the corruption check. It gets no reply.
     Compare(Vec<StateDigest>),
-    /// Asks for the members, and whether the sender is one.
+    /// Asks for the member list. A sender that was removed gets `Reply::Removed` instead.
     ListMembers,
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum Reply {
     Transfer(TransferLeaderResponse<TypeConfig>),
     /// The peer received the request.
     Acknowledged,
-    /// The sender was removed from the cluster, so the peer does not serve it.
+    /// The requester was removed from the cluster, so the peer does not serve it.
     Removed,
     /// The peer could not serve the request.
     Failed(String),
@@ -82,8 +82,8 @@ pub struct PeerClient {
 }
 
 impl Network {
-    /// A peer without a reply counts as unreachable after an election timeout. That includes the time in which the peer
-    /// syncs what it received, so it is longer than a heartbeat interval. A lost message costs as much.
+    /// Creates the network. A peer counts as unreachable if it does not reply within an election timeout. The timeout
+    /// is longer than a heartbeat interval because it includes the peer's fsync. A lost message costs the full timeout.
     pub(crate) fn new(
         outbox: SharedOutbox,
         config: &MemberConfig,

@@ -1,4 +1,4 @@
-//! Raft's part in what is done to data without a running member: a restore, a check and a replay.
+//! Raft support for tools that work on data without a running member: restore, check and replay.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use crate::state::checkpoint::{BadMetadata, EncodedMetadata};
 use crate::state::cluster::{ClusterState, VERSION};
 use crate::storage::codec;
 
-/// The log index of a restored checkpoint. Its term is 0, so the first election is that of any new cluster.
+/// The log index of a restored checkpoint. Its term is 0, so the first election proceeds as in any new cluster.
 pub const RESTORED_INDEX: u64 = 1;
 
 fn restored_position() -> LogId {
@@ -66,7 +66,7 @@ pub(crate) fn restored_metadata(
     metadata.encode_to_vec()
 }
 
-/// The peer URLs of all members by id, if this is the data of a restore, and no member has run on them.
+/// The peer URLs of all members by id, if the data comes from a restore and no member has run on it yet.
 pub fn restored_members(log: &RecoveredLog, metadata: &[u8]) -> Option<BTreeMap<u64, Vec<String>>> {
     if log.purged != Some(restored_position()) || !log.entries.is_empty() {
         return None;
@@ -91,7 +91,7 @@ pub fn replay(
 }
 
 impl StateMachineData {
-    /// Applies the next entry at once, and without a response.
+    /// Applies the next entry synchronously, without building a response.
     pub(crate) fn apply_offline(&mut self, entry: &Entry) {
         match &entry.payload {
             EntryPayload::Normal(command) => {

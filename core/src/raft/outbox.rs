@@ -1,7 +1,7 @@
-//! What openraft asks of the disk, the peers and the clients, in order, until the member takes it.
+//! The outbox: queues openraft's disk writes, peer messages and proposal results until the member takes them.
 //!
-//! openraft's storage, network and responders write here. The member takes everything out after every input, and brings
-//! back confirmations: a write is durable, or a peer replied.
+//! openraft's storage, network and responders write to the outbox. The member drains it after every input, and feeds
+//! confirmations back in: that a write is durable, or that a peer has replied.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -38,13 +38,14 @@ pub(crate) struct OutgoingMessage {
 pub(crate) enum ProposalResult {
     /// Applied at this index with this response.
     Applied(u64, Result<CommandResponse, ApplyError>),
-    /// The leader is new and no quorum has confirmed it yet, or it is transferring its leadership. Propose again soon.
+    /// The leader cannot accept proposals right now, because no quorum has recently confirmed it or it is transferring
+    /// leadership. Propose again soon.
     Retry,
-    /// Rejected for good.
+    /// The proposal failed on this member. After `LeaderChanged`, another leader may still commit it.
     Rejected(RequestError),
 }
 
-/// The queues to the disk, the peers and the clients, and what waits for confirmations.
+/// The queues to the disk, the peers and the clients, and the operations that await confirmation.
 #[derive(Default)]
 pub(crate) struct Outbox {
     disk: VecDeque<DiskOp>,
@@ -65,7 +66,7 @@ pub(crate) struct Outbox {
     snapshot_requests: VecDeque<SnapshotRequest>,
 }
 
-/// Raft wants to send a snapshot. Dropping the request denies it.
+/// Raft's request for permission to send a snapshot. Dropping the request denies it.
 pub(crate) struct SnapshotRequest {
     pub(crate) target: u64,
     /// The last entry in the snapshot.
@@ -92,7 +93,8 @@ enum PendingWrite {
 }
 
 impl Outbox {
-    /// `incarnation` keeps the numbers apart from those of earlier runs of this member, whose replies may still arrive.
+    /// `incarnation` separates the call numbers from those of this member's earlier runs, whose replies may still
+    /// arrive.
     pub(crate) fn new(incarnation: u32) -> Self {
         Self {
             next_call: first_request_id(incarnation),
@@ -102,7 +104,7 @@ impl Outbox {
 
     // The disk.
 
-    /// Writes records that need no sync of their own. They go with the next write that has one.
+    /// Queues records that need no fsync of their own. They become durable with the next synced write.
     pub(crate) fn write_without_sync(&mut self, records: Vec<Record>) {
         self.write(records, false);
     }
@@ -164,7 +166,7 @@ impl Outbox {
         self.last_ticket
     }
 
-    /// The disk has completed all writes up to and including this ticket, or has failed.
+    /// Completes all writes up to and including ticket `up_to` with the disk's result.
     pub(crate) fn confirm_writes(&mut self, up_to: u64, result: &Result<(), String>) {
         while self
             .pending_writes
@@ -188,7 +190,7 @@ impl Outbox {
         self.checkpoint.is_some()
     }
 
-    /// The checkpoint at this index is durable or has failed. There may be no waiter for it.
+    /// Passes the result of writing the checkpoint at `index` to the task that waits for it, if there is one.
     pub(crate) fn confirm_checkpoint(&mut self, index: u64, result: &Result<(), String>) {
         if let Some((_, sender)) = self.checkpoint.take_if(|(awaited, _)| *awaited == index) {
             drop(sender.send(result.clone().map_err(io::Error::other)));
@@ -235,7 +237,7 @@ impl Outbox {
         receiver
     }
 
-    /// A number greater than all before, including those of earlier runs.
+    /// Returns a number that is greater than all earlier ones of this incarnation.
     pub(crate) fn next_number(&mut self) -> u64 {
         self.next_call += 1;
         self.next_call - 1
@@ -261,13 +263,13 @@ impl Outbox {
         });
     }
 
-    /// Whether this request to this member is pending. If not, the reply is late, belongs to an earlier run, or comes
-    /// from another member.
+    /// Whether `call` is a pending request to member `from`. If not, the reply is late, belongs to an earlier
+    /// incarnation, or comes from the wrong member.
     pub(crate) fn is_pending(&self, from: u64, call: u64) -> bool {
         self.calls.get(&call).is_some_and(|(to, _)| *to == from)
     }
 
-    /// Completes a request. An unknown number is late or belongs to an earlier incarnation.
+    /// Completes a request. Unknown numbers are ignored: the reply is late or belongs to an earlier incarnation.
     pub(crate) fn finish_call(&mut self, call: u64, result: Result<Reply, String>) {
         if let Some((_, sender)) = self.calls.remove(&call) {
             drop(sender.send(result));
@@ -282,7 +284,7 @@ impl Outbox {
         self.response = Some(response);
     }
 
-    /// Drops the response to an entry that has no client here.
+    /// Drops the response to an entry that has no client on this member.
     pub(crate) fn clear_response(&mut self) {
         self.response = None;
     }
@@ -309,7 +311,7 @@ impl Outbox {
         self.proposal_results.push_back((proposal, result));
     }
 
-    /// The entry was appended here and then given up. It may still be committed by another leader.
+    /// Fails a proposal whose entry was appended here but then abandoned. Another leader may still commit it.
     pub(crate) fn finish_lost(&mut self, proposal: u64) {
         self.proposal_results.push_back((
             proposal,

@@ -11,7 +11,7 @@ use super::runtime::Executor;
 use super::types::{ProposalResponder, Raft};
 use crate::api::command::Command;
 
-/// Numbered commands for openraft in order. Each may be appended only in its term.
+/// A FIFO queue of numbered commands for openraft. Each command may be appended only in the term given with it.
 #[derive(Clone, Default)]
 pub(crate) struct ProposalQueue(Rc<RefCell<QueuedCommands>>);
 

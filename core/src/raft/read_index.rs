@@ -6,9 +6,9 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use super::types::Raft;
 use crate::api::error::RequestError;
 
-/// Returns the index that a state must have reached to contain every write that was acknowledged before this call, in
-/// any term. That is everything the leader knows to be committed, and the first entry of its term. The caller must
-/// confirm the leadership *afterwards* (§6.4 of the raft dissertation).
+/// Returns the index that a state must reach to contain every write acknowledged before this call, in any term. The
+/// index covers everything that the leader knows to be committed, and the first entry of its term. The caller must
+/// confirm its leadership *afterwards* (§6.4 of the raft dissertation).
 pub(crate) async fn read_index(raft: &Raft) -> Result<u64, RequestError> {
     // The lease proves nothing. It only avoids a round of heartbeats here: a leader without a lease waits for a regular
     // heartbeat.

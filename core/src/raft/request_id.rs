@@ -1,7 +1,8 @@
-//! Ids of requests between members. The high half is the sender's incarnation.
+//! The numbers of requests between members. The upper 32 bits are the sender's incarnation, a random id for one run of
+//! its process.
 
-/// The first number of an incarnation for its proposals, messages and requests. It can use 2^32 numbers before they
-/// meet those of the next incarnation.
+/// The first number that an incarnation uses for its proposals, messages and requests. After 2^32 numbers, they would
+/// overlap with those of another incarnation.
 pub(crate) fn first_request_id(incarnation: u32) -> u64 {
     u64::from(incarnation) << 32
 }

@@ -1,13 +1,13 @@
-//! Which entries in memory the peers still need, and which are purged nevertheless.
+//! Tracks which in-memory log entries peers still need, and which are purged regardless.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// The clients of the peers and the log compaction share it on one thread.
+/// Shared between the peer clients and the log compaction, on one thread.
 pub(crate) type SharedLogRetention = Rc<RefCell<LogRetention>>;
 
-/// The entries that receivers of snapshots need, and the limit below which nothing is kept for them.
+/// The entries that snapshot receivers will need, and the index up to which entries are purged regardless.
 #[derive(Debug, Default)]
 pub(crate) struct LogRetention {
     /// By peer: the index of the snapshot that it receives. It will need the entries after that.
@@ -16,7 +16,7 @@ pub(crate) struct LogRetention {
     released: Option<u64>,
 }
 
-/// Keeps the entries after a snapshot until it is dropped.
+/// A guard that retains the entries after a snapshot until the guard is dropped.
 pub(crate) struct RetentionGuard {
     retention: SharedLogRetention,
     target: u64,
@@ -38,12 +38,12 @@ impl Drop for RetentionGuard {
 }
 
 impl LogRetention {
-    /// The oldest snapshot that a peer receives.
+    /// The index of the oldest snapshot that is being sent to a peer.
     pub(crate) fn oldest_snapshot(&self) -> Option<u64> {
         self.snapshots.values().min().copied()
     }
 
-    /// Entries up to this index are not kept any more.
+    /// Stops retaining the entries up to `index`.
     pub(crate) fn release(&mut self, index: u64) {
         self.released = self.released.max(Some(index));
     }
@@ -53,7 +53,7 @@ impl LogRetention {
         Some(index) <= self.released
     }
 
-    /// The peers that receive a snapshot.
+    /// The peers to which a snapshot is being sent.
     pub(crate) fn receivers(&self) -> Vec<u64> {
         self.snapshots.keys().copied().collect()
     }

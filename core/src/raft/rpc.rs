@@ -15,7 +15,7 @@ use super::outbox::SharedOutbox;
 use super::runtime::{Sleep, Stepped};
 use super::types::{Raft, TypeConfig};
 
-/// Resolves with the reply, or with the reason why there is none. Dropping it removes the request from the outbox.
+/// A future for the reply to a request, or for the reason why there is none. Dropping it cancels the call.
 pub(super) struct Call {
     number: u64,
     outbox: SharedOutbox,
@@ -26,7 +26,7 @@ pub(super) struct Call {
 
 /// Why a request has no reply.
 pub(super) enum CallError {
-    /// The request or its reply may be lost. It can be sent again.
+    /// The request or its reply may have been lost. The request can be resent.
     Lost(String),
     /// The peer could not serve the request, or this member is stopping.
     Failed(String),

@@ -1,4 +1,4 @@
-//! A deterministic executor: openraft's runtime as a value. Its owner runs it in steps.
+//! A deterministic single-threaded executor that serves as openraft's runtime. Its owner runs it step by step.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -34,32 +34,32 @@ use task::{Slot, Task, Tasks};
 use time::Clock;
 use wake::{QueueKey, TaskWaker};
 
-/// Tasks, timers, a virtual clock and a seeded random number generator. The owner runs them in steps.
+/// An executor with tasks, timers, a virtual clock and a seeded random number generator.
 ///
-/// Nothing runs by itself. There is no thread, no real clock and no ambient randomness. The owner calls
-/// [`run_until_idle`](Self::run_until_idle) after each input, and calls it again at the
-/// [`next_deadline`](Self::next_deadline). The same seed and the same calls give the same run.
+/// Nothing runs on its own: there is no thread, no real clock and no ambient randomness. The owner calls
+/// [`run_until_idle`](Self::run_until_idle) after each input, and again at the [`next_deadline`](Self::next_deadline).
+/// The same seed and the same calls produce the same run.
 ///
 /// # The current executor
 ///
-/// openraft calls its runtime through static functions ([`Stepped`]), so an executor must be *entered* before they can
-/// find it. Every step does that. An owner who calls openraft outside of a task uses [`enter`](Self::enter). A thread
-/// can have several executors. A task that is woken from within another executor is queued on its own.
+/// openraft calls its runtime through static functions ([`Stepped`]), which find the executor only while it is
+/// *entered*. Every step enters it. To call openraft outside a task, use [`enter`](Self::enter). A thread can have
+/// several executors. A task that is woken from within another executor is still queued on the one that owns it.
 ///
 /// # Order
 ///
 /// - Ready tasks run first in, first out. A task is in the queue at most once.
-/// - A step sets the clock, then wakes the due sleepers, then runs tasks until none is ready. Sleepers wake by
-///   deadline, and those with the same deadline in the order in which they went to sleep. The clock stands still during
-///   a step, so a late sleeper wakes at the current time and not at its deadline.
+/// - A step sets the clock, wakes the due sleepers, and then runs tasks until none is ready. Sleepers wake in deadline
+///   order, with ties broken by the order in which they went to sleep. The clock does not advance during a step, so a
+///   late sleeper sees the current time, not its deadline.
 ///
 /// # Panics
 ///
-/// A panic in a task is a bug. It passes through the step to the owner. The task is dropped, its join handle returns
-/// [`JoinError::Panicked`], and the executor stays consistent.
+/// A panic in a task is a bug, and propagates through the step to the owner. The task is dropped, its join handle
+/// returns [`JoinError::Panicked`], and the executor stays consistent.
 ///
-/// Dropping the executor drops its tasks in the order of their slots. Wakers must stay on the thread. A wake-up from
-/// another thread panics, because it would be lost otherwise.
+/// Dropping the executor drops its tasks in slot order. Wakers must stay on the executor's thread: a wake-up from
+/// another thread panics, because it would otherwise be lost.
 pub struct Executor {
     inner: Rc<Inner>,
 }
@@ -144,12 +144,13 @@ impl Executor {
         self.inner.clock.timer_count()
     }
 
-    /// Runs `future` and all tasks until `future` completes. Jumps to the next deadline when nothing is ready.
+    /// Runs `future` and all tasks until `future` completes. The clock jumps to the next deadline when nothing is
+    /// ready.
     ///
     /// # Panics
     ///
-    /// If there is a deadlock: nothing is ready, there is no sleeper, and `future` is not complete. If the clock jumps
-    /// more than [`JUMPS_PER_BLOCK_ON_MAX`] times. And like [`run_until_idle`](Self::run_until_idle).
+    /// On deadlock, that is, if `future` is pending while no task is ready or sleeping. Also if the clock jumps more
+    /// than [`JUMPS_PER_BLOCK_ON_MAX`] times, and in the same cases as [`run_until_idle`](Self::run_until_idle).
     pub fn block_on<F: Future>(&mut self, future: F) -> F::Output {
         let _entered = Entered::new(&self.inner);
         let mut future = pin!(future);
@@ -393,7 +394,7 @@ thread_local! {
 /// More polls than this in one step count as a livelock.
 pub const POLLS_PER_STEP_MAX: u64 = 10_000_000;
 
-/// After more jumps of the clock than this in one [`Executor::block_on`], its future counts as stuck.
+/// The maximum number of clock jumps in one [`Executor::block_on`]. Beyond it, the future counts as stuck.
 pub const JUMPS_PER_BLOCK_ON_MAX: u64 = 10_000_000;
 
 #[cfg(test)]

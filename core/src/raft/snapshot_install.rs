@@ -1,13 +1,14 @@
-//! Installs the snapshot of a leader: first on the disk, then in openraft.
+//! Installs a snapshot from the leader: first on disk, then in openraft.
 //!
-//! openraft does one thing at a time. If it waited for the disk, its votes and appends would wait too. Writing a large
-//! state takes a while, or forever if the disk is full, and the other members may need this member's vote meanwhile.
+//! openraft does one thing at a time, so if it waited for the disk, its votes and appends would wait too. Writing a
+//! large state takes a while, or forever if the disk is full, and the other members may need this member's vote in the
+//! meantime.
 //!
-//! The written snapshot may then not be needed: this member has caught up by itself, or a newer leader does not want
-//! it. That is harmless. The disk holds only committed entries, and a restart begins there.
+//! The snapshot may no longer be needed once it is written, because this member has caught up on its own or a newer
+//! leader has taken over. That is harmless: the snapshot holds only committed entries, and a restart can begin from it.
 //!
-//! A snapshot is not installed if the log has its last entry. Then the log has all earlier entries, too, and later
-//! entries may be on their way to the disk. openraft would lose track of those.
+//! A snapshot is not installed if the log already contains its last entry. The log then has all earlier entries too,
+//! and later entries may be on their way to the disk, which openraft would lose track of.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;

@@ -1,7 +1,8 @@
-//! Receives a snapshot in chunks and decodes it. The memory for it is bounded by the received bytes.
+//! Receives a snapshot in chunks and decodes it. Memory use is bounded by the number of bytes received.
 //!
-//! A repeated chunk is acknowledged again. If the last chunk is repeated after all have arrived, it asks for the result
-//! of the installation. The newest such request gets the result when there is one. Later requests get it at once.
+//! A repeated chunk is acknowledged again. Once all chunks have arrived, a repeat of the last one is a request for the
+//! result of the installation. While the installation is running, only the newest such request is answered when it
+//! finishes. Later requests are answered immediately.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use crate::storage::snapshot::Decoder;
 /// The minimum time without chunks after which an incomplete snapshot is dropped.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
-/// The snapshot that this member receives or has received last. A newer one replaces it.
+/// The snapshot that this member is receiving or has most recently received. A newer transfer replaces it.
 pub(crate) struct IncomingSnapshot {
     /// The time without chunks after which an incomplete snapshot is dropped.
     timeout: Duration,
@@ -58,15 +59,15 @@ pub(crate) struct Installation {
     reply: Option<Reply>,
 }
 
-/// The result of a chunk.
+/// How to respond to a chunk.
 pub(crate) enum ChunkResult {
-    /// Acknowledge it.
+    /// Acknowledge the chunk.
     Acknowledged,
-    /// It asks for the result of the installation. There is none yet.
+    /// The chunk asks for the result of an installation that is still running. Do not reply yet.
     Installing,
-    /// It asks for the result of the installation, which is this.
+    /// The chunk asks for the result of a finished installation. Send this reply.
     Installed(Reply),
-    /// Acknowledge it. The snapshot is complete.
+    /// The chunk completes the snapshot. Acknowledge it and install the snapshot.
     Complete {
         /// The leader that sent it.
         vote: Vote,
@@ -79,8 +80,8 @@ pub(crate) enum ChunkResult {
     Rejected(String),
 }
 
-/// Tells a leader that its snapshot is installed. If the vote is newer than its own, it tells the leader that it does
-/// not lead any more.
+/// The reply that tells a leader that its snapshot is installed. If `own` is newer than the leader's vote, it tells the
+/// leader instead that it has been deposed.
 pub(crate) fn snapshot_reply(own: Vote) -> Reply {
     Reply::Snapshot(SnapshotResponse::new(own))
 }
@@ -104,7 +105,8 @@ impl Installation {
 }
 
 impl IncomingSnapshot {
-    /// The time without chunks covers the timeout after which the leader sends a lost chunk again, twice.
+    /// Creates an idle receiver. It waits for the next chunk at least twice as long as the leader waits before
+    /// resending one.
     pub(crate) fn new(election_timeout: Duration) -> Self {
         Self {
             timeout: TIMEOUT_MIN.max(snapshot_send::chunk_timeout(election_timeout) * 2),

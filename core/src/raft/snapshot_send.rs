@@ -1,8 +1,8 @@
-//! Sends a snapshot to a peer in chunks. A few chunks are pending at the same time, and each is acknowledged.
+//! Sends a snapshot to a peer in chunks. Several chunks are in flight at a time, and each is acknowledged.
 //!
-//! The last chunk is also acknowledged when it arrives, not when the snapshot is installed. After that the sender asks
-//! for the result of the installation by sending the last chunk again, which is small. The peer replies when it has a
-//! result. If a chunk or its reply may be lost, the chunk is sent again.
+//! The last chunk, too, is acknowledged on arrival, not when the snapshot is installed. The sender then asks for the
+//! result of the installation by resending the last chunk, which is small, and the peer replies once it has a result.
+//! Any chunk is resent if it or its reply may have been lost.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -28,8 +28,8 @@ use crate::storage::snapshot::Encoder;
 /// The maximum number of unacknowledged chunks.
 pub(crate) const CHUNKS_MAX: usize = 4;
 
-/// The timeout of a chunk for a peer with this timeout for a small request. A chunk has half a megabyte, and the peer
-/// decodes it.
+/// The timeout of a chunk, given the timeout `small` of a small request. It is longer because a chunk holds half a
+/// megabyte, which the peer has to decode.
 pub(crate) fn chunk_timeout(small: Duration) -> Duration {
     small * 5
 }
@@ -45,9 +45,9 @@ const LOSS_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Chunk {
     /// The leader that sends it.
     pub(super) vote: Vote,
-    /// Identifies the transfer among those of this sender. Later ones have greater numbers.
+    /// Identifies the transfer. Within one incarnation of the sender, later transfers have greater numbers.
     pub(crate) transfer: u64,
-    /// Counts from 0.
+    /// The position of the chunk in the transfer, starting at 0.
     pub(crate) number: u64,
     /// Whether it is the last chunk.
     pub(super) last: bool,
@@ -99,7 +99,7 @@ pub(super) struct SnapshotSender {
     pub(super) timeout: Duration,
     /// The timeout of the installation, which starts when the peer has all chunks.
     pub(super) install_timeout: Duration,
-    /// The maximum size of a chunk.
+    /// The maximum size of a chunk, in bytes.
     pub(super) chunk_bytes: usize,
 }
 

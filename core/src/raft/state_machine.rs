@@ -43,7 +43,7 @@ pub(crate) struct StateMachineData {
     pub(crate) replaced_by_snapshot: bool,
     /// The index of the last snapshot that this process has installed.
     pub(crate) installed: Option<u64>,
-    /// Whether the member has started. Before that no other task waits for its thread.
+    /// Whether the member has finished starting. Until then, apply need not yield to other tasks.
     pub(crate) is_started: bool,
     /// Whether an entry is being applied in small steps on a copy of the state. Background compaction must pause
     /// meanwhile, because the copy would bring back what it removes.
@@ -51,7 +51,7 @@ pub(crate) struct StateMachineData {
     /// Whether the members, their attributes or the term of the last entry may have changed since the member last
     /// checked.
     pub(crate) members_changed: bool,
-    /// An index that the leader has asked for. Its hash is stored when it is applied.
+    /// An index for which the leader wants a state hash. The hash is stored when that entry is applied.
     pub(crate) wanted_digest: Option<u64>,
     /// Hashes at indexes that are the same on every member, oldest first.
     digests: VecDeque<StateDigest>,
@@ -129,7 +129,7 @@ impl StateMachineData {
         }
     }
 
-    /// The same if there is a checkpoint, and else the data of a new member.
+    /// Restores the data from `checkpoint`, or creates the empty data of a new member if there is none.
     pub(crate) fn of(checkpoint: Option<(Store, Vec<u8>)>) -> Result<Self, BadMetadata> {
         match checkpoint {
             Some((store, description)) => Self::restore(store, &description),
@@ -227,7 +227,7 @@ impl StateMachineData {
         digests.into_iter().skip(skipped).chain(now).collect()
     }
 
-    /// The own hashes at the indexes of these, as far as they are still stored.
+    /// This member's hashes at the indexes of `digests`, where it still has them.
     pub(crate) fn digests_at(&self, digests: &[StateDigest]) -> Vec<StateDigest> {
         let now = self.current_digest();
         let before = |digest: &&StateDigest| now.is_none_or(|now| digest.index < now.index);
@@ -258,7 +258,7 @@ pub(crate) fn position_of(description: &[u8]) -> Result<Option<LogId>, BadMetada
     Ok(meta.last_log_id)
 }
 
-/// The metadata of a checkpoint, and raft's part of them.
+/// Decodes the metadata of a checkpoint, and raft's part of it.
 pub(super) fn decode_metadata(
     bytes: &[u8],
 ) -> Result<(EncodedMetadata, SnapshotMeta), BadMetadata> {
@@ -311,7 +311,7 @@ pub struct StateMachine {
     work: u64,
 }
 
-/// Builds a snapshot. That copies one root, whatever the size of the state.
+/// Builds an in-memory snapshot. This copies one root pointer, regardless of the size of the state.
 pub struct Builder {
     /// The state between two batches of entries. openraft does not know yet that later entries are applied.
     snapshot: Snapshot,

@@ -48,8 +48,8 @@ impl RaftTypeConfig for TypeConfig {
 pub struct Peer {
     /// The advertised peer URLs, as given. The other members connect to them.
     pub urls: Vec<String>,
-    /// Whether the member was added as a voter. It is a learner until it has caught up, so that a member that has not
-    /// even started does not count in the quorum. Then the leader promotes it.
+    /// Whether the member was added as a voter. It starts as a raft learner, so that it does not count towards the
+    /// quorum before it is running, and the leader promotes it once it has caught up.
     pub auto_promote: bool,
 }
 
@@ -70,7 +70,7 @@ pub type Snapshot = alias::SnapshotOf<TypeConfig, super::state_machine::Snapshot
 /// The raft node of one member.
 pub type Raft = openraft::Raft<TypeConfig, super::state_machine::StateMachine>;
 
-/// The positions that an append proves to be in the leader's log, the earliest first.
+/// The log ids that an append proves to be in the leader's log, in ascending order.
 pub(crate) fn log_ids(append: &Append) -> impl Iterator<Item = LogId> {
     let entries = append.entries.iter().map(RaftEntry::log_id);
     append.prev_log_id.into_iter().chain(entries)

@@ -1,4 +1,4 @@
-//! The encoding of peer messages. The transport handles transmission errors. Hostile bytes are rejected here.
+//! The encoding of peer messages. The transport detects transmission errors; this module rejects malicious input.
 
 use super::log_storage::entry_bytes;
 use super::message::{Body, Forwarded, PeerMessage};
@@ -6,8 +6,8 @@ use super::network::Request;
 use crate::api::lease::LeaseResponse;
 use crate::storage::codec::{self, DecodeError};
 
-/// The version of the encoding. Members with different versions cannot communicate, so from release 0.1 on it
-/// stays: new messages wait for a new cluster version, see [`crate::state::cluster`].
+/// The version of the encoding. Members with different versions cannot communicate, so it is frozen as of release 0.1.
+/// New messages require a new cluster version instead; see [`crate::state::cluster`].
 pub const PEER_PROTOCOL: u32 = 3;
 
 /// The approximate size of a message without the content from clients.
@@ -19,10 +19,10 @@ impl PeerMessage {
         codec::encode_into(self, bytes);
     }
 
-    /// Decodes a message that takes up all of `bytes`.
+    /// Decodes a message that takes up all of `bytes`. This allocates at most a small multiple of their length.
     ///
     /// # Errors
-    /// If the bytes are not a message. At most a small multiple of their length is allocated.
+    /// If the bytes are not a valid message.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes)
     }

@@ -43,7 +43,7 @@ impl Mpsc for Channel {
     }
 }
 
-/// Sends messages. The channel ends when the last sender is dropped and all messages are received.
+/// The sending half of a channel. The channel closes when the last sender is dropped and all messages are received.
 pub struct Sender<T> {
     shared: Rc<Shared<T>>,
 }
@@ -90,7 +90,7 @@ impl<T> fmt::Debug for Sender<T> {
     }
 }
 
-/// A message that waits for room in a channel.
+/// The future returned by `send`. It waits for capacity in the channel.
 pub struct Sending<'a, T> {
     shared: &'a Shared<T>,
     message: Option<T>,

@@ -41,7 +41,7 @@ impl<T> fmt::Debug for Mutex<T> {
     }
 }
 
-/// Waits for the lock. If it is dropped while it waits, it leaves the queue.
+/// The future returned by `lock`. Dropping it while it waits removes it from the queue.
 pub struct Lock<'a, T> {
     mutex: &'a Mutex<T>,
     ticket: Option<Ticket>,
@@ -76,7 +76,7 @@ impl<T> fmt::Debug for Lock<'_, T> {
     }
 }
 
-/// The lock while it is held.
+/// Holds the lock until it is dropped.
 pub struct Guard<'a, T> {
     /// Empty only while it is dropped.
     value: Option<RefMut<'a, T>>,

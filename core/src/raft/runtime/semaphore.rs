@@ -4,10 +4,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
-/// Free permits and the queue of waiters.
+/// The free permits and the queue of waiters.
 ///
-/// A released permit belongs to the first waiter at once, even before its task is polled. So no permit is free while a
-/// task waits.
+/// A released permit is assigned to the first waiter immediately, even before its task is polled, so no permit is ever
+/// free while a task waits.
 pub(super) struct Semaphore {
     free: Cell<usize>,
     queue: RefCell<VecDeque<Waiter>>,

@@ -46,7 +46,7 @@ impl<T> fmt::Debug for JoinHandle<T> {
 /// Why a task has no output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JoinError {
-    /// It panicked. The panic also passed through the step to the owner of the executor.
+    /// The task panicked. The panic has also propagated to the owner of the executor.
     Panicked,
     /// Its executor was dropped before it completed.
     Cancelled,
@@ -79,8 +79,8 @@ pub(super) struct Task {
     pub(super) flag: Arc<TaskWaker>,
 }
 
-/// A task that was taken out of its slot to be polled. If it is dropped before the task is put back, also by a panic,
-/// it drops the task and frees the slot.
+/// A task that was taken out of its slot to be polled. If this value is dropped before the task is put back, for
+/// example by a panic, it drops the task and frees the slot.
 pub(super) struct Polling<'a> {
     tasks: &'a RefCell<Tasks>,
     index: u32,

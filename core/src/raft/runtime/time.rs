@@ -14,9 +14,9 @@ use pin_project_lite::pin_project;
 
 /// A point in an executor's virtual time, in nanoseconds.
 ///
-/// It reaches 292 years before and after the epoch. Arithmetic saturates, so a deadline at the end never comes. There
-/// are instants before the epoch because openraft subtracts lease lengths from the current time, even when the clock
-/// has just started.
+/// The range is 292 years on either side of the epoch. Arithmetic saturates, so a deadline at the upper end never
+/// arrives. Instants before the epoch are needed because openraft subtracts lease durations from the current time, even
+/// when the clock has just started.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(i64);
 

@@ -92,7 +92,7 @@ impl TaskWaker {
         Waker::from(Arc::clone(self))
     }
 
-    /// The task was taken from the queue. The next wake-up queues it again.
+    /// Records that the task was taken from the queue, so that the next wake-up queues it again.
     pub(super) fn unqueue(&self) {
         assert!(
             self.queued.load(Ordering::Relaxed),
@@ -101,7 +101,7 @@ impl TaskWaker {
         self.queued.store(false, Ordering::Relaxed);
     }
 
-    /// The task is finished and is not queued any more. Returns whether it is in the queue now.
+    /// Marks the task as finished, so that it is never queued again. Returns whether it is still in the queue.
     pub(super) fn retire(&self) -> bool {
         let queued = self.queued.load(Ordering::Relaxed);
         self.queued.store(true, Ordering::Relaxed);
@@ -165,5 +165,5 @@ thread_local! {
 /// Only for identity. No behaviour depends on the number.
 static SERIAL_NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// The index in the queue of the future given to `block_on`.
+/// The task index that stands for the future passed to `block_on`.
 pub(super) const ROOT: u32 = u32::MAX;

@@ -1,5 +1,5 @@
-//! The exact bytes of everything that is stored or sent. If a layout changes, for example with another version of
-//! openraft, a member cannot read its disk or the messages of members with this version.
+//! Tests that pin the exact bytes of everything that is stored or sent. If a layout changed, for example with a new
+//! version of openraft, a member could no longer read its disk or talk to members of this release.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
