@@ -4,7 +4,7 @@ use std::{env, error::Error, fs, path::Path};
 
 use protox::prost::Message;
 
-/// The roots of the API's import graph; together they reach every file of `PROTO_DIR` but the next.
+/// The roots of the API's import graph. Together they reach every file in `PROTO_DIR` except `PEER`.
 const ROOTS: [&str; 8] = [
     "kv.proto",
     "auth.proto",
@@ -15,9 +15,10 @@ const ROOTS: [&str; 8] = [
     "batch.proto",
     "admin.proto",
 ];
-/// What members say to each other, which is no part of the API.
+/// The protocol between members, which is not part of the API.
 const PEER: &str = "peer.proto";
-/// Messages with a password, its hash or a token. `lib.rs` has their `Debug`.
+/// Messages that contain a password, a password hash or a token. `lib.rs` implements `Debug` for them without the
+/// fields.
 const WITH_SECRETS: [&str; 5] = [
     ".authpb.User",
     ".etcdserverpb.AuthenticateRequest",

@@ -1,9 +1,10 @@
-//! etcd's backend: the bbolt database that is its snapshot and its file `member/snap/db`, as bytes.
+//! Reads and writes etcd's bbolt database, the format of both its snapshots and its `member/snap/db` file.
 //!
-//! [`Export`] writes a state as such a database. [`Database`] reads one. etcd orders records by revision and a
-//! checkpoint by key, so a restore has two passes, [`FileChain`] and [`Import`]. The caller sorts between them.
+//! [`Export`] writes a state as such a database, and [`Database`] reads one. etcd orders records by revision, while a
+//! checkpoint orders them by key, so a restore takes two passes: [`FileChain`] and then [`Import`]. The caller sorts
+//! the records in between.
 //!
-//! The sources are bbolt 1.5 (`internal/common`) and etcd 3.5 to 3.7 (`server/storage/schema`).
+//! The format follows bbolt 1.5 (`internal/common`) and etcd 3.5 to 3.7 (`server/storage/schema`).
 
 mod bbolt;
 mod database;
@@ -24,7 +25,7 @@ pub use export::{Export, LeaseTime};
 pub use file_chain::FileChain;
 pub use import::{Import, Imported, RevisionCheck};
 
-/// The highest revision that is read. It leaves room for any life of a cluster.
+/// The highest revision that is accepted from a file. It leaves enough headroom for the lifetime of any cluster.
 pub const REVISION_MAX: i64 = 1 << 62;
 
 /// The error for bytes that etcd cannot have written. The text says what and where.

@@ -1,13 +1,13 @@
-//! The decisions about backups. [`Writer`] decides what a member writes next and what it may delete. [`Catalog`] decides
-//! which files a restore reads. The caller lists, reads, writes and deletes.
+//! The backup logic, without IO. [`Writer`] decides what a member writes next and what it may delete. [`Catalog`]
+//! decides which files a restore reads. The caller lists, reads, writes and deletes the files.
 //!
-//! A member writes a *series*: numbered files, each a later state of one history. A series has a random id and a folder
-//! of its own. The member keeps a [`Bookmark`] of its newest file beside its WAL, so the bookmark is wiped, copied and
-//! rolled back with the data. A member continues a series only if the bookmark names the newest file in it. Otherwise it
-//! begins a new series and never touches the old one.
+//! A member writes a *series*: numbered files that hold successive states of one history. Each series has a random id
+//! and its own folder. The member stores a [`Bookmark`] for its newest file next to its WAL, so the bookmark is wiped,
+//! copied and rolled back together with the data. A member continues a series only if the bookmark matches the newest
+//! file in it. Otherwise it starts a new series and never touches the old one.
 //!
-//! Flags and member ids are no evidence, because a wiped member has the same ones. Neither is the clock: a time only
-//! answers the question for a time, and only if the times around it agree with the order of the files.
+//! Flags and member ids cannot identify a history, because a wiped member has the same ones. Neither can the clock:
+//! timestamps are used only for point-in-time restores, and only if they agree with the order of the files.
 
 mod catalog;
 mod point_in_time;
@@ -25,11 +25,11 @@ use crate::backend::Contents;
 use crate::failpoint::{Failpoint, Failpoints};
 use crate::state::StateView;
 
-/// A point in the history of a cluster. A legacy file has only the revision and the checksum; the rest is 0.
+/// A point in the history of a cluster. For a legacy file, only the revision and the checksum are set; the rest is 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 pub struct Position {
-    /// The index of the last applied entry of the raft log. Unlike the revision, it also counts changes of users and
-    /// leases.
+    /// The index of the last applied entry of the raft log. Unlike the revision, it also advances with changes to users
+    /// and leases.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     /// A checksum of the effects of all entries up to that index, and of the users and roles.
@@ -66,12 +66,13 @@ fn digest_of(state: &StateView) -> u32 {
     crc32c::crc32c_append(state.digest.value(), &auth)
 }
 
-/// What the name of a backup says. The order is that in which the files of one folder were written.
+/// The information in the name of a backup file. Files of one folder sort in the order in which they were written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackupFile {
-    /// Its number in the series, from 1. 0 in a legacy file.
+    /// The file's number in its series, starting at 1. 0 for a legacy file.
     pub number: u64,
-    /// Milliseconds since 1970 by the member's clock, which may be wrong. The file has no write that was made later.
+    /// When the state was taken, in milliseconds since the Unix epoch by the member's clock, which may be wrong. The
+    /// file contains no later writes.
     pub time_ms: i64,
     /// The state that a restore of this file gives.
     pub position: Position,
@@ -85,7 +86,7 @@ impl BackupFile {
         self.contents == Contents::Snapshot
     }
 
-    /// Whether it was written by a release that had no series and no markers. Such names ascend by time.
+    /// Whether the file was written by a release without series and markers. Such files are ordered by time.
     pub fn is_legacy(&self) -> bool {
         self.number == 0
     }
@@ -96,13 +97,13 @@ impl BackupFile {
 pub enum Object {
     /// A backup. It may be damaged or incomplete.
     Data(BackupFile),
-    /// An empty file that is written after the backup was read back and found intact. A bucket may forbid deletes, and
-    /// the process may die, so a bad file cannot be taken back: a good one is marked instead.
+    /// An empty file that is written after the backup has been read back and found intact. Good backups are marked
+    /// because bad ones cannot reliably be removed: the bucket may forbid deletes, or the process may die first.
     Marker(BackupFile),
 }
 
 impl Object {
-    /// The backup that it is or marks.
+    /// The backup that this object is, or marks as verified.
     pub fn file(&self) -> &BackupFile {
         let (Self::Data(file) | Self::Marker(file)) = self;
         file
@@ -115,8 +116,9 @@ pub struct SeriesId {
     /// A random number.
     #[prost(fixed64, tag = "1")]
     pub random: u64,
-    /// The revision and checksum of the member's newest legacy file, if the member had those records when it began the
-    /// series. That is enough for a restore to prefer the series, but not to chain to legacy files or to delete them.
+    /// The revision and checksum of the member's newest legacy file, if the member still had those records when it
+    /// started the series. This lets a restore prefer the series, but is too weak a link to build on legacy files or to
+    /// delete them.
     #[prost(message, optional, tag = "2")]
     pub after_legacy: Option<Position>,
 }

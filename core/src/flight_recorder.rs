@@ -1,14 +1,16 @@
-//! The flight recorder: the inputs of a member as bytes, and their replay.
+//! The flight recorder: encodes the inputs of a member, and replays them.
 //!
-//! A recording is a sequence of segments. Each has a [`Base`], which is a checkpoint with the log after it, and the
-//! [`Event`]s since then. One step of the member is an input, the entries that it appends, and the [`Status`] after it.
+//! A recording is a sequence of segments. Each segment has a [`Base`], which is a checkpoint with the log after it,
+//! followed by the [`Event`]s since then. One step of the member is recorded as its input, the entries that it
+//! appended, and the [`Status`] afterwards.
 //!
 //! From any base, [`Replay`] applies the recorded entries and compares the state with each status. The first base of a
-//! process is what the member was started with. From there it also gives the inputs to a new member, which must do the
-//! same again. A later base cannot serve for that: raft's timers and the progress of its followers are not in it.
+//! process is the data that the member started from. From that base, the replay also feeds the inputs to a new member,
+//! which must behave identically. Later bases do not allow this, because they lack raft's timers and the progress of
+//! the followers.
 //!
-//! Both are frames: the length and the CRC-32C of the rest, each in four little-endian bytes, a tag, and a value. Only
-//! the release that wrote them has to read them.
+//! Bases and events are stored as frames: a length and a CRC-32C of the rest, each four little-endian bytes, then a tag
+//! and a value. Only the release that wrote a recording needs to be able to read it.
 
 mod event;
 mod frame;

@@ -1,12 +1,11 @@
-//! The wire messages and services of etcd's v3 API, one module per protobuf package; no logic.
+//! The messages and services of etcd's v3 API and of MetaStore's extensions, with one module per protobuf package.
 //!
-//! Everything here is generated from the `.proto` files of this crate. Message and field numbers
-//! are the contract with every existing client and never change. Keys, values and other `bytes`
-//! fields are `Vec<u8>`: a message owns what it holds and pins no receive buffer. What members say
-//! to each other is not part of that API; [`peer`] has it.
+//! Everything here is generated from this crate's `.proto` files. Field numbers are the contract with existing clients
+//! and never change. Keys, values and other `bytes` fields are `Vec<u8>`, so a message owns its data and does not pin a
+//! receive buffer. The protocol between members is not part of the API; see [`peer`].
 //!
-//! The feature `server` adds a `<service>_server` module for each service, `client` a
-//! `<service>_client` module.
+//! The `server` feature adds a `<service>_server` module for each service, and `client` adds a `<service>_client`
+//! module.
 
 #![forbid(unsafe_code)]
 
@@ -54,10 +53,10 @@ pub mod metastorepb {
 
 pub use metastore::peer::v1 as peer;
 
-/// The generated code finds other packages by the depth of its own.
+/// This nesting mirrors the package name, because the generated code refers to other packages by relative paths.
 mod metastore {
     pub(crate) mod peer {
-        /// What members say to each other.
+        /// The protocol between members.
         #[allow(missing_docs, clippy::all, clippy::clone_on_ref_ptr)]
         pub mod v1 {
             include!(concat!(env!("OUT_DIR"), "/metastore.peer.v1.rs"));
@@ -65,8 +64,8 @@ mod metastore {
     }
 }
 
-/// An encoded `google.protobuf.FileDescriptorSet` of every package of the API, imports before their
-/// users, without source positions. It holds the exact field names that JSON needs.
+/// An encoded `google.protobuf.FileDescriptorSet` of all API packages, without source positions. Each file comes after
+/// its imports. It provides the exact field names that the JSON mapping needs.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Prints only the name of a message, because it holds a secret.

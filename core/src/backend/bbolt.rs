@@ -8,7 +8,7 @@
 //! meta    = magic 4 | version 4 | page size 4 | flags 4 | bucket 16 | freelist 8 | pages 8 | transaction 8 | FNV-1a 8
 //! ```
 //!
-//! Pages 0 and 1 have a meta instead of elements. The valid one with the higher transaction counts.
+//! Pages 0 and 1 hold a meta record instead of elements. The valid one with the higher transaction id is used.
 
 mod reader;
 mod writer;

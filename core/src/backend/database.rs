@@ -16,36 +16,38 @@ use crate::mvcc::{NEVER_COMPACTED, Record, stored};
 /// Half of what a record can hold.
 const VERSION_MAX: i64 = 1 << 47;
 
-/// A database of etcd 3.5, 3.6 or 3.7. Damage is an error of kind `InvalidData` that names bucket, page and element.
+/// A database of etcd 3.5, 3.6 or 3.7. Damage is reported as an `InvalidData` error that names the bucket, page and
+/// element.
 pub struct Database<'a> {
     reader: Reader<'a>,
     bucket: &'static str,
 }
 
-/// Which records a database has.
+/// Which records a database contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contents {
-    /// All.
+    /// All records.
     Snapshot,
-    /// Those since an earlier one, see [`super::Export::changes`].
+    /// Only the records written since an earlier database. See [`super::Export::changes`].
     Changes,
 }
 
-/// What a restore takes over beside the records.
+/// Everything that a restore takes from a database besides the records.
 #[derive(Clone)]
 pub struct Metadata {
-    /// Such as `3.7.0`. Empty before 3.6.
+    /// etcd's storage version, such as `3.7.0`. Empty before etcd 3.6.
     pub storage_version: String,
-    /// That of the last compaction, finished or not. -1 if there was none.
+    /// The revision of the last compaction, whether or not it finished. -1 if there was none.
     pub compact_revision: i64,
-    /// By id.
+    /// The leases by id.
     pub leases: BTreeMap<i64, LeaseTerms>,
     /// Users and roles.
     pub auth: AuthStore,
 }
 
 impl<'a> Database<'a> {
-    /// Reads everything but the records. `source` is without the SHA-256 of a snapshot file.
+    /// Opens a database and reads everything except the records. `source` must not include the SHA-256 trailer of a
+    /// snapshot file.
     pub fn open(source: &'a dyn ReadAt, contents: Contents) -> io::Result<(Self, Metadata)> {
         let mut reader = Reader::open(source)?;
         let bucket = match contents {
@@ -84,10 +86,10 @@ impl<'a> Database<'a> {
         ))
     }
 
-    /// Visits the records in order of position. Those that an unfinished compaction will remove are among them.
+    /// Visits the records in order of position, including those that an unfinished compaction would remove.
     ///
-    /// `etcdutl snapshot restore --bump-revision` adds a record without a key. It is not visited. Returns whether there
-    /// was one: etcd's HashKV counts it.
+    /// `etcdutl snapshot restore --bump-revision` adds a record without a key, which is not visited. Returns whether
+    /// there was such a record, because etcd's HashKV includes it.
     pub fn records(mut self, mut visit: impl FnMut(Record) -> io::Result<()>) -> io::Result<bool> {
         let (mut packer, mut kv, mut is_bumped) =
             (RecordPacker::default(), KeyValue::default(), false);

@@ -1,6 +1,7 @@
-//! Writes a state as etcd's database.
+//! Writes a state as an etcd database.
 //!
-//! Members, alarms and the cluster version stay behind. They belong to this cluster, and a restore makes another.
+//! Members, alarms and the cluster version are not exported. They belong to this cluster, and a restore creates a new
+//! one.
 
 use std::io::{self, Write};
 
@@ -15,7 +16,8 @@ use crate::state::StateView;
 /// etcd rejects a version above its own and raises a lower one. 3.7 stores nothing that 3.6 lacks, and 3.5 ignores this.
 const STORAGE_VERSION: &str = "3.6.0";
 
-/// A database that is measured and can be written. Beside users and roles, it takes at most 24 MiB and one record.
+/// A database whose layout has been computed and that is ready to be written. Apart from users and roles, it needs at
+/// most 24 MiB of memory plus one record.
 pub struct Export<'a> {
     state: &'a StateView,
     records: Records<'a>,
@@ -23,12 +25,12 @@ pub struct Export<'a> {
     layout: Layout,
 }
 
-/// The time that a lease has after a restore.
+/// How much time each lease has left after a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseTime {
-    /// What was last recorded.
+    /// The last recorded remaining time.
     Remaining,
-    /// Its TTL.
+    /// The lease's full TTL.
     Full,
 }
 
@@ -38,7 +40,7 @@ enum Records<'a> {
 }
 
 impl<'a> Export<'a> {
-    /// The whole state. This reads the head of every record.
+    /// Prepares an export of the whole state. This reads the header of every record.
     pub fn snapshot(state: &'a StateView, lease_time: LeaseTime) -> Self {
         Self::measure(
             state,
@@ -47,7 +49,8 @@ impl<'a> Export<'a> {
         )
     }
 
-    /// The state with only these records, which are its last revisions, in order. etcd cannot use it.
+    /// Prepares an incremental export that contains only `records`, which must be the state's latest revisions in
+    /// order. etcd cannot read the result.
     pub fn changes(state: &'a StateView, records: &'a [Record]) -> Self {
         Self::measure(state, Records::Changes(records), LeaseTime::Remaining)
     }
@@ -57,10 +60,10 @@ impl<'a> Export<'a> {
         self.layout.bytes()
     }
 
-    /// Writes the database in small pieces. A snapshot file has their SHA-256 after them.
+    /// Writes the database in small pieces. To produce a snapshot file, the caller appends the SHA-256 of these bytes.
     ///
     /// # Errors
-    /// Only those of `output`.
+    /// Only if writing to `output` fails.
     pub fn write(mut self, output: &mut dyn Write) -> io::Result<()> {
         let written = self.buckets(Writer::writing(self.layout, output)?)?;
         assert_eq!(written, self.layout, "the state is immutable");

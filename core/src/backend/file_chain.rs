@@ -1,4 +1,4 @@
-//! Reads a snapshot and the files of changes after it as one database.
+//! Reads a snapshot and the incremental files after it as one database.
 
 use std::io;
 
@@ -16,7 +16,8 @@ pub struct FileChain {
 }
 
 impl FileChain {
-    /// Revisions after `to_revision` are left out. Without `needs_history` the snapshot may lack revisions.
+    /// Creates a chain that skips revisions after `to_revision`. Unless `needs_history` is set, the snapshot may have
+    /// gaps in its revisions.
     pub fn new(to_revision: Option<i64>, needs_history: bool) -> Self {
         Self {
             to_revision: to_revision.unwrap_or(i64::MAX),
@@ -27,11 +28,11 @@ impl FileChain {
         }
     }
 
-    /// Reads the snapshot, or after that the next file of changes. Visits the records that the restore keeps, in order of
-    /// position.
+    /// Reads the next file: first the snapshot, then each incremental file. Visits the records that the restore keeps,
+    /// in order of position.
     ///
     /// # Errors
-    /// Of kind `InvalidData` if the file is damaged, or if revisions are missing before it.
+    /// An `InvalidData` error if the file is damaged, or if revisions are missing before it.
     pub fn read(
         &mut self,
         file: &dyn ReadAt,
@@ -90,12 +91,12 @@ impl FileChain {
         self.revision
     }
 
-    /// The revision whose users and roles the restore gets, if those of `to_revision` may have been different.
+    /// The revision from which the restore takes its users and roles, if they may differ from those at `to_revision`.
     pub fn auth_taken_at(&self) -> Option<i64> {
         self.auth_taken_at
     }
 
-    /// What the restore takes over beside the records. `None` if no file was read.
+    /// Everything that the restore takes from the files besides the records. `None` if no file was read.
     pub fn into_metadata(self) -> Option<Metadata> {
         self.metadata
     }

@@ -1,4 +1,5 @@
-//! Makes a checkpoint of etcd's records. What passes both checks here, a member can start from.
+//! Converts etcd's records into a checkpoint. If they pass the checks of both passes, a member can start from the
+//! result.
 
 use std::collections::BTreeMap;
 use std::io::{self, Seek, Write};
@@ -18,7 +19,8 @@ const WITHOUT_HISTORY: &str = "if there is no better file, --bump-revision 1 --m
 const BEFORE_THE_GAP: &str =
     "use the backups of another member, or a --to-revision that earlier files reach";
 
-/// The first pass, in order of position: no change above the compact revision is missing.
+/// The check of the first pass, which sees the records in order of position. It verifies that no change above the
+/// compact revision is missing.
 pub struct RevisionCheck {
     compact_revision: i64,
     last: Position,
@@ -26,7 +28,7 @@ pub struct RevisionCheck {
 }
 
 impl RevisionCheck {
-    /// Before the first record.
+    /// Starts checking a snapshot with this compact revision.
     pub fn new(compact_revision: i64) -> Self {
         Self {
             compact_revision,
@@ -35,7 +37,7 @@ impl RevisionCheck {
         }
     }
 
-    /// Before the first record of a file with the changes after this revision.
+    /// Starts checking an incremental file that holds the changes after `revision`.
     pub(super) fn of_changes(revision: i64) -> Self {
         Self {
             advice: BEFORE_THE_GAP,
@@ -69,7 +71,8 @@ impl RevisionCheck {
     }
 }
 
-/// The second pass, in order of key and position: drops what is compacted, checks each history, and writes the rest.
+/// The second pass, which sees the records in order of key and position. It drops compacted records, checks the history
+/// of each key, and writes the checkpoint.
 pub struct Import<W> {
     writer: Writer<W>,
     metadata: Metadata,
@@ -79,23 +82,24 @@ pub struct Import<W> {
     imported: Imported,
 }
 
-/// What a checkpoint has.
+/// A summary of the imported checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Imported {
     /// The revision of the store.
     pub revision: i64,
-    /// Keys that exist at that revision.
+    /// The number of keys that exist at that revision.
     pub keys: u64,
-    /// All leases.
+    /// The total number of leases.
     pub leases: usize,
-    /// Those that only a key named.
+    /// The number of leases that were recreated because a key referred to them but the database lacked them.
     pub missing_leases: usize,
     /// Whether clients need credentials.
     pub is_auth_enabled: bool,
 }
 
 impl<W: Write + Seek> Import<W> {
-    /// A lease that a key names and `metadata` lacks gets a TTL of `missing_lease_seconds`.
+    /// Starts an import. A lease that a key refers to but `metadata` lacks is recreated with a TTL of
+    /// `missing_lease_seconds`.
     pub fn new(output: W, metadata: Metadata, missing_lease_seconds: i64) -> io::Result<Self> {
         let imported = Imported {
             revision: metadata.compact_revision.max(FIRST_REVISION),
@@ -145,7 +149,8 @@ impl<W: Write + Seek> Import<W> {
         Ok(())
     }
 
-    /// Call it after the last record. Equal states give equal texts, from whatever files they come, and no others do.
+    /// Returns a hash of the imported state, which does not depend on the files it came from. Call this after the last
+    /// record.
     pub fn fingerprint(&mut self) -> io::Result<String> {
         self.end_key()?;
         let Metadata {
@@ -167,7 +172,8 @@ impl<W: Write + Seek> Import<W> {
         Ok(format!("{:x}", hash.finalize()))
     }
 
-    /// Ends the checkpoint as that of a new cluster with these voters and their peer URLs. There is at least one.
+    /// Finishes the checkpoint as the initial state of a new cluster. `members` maps the id of each voter to its peer
+    /// URLs, and must not be empty.
     pub fn finish(mut self, members: &BTreeMap<u64, Vec<String>>) -> io::Result<Imported> {
         self.end_key()?;
         let Metadata {

@@ -1,7 +1,7 @@
-//! The retained records of a view in order of position, in bounded memory.
+//! Iterates over the retained records of a view in order of position, using bounded memory.
 //!
-//! The event log has those from the compact revision on. Older ones are only ordered by key. They are sorted in batches,
-//! and each batch costs a scan of all keys.
+//! The event log already has the records from the compact revision onwards in that order. Older records are indexed
+//! only by key, so they are sorted in batches, and each batch costs one scan of all keys.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use crate::mvcc::record::Position;
 use crate::mvcc::view::FIRST_REVISION;
 use crate::mvcc::{Record, View};
 
-/// 24 MiB.
+/// The number of records sorted in one batch, which takes 24 MiB.
 pub(super) const BATCH_RECORDS: usize = 1 << 20;
 
 pub(super) struct PositionOrder<'a> {
@@ -22,7 +22,7 @@ pub(super) struct PositionOrder<'a> {
 }
 
 impl<'a> PositionOrder<'a> {
-    /// `batch_records` is at least 2.
+    /// Creates the iterator. `batch_records` must be at least 2.
     pub(super) fn new(view: &'a View, batch_records: usize) -> Self {
         Self {
             view,

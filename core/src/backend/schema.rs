@@ -6,7 +6,8 @@ pub(super) const USERS: &str = "authUsers";
 pub(super) const KEY: &str = "key";
 pub(super) const LEASE: &str = "lease";
 pub(super) const META: &str = "meta";
-/// Not etcd's. It stands in for [`KEY`] in a database with only some revisions, so that no tool takes them for all.
+/// A bucket that etcd does not have. It replaces [`KEY`] in an incremental file, so that no tool mistakes the file for
+/// a complete snapshot.
 pub(super) const KEY_CHANGES: &str = "keyChanges";
 
 // In the bucket `auth`.

@@ -1,44 +1,45 @@
-//! Which backups there are, and which of them a restore reads.
+//! Lists the available backups, and selects the ones that a restore reads.
 
 use std::collections::BTreeSet;
 
 use super::{BackupFile, Object, Position, SeriesId, first_conflict, point_in_time, verified};
 use crate::failpoint::{Failpoint, Failpoints};
 
-/// One folder with backups, as it was listed.
+/// The listing of one folder of backups.
 #[derive(Clone, Debug, Default)]
 pub struct Folder {
-    /// Where it is. The catalog only passes this on.
+    /// The location of the folder. The catalog does not interpret it.
     pub path: String,
-    /// Equal for the folders of one cluster id.
+    /// A key that is the same for all folders with the same cluster id.
     pub cluster: String,
-    /// Equal for the folders of one member id.
+    /// A key that is the same for all folders with the same member id.
     pub member: String,
-    /// `None` for the folder of a member, which has the legacy files, and for a folder whose name is unknown.
+    /// The series in the folder. `None` for a member's own folder, which holds its legacy files, and for a folder with
+    /// an unrecognized name.
     pub series: Option<SeriesId>,
-    /// The objects directly in it, in any order.
+    /// The objects directly in the folder, in any order.
     pub objects: Vec<Object>,
 }
 
-/// The backups that one member wrote of one history.
+/// The backups that one member wrote for one history.
 #[derive(Clone, Debug)]
 pub struct Series {
-    /// What an operator calls it: 16 hexadecimal digits, or `legacy-` and 8.
+    /// The name that operators use for the series: 16 hexadecimal digits, or `legacy-` followed by 8.
     pub name: String,
     /// See [`Folder::path`].
     pub path: String,
     /// The verified files, oldest first. The first is a snapshot.
     pub files: Vec<BackupFile>,
-    /// The number of later files that do not count, because two processes wrote them.
+    /// The number of later files that are ignored because two processes wrote to the series.
     pub conflicting_files: usize,
-    /// The number of later files that do not count, because they have no marker.
+    /// The number of later files that are ignored because they have no marker.
     pub unverified_files: usize,
     member: (String, String),
     after_legacy: Option<Position>,
 }
 
 impl Series {
-    /// Each snapshot with the changes after it.
+    /// The chains of the series: each is a snapshot followed by its incremental files.
     pub fn chains(&self) -> impl Iterator<Item = &[BackupFile]> {
         self.files.chunk_by(|_, next| !next.is_snapshot())
     }
@@ -48,7 +49,7 @@ impl Series {
         &self.files[self.files.len() - 1]
     }
 
-    /// The files that a restore of the file at this index reads.
+    /// The files needed to restore the file at index `end`.
     pub(super) fn up_to(&self, end: usize) -> Selected<'_> {
         let start = self.files[..=end].iter().rposition(BackupFile::is_snapshot);
         Selected {
@@ -70,18 +71,18 @@ impl Series {
     }
 }
 
-/// How far a restore goes.
+/// The point up to which a restore goes.
 #[derive(Clone, Copy, Debug)]
 pub enum RecoveryPoint {
-    /// As far as the backups go.
+    /// The newest state in the backups.
     Newest,
-    /// To the end of this revision.
+    /// The end of this revision.
     Revision(i64),
-    /// To the last file that is not later than a time.
+    /// The last file that is not later than a given time.
     Time {
-        /// That time, in milliseconds since 1970.
+        /// The requested time, in milliseconds since the Unix epoch.
         time_ms: i64,
-        /// The present time.
+        /// The current time, in milliseconds since the Unix epoch.
         now_ms: i64,
     },
 }
@@ -89,7 +90,7 @@ pub enum RecoveryPoint {
 /// The files that a restore reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Selected<'a> {
-    /// Their series.
+    /// The series that the files belong to.
     pub series: &'a Series,
     /// A snapshot and the changes after it.
     pub files: &'a [BackupFile],
@@ -101,7 +102,7 @@ impl Selected<'_> {
         &self.files[self.files.len() - 1]
     }
 
-    /// Orders the states of one history. The revision comes first, because legacy files have no index.
+    /// A sort key for the states of one history. The revision comes first, because legacy files have no index.
     pub(super) fn progress(&self) -> (i64, u64, i64) {
         let BackupFile {
             position, time_ms, ..
@@ -110,20 +111,20 @@ impl Selected<'_> {
     }
 }
 
-/// Why a restore does not choose any files.
+/// Why no files could be selected for a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SelectError {
-    /// The series may be of different histories. The operator has to name one.
+    /// The series may belong to different histories. The operator must name one.
     SeveralHistories,
     /// No series has the given name.
     UnknownSeries,
-    /// No backup reaches the point.
+    /// No backup reaches the recovery point.
     NotReached,
-    /// A clock was wrong, so the times do not tell which state is meant.
+    /// A clock was wrong, so the timestamps do not identify a state.
     WrongClock {
-        /// A file whose time cannot be right together with that of `later`.
+        /// A file whose timestamp contradicts that of `later`.
         earlier: Box<BackupFile>,
-        /// A file with a later state and an earlier time. `None` if `earlier` is dated in the future.
+        /// A file with a later state but an earlier timestamp. `None` if `earlier` is dated in the future.
         later: Option<Box<BackupFile>>,
     },
 }
@@ -135,7 +136,8 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Leaves out the files that cannot be restored: those without a marker, and changes without a snapshot.
+    /// Builds the catalog. It omits files that cannot be restored: those without a marker, and incremental files
+    /// without a snapshot.
     pub fn new(folders: &[Folder], failpoints: Failpoints) -> Self {
         let mut series = Vec::new();
         for folder in folders {
@@ -159,12 +161,12 @@ impl Catalog {
         Self { series, failpoints }
     }
 
-    /// In the order of their folders.
+    /// All series, in the order of their folders.
     pub fn series(&self) -> &[Series] {
         &self.series
     }
 
-    /// Whether all series are taken for backups of one history, so that a restore need not ask.
+    /// Whether all series appear to belong to one history, so that a restore can choose among them without asking.
     pub fn has_one_history(&self) -> bool {
         let all = || self.series.iter();
         // A member begins a second series only if it cannot show that it continues the first.
@@ -194,10 +196,11 @@ impl Catalog {
         pairs.all(|(earlier, later)| earlier.0 < later.0 && earlier.2 <= later.2)
     }
 
-    /// The files that lead to a point, from the series with this name or else from any.
+    /// Selects the files needed to restore `point`, from the series called `name`, or from any series if there is no
+    /// name.
     ///
     /// # Errors
-    /// If there are none, or if the choice would be a guess.
+    /// If there are no such files, or if the choice would be a guess.
     pub fn select(
         &self,
         point: RecoveryPoint,

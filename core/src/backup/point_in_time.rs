@@ -1,7 +1,7 @@
-//! Finds the backup of a time, although the clocks that dated the files may have been wrong.
+//! Finds the backup for a point in time, even though the clocks that dated the files may have been wrong.
 //!
-//! The order of the files is known without a clock. Where the times disagree with it, nothing tells which of them is the
-//! wrong one, so the result is an error and not a guess.
+//! The order of the files is known without a clock. If the timestamps contradict that order, there is no way to tell
+//! which of them is wrong, so the result is an error rather than a guess.
 
 use super::{BackupFile, SelectError, Selected, Series};
 use crate::failpoint::{Failpoint, Failpoints};

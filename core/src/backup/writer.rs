@@ -1,4 +1,4 @@
-//! What a member writes next, and what it may delete.
+//! Decides which backup a member writes next, and which ones it may delete.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,27 +12,28 @@ use crate::state::StateView;
 /// The first cluster version with a history id.
 const HISTORY_ID_VERSION: u32 = 3;
 
-/// The flags of backups.
+/// The backup settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
     /// The time between two snapshots.
     pub interval: Duration,
-    /// Whether the changes between snapshots are written.
+    /// Whether incremental files are written between snapshots.
     pub writes_changes: bool,
     /// The number of snapshots that are kept. At least 1.
     pub retention: u32,
 }
 
-/// The time by both clocks, in milliseconds.
+/// The current time by the wall clock and by a monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks {
-    /// Since 1970. It may be wrong, and may jump.
+    /// Milliseconds since the Unix epoch. This clock may be wrong, and may jump.
     pub wall_ms: i64,
-    /// Since any moment in the life of this process. It never jumps.
+    /// Milliseconds since an arbitrary moment in this process. This clock never jumps.
     pub monotonic_ms: i64,
 }
 
-/// The backups that the data of a member has passed through. The caller stores it with the WAL, as a protobuf message.
+/// Records which backups were last taken from a member's data. The caller stores it next to the WAL, as a protobuf
+/// message.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Bookmark {
     #[prost(message, required, tag = "1")]
@@ -62,11 +63,11 @@ impl Mark {
     }
 }
 
-/// What a member can back up.
+/// The data that a member can back up.
 #[derive(Clone, Copy)]
 pub struct MemberState<'a> {
-    /// Its state. It must have all that was committed before the process started. A member that still applies its log
-    /// looks like one that was rolled back.
+    /// The member's state. It must include everything that was committed before the process started, because a member
+    /// that is still applying its log would look as if it had been rolled back.
     pub state: &'a StateView,
     /// Earlier views of the keys, which still have revisions that are compacted in `state`.
     pub earlier_views: &'a [View],
@@ -84,14 +85,14 @@ pub enum Step {
     Write(Box<Plan>),
 }
 
-/// Why a member begins a series.
+/// Why a member starts a new series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewSeries {
     /// The data directory has no bookmark.
     NoBookmark,
     /// The newest file of the series is not the one in the bookmark.
     OtherFiles,
-    /// The state cannot have passed through the file in the bookmark.
+    /// The state is not a continuation of the one in the bookmark.
     OtherHistory,
 }
 
@@ -107,16 +108,17 @@ impl fmt::Display for NewSeries {
     }
 }
 
-/// One backup. In this order: store the bookmark durably, write the file into the folder of the series, read it back and
-/// check it, write its marker, and call [`Writer::confirm`]. After an error, call [`Writer::observe`].
+/// The plan for one backup. The caller must, in this order, store the bookmark durably, write the file into the series'
+/// folder, read it back and check it, write its marker, and call [`Writer::confirm`]. After an error, call
+/// [`Writer::observe`].
 pub struct Plan {
-    /// It replaces the stored one.
+    /// The bookmark that replaces the stored one.
     pub bookmark: Bookmark,
     /// The series of the file.
     pub series: SeriesId,
     /// The name of the file.
     pub file: BackupFile,
-    /// The records of a file of changes. `None` for a snapshot.
+    /// The records of an incremental file. `None` for a snapshot.
     pub changes: Option<Vec<Record>>,
 }
 
@@ -128,7 +130,7 @@ struct SnapshotTime {
     next_due_ms: i64,
 }
 
-/// The backups of one process of a member.
+/// Plans the backups of one member during one run of its process.
 pub struct Writer {
     policy: Policy,
     failpoints: Failpoints,
@@ -147,7 +149,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// `bookmark` is the stored one. If there is one, call [`Writer::observe`] next.
+    /// Creates a writer from the stored `bookmark`. If there is one, call [`Writer::observe`] next.
     pub fn new(policy: Policy, bookmark: Option<Bookmark>, failpoints: Failpoints) -> Self {
         let by_flags = failpoints.is(Failpoint::ContinuesAnyBackups);
         Self {
@@ -177,8 +179,8 @@ impl Writer {
         self.files.iter().rfind(|it| it.is_snapshot())
     }
 
-    /// Takes all objects in the folder of [`Writer::series`]. Call it whenever the folder may differ from what was
-    /// written: another process may write there, and an operator may delete files.
+    /// Updates the writer from a listing of the folder of [`Writer::series`]. Call it whenever the folder may differ
+    /// from what was written, since another process may write there and an operator may delete files.
     pub fn observe(&mut self, objects: &[Object], now: Clocks) {
         let Some(bookmark) = &mut self.bookmark else {
             return;
@@ -223,8 +225,8 @@ impl Writer {
         };
     }
 
-    /// When the newest snapshot was taken, in milliseconds since 1970 by the wall clock as it is set now. `None` if there
-    /// is none, or if its age is unknown.
+    /// When the newest snapshot was taken, in milliseconds since the Unix epoch by the current wall clock. `None` if
+    /// there is no snapshot or its age is unknown.
     pub fn snapshot_time_ms(&self, now: Clocks) -> Option<i64> {
         let age_ms = now.monotonic_ms - self.snapshot?.taken_ms;
         Some(now.wall_ms - age_ms)
@@ -250,8 +252,9 @@ impl Writer {
         self.policy.writes_changes && !self.newest().is_some_and(is_written)
     }
 
-    /// The next step. `now` is the time just after the state was taken. If a snapshot is due, the changes up to it come
-    /// first, so that every revision is in a file. Ask again with the same arguments after them.
+    /// Decides the next step. `now` is the time just after the state was taken. If a snapshot is due, an incremental
+    /// file with the changes up to it is planned first, so that every revision is in some file. After writing that
+    /// file, call this again with the same arguments.
     pub fn plan(&mut self, member: MemberState<'_>, now: Clocks) -> Step {
         let state = member.state;
         // Without the id, a restore could not tell that the backups of two members belong together.
@@ -308,7 +311,7 @@ impl Writer {
         (newest.number - chain[0].number + 1 == chain.len() as u64).then_some(newest)
     }
 
-    /// Begins a series with a `random` id. `member_folder` has the objects directly in the folder of the member.
+    /// Starts a series with the id `random`. `member_folder` lists the objects directly in the member's folder.
     pub fn begin_series(&mut self, random: u64, member_folder: &[Object], state: &StateView) {
         let legacy = member_folder.iter().map(Object::file);
         let newest = legacy.filter(|it| it.is_legacy()).max();
@@ -326,7 +329,8 @@ impl Writer {
         });
     }
 
-    /// The planned file and its marker are written. `planned` is the time that [`Writer::plan`] was given.
+    /// Records that the planned file and its marker have been written. `planned` is the time that was passed to
+    /// [`Writer::plan`].
     pub fn confirm(&mut self, file: BackupFile, planned: Clocks, now: Clocks) {
         if let Some(bookmark) = &mut self.bookmark {
             bookmark.verified = Mark::of(&file);
@@ -342,8 +346,8 @@ impl Writer {
         }
     }
 
-    /// Returns what can be deleted from the folder of the series, and forgets it. Call it just after
-    /// [`Writer::observe`]. If the objects are deleted in this order, what is left at any moment can be restored.
+    /// Returns the objects that can be deleted from the series' folder, and forgets them. Call it right after
+    /// [`Writer::observe`]. If they are deleted in the given order, the remaining files can be restored at any moment.
     pub fn take_expired(&mut self) -> Vec<Object> {
         let mut snapshots = (0..self.files.len()).filter(|at| self.files[*at].is_snapshot());
         let kept_from = snapshots.nth_back(self.policy.retention as usize - 1);

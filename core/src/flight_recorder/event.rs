@@ -1,4 +1,4 @@
-//! What is recorded while a member runs. Each function appends one frame, or none.
+//! The events that are recorded while a member runs. Each `record_…` function appends at most one frame.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,9 +24,9 @@ const PANIC: u8 = 5;
 pub enum Event {
     /// The member got this input at this time.
     Input(Duration, Input),
-    /// It appended these entries. They replace all from the first one's index on.
+    /// The member appended these entries. They replace all entries from the index of the first one onwards.
     Entries(Vec<Entry>),
-    /// It has handled the input, or has started.
+    /// The member's status after it handled the input, or after it started.
     Status(Status),
     /// Events are missing from here to the next segment.
     Gap,
@@ -34,7 +34,7 @@ pub enum Event {
     Panic(String),
 }
 
-/// A member between two inputs.
+/// The status of a member between two inputs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     /// The term that clients see.
@@ -56,7 +56,7 @@ pub fn record_input(bytes: &mut Vec<u8>, now: Duration, input: &Input) {
     frame::push(bytes, INPUT, &(now, input));
 }
 
-/// Records the entries that an output appends to the log. They are encoded already.
+/// Records the entries that an output appends to the log, reusing their existing encoding.
 pub fn record_entries(bytes: &mut Vec<u8>, output: &Output) {
     let Output::Disk(DiskOp::Write { records, .. }) = output else {
         return;
@@ -86,7 +86,7 @@ pub fn record_panic(bytes: &mut Vec<u8>, message: &str) {
 }
 
 impl Status {
-    /// That of a member whose outputs are all taken. `outputs` counts them.
+    /// The status of a member whose outputs have all been taken. `outputs` is their total number.
     pub fn of(member: &Member, outputs: u64) -> Self {
         let (published, data) = (member.published(), member.state_machine());
         Self {
@@ -99,7 +99,7 @@ impl Status {
         }
     }
 
-    /// Records it.
+    /// Appends this status as a frame.
     pub fn record(&self, bytes: &mut Vec<u8>) {
         frame::push(bytes, STATUS, self);
     }
@@ -109,7 +109,7 @@ impl Event {
     /// Decodes a whole frame.
     ///
     /// # Errors
-    /// If it is torn, or of another release.
+    /// If the frame is torn or was written by another release.
     pub fn decode(frame: &[u8]) -> Result<Self, RecordingError> {
         let (tag, value) = frame::open(frame)?;
         Ok(match tag {

@@ -7,17 +7,17 @@ use serde::Serialize;
 use crate::state::checkpoint::BadMetadata;
 use crate::storage::codec::{self, DecodeError};
 
-/// Length and checksum.
+/// The size of a frame's header in bytes: its length and its checksum.
 pub const FRAME_HEAD_BYTES: usize = 8;
 
-/// Why a replay cannot go on.
+/// Why a replay cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordingError {
-    /// A frame does not have its checksum. A crash can leave that at the end of a file.
+    /// A frame is incomplete or has a wrong checksum. A crash can leave such a frame at the end of a file.
     Torn,
-    /// Intact frames make no sense.
+    /// The frames are intact, but their contents are invalid.
     Malformed(String),
-    /// The replay does not do what the member did. The text has both.
+    /// The replay behaved differently from the member. The text describes the difference.
     Diverged(String),
 }
 
@@ -56,7 +56,7 @@ pub(super) fn push(bytes: &mut Vec<u8>, tag: u8, value: &impl Serialize) {
     push_with(bytes, tag, |bytes| codec::encode_into(value, bytes));
 }
 
-/// Appends a frame with what `write` appends.
+/// Appends a frame whose value is written by `write`.
 pub(super) fn push_with(bytes: &mut Vec<u8>, tag: u8, write: impl FnOnce(&mut Vec<u8>)) {
     let start = bytes.len();
     bytes.extend_from_slice(&[0; FRAME_HEAD_BYTES]);

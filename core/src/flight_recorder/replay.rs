@@ -1,4 +1,4 @@
-//! Replays a recording, and checks that it does what the member did.
+//! Replays a recording, and checks that the replay behaves as the member did.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,8 +11,8 @@ use crate::raft::types::Entry;
 use crate::state::StateView;
 use crate::storage::codec;
 
-/// A replay. Give it a base, then the events in their order. At the start of a later segment, give it that base if it
-/// [`Replay::needs_base`].
+/// A replay in progress. Load a base, then pass the events in order. At the start of a later segment, load its base if
+/// [`Replay::needs_base`] is true.
 #[derive(Default)]
 pub struct Replay {
     /// `None` where the entries do not tell it: after a gap, and after a snapshot was installed.
@@ -32,11 +32,11 @@ pub struct Replay {
 /// How far a replay has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Entries that were applied.
+    /// The number of entries applied.
     pub entries: u64,
     /// How often the state was compared with the recorded digest.
     pub comparisons: u64,
-    /// Inputs that a member has handled again.
+    /// The number of inputs fed to a replayed member.
     pub inputs: u64,
 }
 
@@ -48,7 +48,7 @@ struct MemberReplay {
 }
 
 impl Replay {
-    /// A replay that applies no entry after this index.
+    /// Creates a replay that applies no entries after `to_index`.
     pub fn to_index(to_index: Option<u64>) -> Self {
         Self {
             to_index,
@@ -56,15 +56,15 @@ impl Replay {
         }
     }
 
-    /// Whether the state is unknown.
+    /// Whether the state is unknown, so that a base must be loaded.
     pub fn needs_base(&self) -> bool {
         self.state.is_none()
     }
 
-    /// Goes on from a base.
+    /// Continues the replay from a base.
     ///
     /// # Errors
-    /// If its checkpoint cannot be read.
+    /// If the base's checkpoint cannot be read.
     pub fn load(&mut self, base: LoadedBase) -> Result<(), RecordingError> {
         let recovered = base.recovered;
         let state = StateMachineData::of(recovered.checkpoint.clone())?;
@@ -83,13 +83,13 @@ impl Replay {
         Ok(())
     }
 
-    /// Replays an event. `applying` gets the index of each entry before it is applied.
+    /// Replays an event. `applying` is called with the index of each entry before it is applied.
     ///
     /// # Errors
     /// If the replay differs from the recording.
     ///
     /// # Panics
-    /// Where the member has broken an assertion.
+    /// At the same point as the recorded member, if that one panicked.
     pub fn step(&mut self, event: Event, applying: impl Fn(u64)) -> Result<(), RecordingError> {
         match event {
             Event::Input(now, input) => {
@@ -136,7 +136,7 @@ impl Replay {
         Some(self.state.as_ref()?.state.view())
     }
 
-    /// How far it has come.
+    /// How far the replay has progressed.
     pub fn progress(&self) -> Progress {
         self.progress
     }

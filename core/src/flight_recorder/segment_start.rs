@@ -1,4 +1,4 @@
-//! What a segment of a recording begins with: a checkpoint, and the log after it.
+//! The base at the start of each segment of a recording: a checkpoint, and the log after it.
 
 use std::time::Duration;
 
@@ -44,9 +44,9 @@ struct Header {
     directories: Directories,
 }
 
-/// A base that was read.
+/// A decoded base.
 pub struct LoadedBase {
-    /// The member's time when it was taken.
+    /// The member's time when the base was taken.
     pub time: Duration,
     /// The configuration, if the member has started from this base.
     pub config: Option<MemberConfig>,
@@ -64,7 +64,7 @@ pub struct BaseDecoder {
 }
 
 impl Base {
-    /// The arguments of [`Member::new`].
+    /// Creates the first base of a process from the arguments of [`Member::new`].
     pub fn at_start(config: &MemberConfig, recovered: &Recovered, now: Duration) -> Self {
         let (log, checkpoint) = (&recovered.log, recovered.checkpoint.as_ref());
         Self {
@@ -81,7 +81,7 @@ impl Base {
         }
     }
 
-    /// The state of a running member, and the entries that it has yet to apply.
+    /// Creates a base from a running member: its state, and the entries that it has yet to apply.
     pub fn of(member: &Member, now: Duration) -> Self {
         let checkpoint = member.state_machine().checkpoint();
         Self {
@@ -94,7 +94,7 @@ impl Base {
         }
     }
 
-    /// Its frames. Each is encoded when it is taken.
+    /// The frames of this base, encoded lazily.
     pub fn into_frames(self) -> impl Iterator<Item = Vec<u8>> {
         let first = [
             value_frame(RELEASE, &env!("CARGO_PKG_VERSION")),
@@ -124,10 +124,10 @@ fn value_frame(tag: u8, value: &impl Serialize) -> Vec<u8> {
 }
 
 impl BaseDecoder {
-    /// Takes the next whole frame.
+    /// Decodes the next whole frame.
     ///
     /// # Errors
-    /// If it is torn, or of another release.
+    /// If the frame is torn or was written by another release.
     pub fn push(&mut self, frame: &[u8]) -> Result<(), RecordingError> {
         match frame::open(frame)? {
             (RELEASE, value) => {
@@ -149,7 +149,7 @@ impl BaseDecoder {
         Ok(())
     }
 
-    /// Call it after the last frame.
+    /// Returns the decoded base. Call this after the last frame.
     ///
     /// # Errors
     /// If frames are missing.

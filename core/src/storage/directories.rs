@@ -1,17 +1,17 @@
-//! The ids of the data directories that a member knows its peers by, and their format on disk.
+//! The data directory ids that a member has recorded for its peers, and their format on disk.
 //!
-//! They are not in the WAL, because an older release rejects a WAL with unknown records, and a member must be able to go
-//! back to one until the cluster version rises.
+//! They are stored outside the WAL because older releases reject a WAL with unknown records, and a member must be able
+//! to downgrade until the cluster version rises.
 //!
-//! The format is a sequence of little-endian numbers: the id of the owner's directory (8 bytes), a member id and a
-//! directory id for each peer (16 bytes), and the CRC32C of all that (4 bytes).
+//! The format is a sequence of little-endian numbers: the id of the member's own directory (8 bytes), a member id and a
+//! directory id for each peer (16 bytes), and a CRC32C of everything before it (4 bytes).
 
 use std::collections::BTreeMap;
 
 /// The id of each member's data directory, by member id. No id is 0.
 pub type Directories = BTreeMap<u64, u64>;
 
-/// Encodes the directories that the owner of the directory `owner` knows.
+/// Encodes the peers' directory ids. `owner` is the id of the directory in which they are stored.
 pub fn encode(owner: u64, directories: &Directories) -> Vec<u8> {
     let pairs = directories.iter().flat_map(|(member, id)| [*member, *id]);
     let numbers = [owner].into_iter().chain(pairs);

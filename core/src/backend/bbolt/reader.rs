@@ -1,7 +1,7 @@
-//! Reads a database that may be damaged or hostile.
+//! Reads a bbolt database that may be damaged or malicious.
 //!
-//! No byte belongs to two pages or two elements, so the work is linear in the size of the file. The memory is one bit
-//! for each page, and the pages on one path through a tree.
+//! The reader rejects files in which pages or elements overlap, so the work is linear in the size of the file. It needs
+//! one bit of memory per page, plus the pages on one path through a tree.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +31,7 @@ const PAGE_SIZES: [u64; 8] = [
 pub trait ReadAt {
     /// The number of bytes.
     fn size(&self) -> u64;
-    /// Fills `buffer`. It is only asked for bytes below [`ReadAt::size`].
+    /// Fills `buffer` with the bytes at `offset`. Callers never read beyond [`ReadAt::size`].
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 }
 
@@ -46,7 +46,7 @@ impl ReadAt for Vec<u8> {
     }
 }
 
-/// Each bucket can be read once.
+/// A reader for the buckets of a database. Each bucket can be read only once.
 pub(crate) struct Reader<'a> {
     source: &'a dyn ReadAt,
     meta: Meta,
@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
         Ok(Self { buckets, ..reader })
     }
 
-    /// The size of the database. Its file may be longer.
+    /// The size of the database in bytes. Its file may be longer.
     pub(crate) fn bytes(&self) -> u64 {
         self.meta.pages * self.meta.page_bytes
     }

@@ -1,7 +1,7 @@
-//! Writes a database from front to back, with one open page for each level of a tree.
+//! Writes a bbolt database sequentially, keeping one open page for each level of a tree.
 //!
-//! Children come before their parents, and the root is last. But the first page names the root. So the caller makes the
-//! same calls twice: to measure, and to write.
+//! Children are written before their parents, so the root comes last, but the first page must point to it. The caller
+//! therefore makes the same calls twice: once to compute the layout, and once to write.
 
 use std::io::{self, Write};
 
@@ -14,7 +14,7 @@ const PAGE_BYTES: usize = 4096;
 /// bbolt then finds the free pages by itself. etcd writes the same.
 const NO_FREELIST: u64 = u64::MAX;
 
-/// What the meta pages say.
+/// The root page and the page count, which the meta pages record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Layout {
     root: u64,
@@ -27,7 +27,7 @@ impl Layout {
     }
 }
 
-/// Buckets, and the keys in each, must come in ascending order.
+/// A database writer. Buckets, and the keys within each bucket, must be added in ascending order.
 pub(crate) struct Writer<'a> {
     /// `None` while measuring.
     output: Option<&'a mut dyn Write>,
@@ -93,7 +93,7 @@ impl<'a> Writer<'a> {
         self.put_with(key, value.len(), |data| data.extend_from_slice(value))
     }
 
-    /// `append` adds the `length` bytes of the value. It is not called while measuring.
+    /// Adds a key whose value of `length` bytes is written by `append`. `append` is not called in the measuring pass.
     pub(crate) fn put_with(
         &mut self,
         key: &[u8],
@@ -103,7 +103,7 @@ impl<'a> Writer<'a> {
         self.add_element(0, key, length, append)
     }
 
-    /// Makes a bucket of the keys since the last one.
+    /// Finishes a bucket that holds all keys added since the previous bucket.
     pub(crate) fn end_bucket(&mut self, name: &str) -> io::Result<()> {
         let root = self.end_tree()?;
         self.buckets.push((name.into(), root));

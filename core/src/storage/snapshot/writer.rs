@@ -8,7 +8,8 @@ use super::{
 };
 use crate::mvcc::Record;
 
-/// The extra data may depend on the records. So they follow them, and the header is filled in last.
+/// A streaming writer. The extra data may depend on the records, so it is written after them, and the header is filled
+/// in last.
 pub(crate) struct Writer<W> {
     output: W,
     pending: Vec<u8>,
@@ -28,7 +29,7 @@ impl<W: Write + Seek> Writer<W> {
         })
     }
 
-    /// Records come by key, then by position.
+    /// Appends a record. Records must be ordered by key, then by position.
     pub(crate) fn push(&mut self, record: &Record) -> io::Result<()> {
         append_record(record, &mut self.pending);
         self.records += 1;

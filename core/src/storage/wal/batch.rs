@@ -37,12 +37,12 @@ impl Encoder {
         Ok(())
     }
 
-    /// Completes the batch and returns its bytes, a multiple of 8. `file_bytes` is the durable length of the segment
-    /// file. The batch must end within it. If the file is shorter later, it was cut.
+    /// Completes the batch and returns its bytes, whose length is a multiple of 8. `file_bytes` is the durable length
+    /// of the segment file, within which the batch must end. Recovery uses it to detect a truncated file.
     ///
     /// # Panics
     ///
-    /// If the batch is empty. It would look like the end of the log.
+    /// If the batch is empty, because it would look like the end of the WAL.
     pub fn seal(&mut self, sequence: u64, segment: &SegmentHeader, file_bytes: u64) -> &[u8] {
         assert!(self.records > 0, "a batch has at least one record");
         let length = u32::try_from(self.payload_len()).expect("push limits the payload");
@@ -137,7 +137,7 @@ pub(super) enum BatchAt<'a> {
         end: usize,
         file_bytes: u64,
     },
-    /// A batch header from when the file was longer than now.
+    /// A valid batch header that records a greater file length than the file has now.
     Shortened { file_bytes: u64 },
     /// Not a valid batch.
     Bad,
@@ -231,10 +231,10 @@ fn check_records(payload: &[u8], expected: u32) -> Result<RecordRef<'_>, RecordE
     }
 }
 
-/// The length of a batch header.
+/// The length of a batch header, in bytes.
 pub const BATCH_HEADER_BYTES: usize = 32;
 
-/// The largest payload of a batch. A record with its framing cannot be larger either.
+/// The largest payload of a batch, in bytes. This also limits a single record, including its framing.
 pub const BATCH_PAYLOAD_BYTES_MAX: usize = 256 << 20;
 
 pub(super) const ALIGNMENT: usize = 8;

@@ -1,5 +1,5 @@
-//! Checks the segments of a log as a whole: none is missing, and each one follows the previous one. Detects the one
-//! incomplete state between two segments that a crash can leave.
+//! Checks the segments of a WAL as a whole: none is missing, and each follows the previous one. Also detects the one
+//! incomplete state that a crash can leave during the switch to a new segment.
 
 use std::fmt;
 
@@ -29,7 +29,7 @@ struct Previous {
     torn: Option<TornTail>,
 }
 
-/// The end of a segment that was not written completely before a crash. It must be durable before anything is written
+/// A segment's end marker that a crash left missing or incomplete. It must be durable before anything more is written
 /// to the next segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnfinishedEnd {
@@ -37,7 +37,7 @@ pub struct UnfinishedEnd {
     pub segment: u64,
     /// The offset in the segment file.
     pub offset: usize,
-    /// The bytes to write. They overwrite any partial end.
+    /// The bytes to write. They overwrite any partial marker.
     pub bytes: Vec<u8>,
 }
 
@@ -166,8 +166,8 @@ impl Previous {
     }
 }
 
-/// Encodes the last batch of a segment, which names the next segment. It has [`SEGMENT_END_BYTES`]. See
-/// [`Encoder::seal`] for `sequence` and `file_bytes`.
+/// Encodes the last batch of a segment, the end marker that identifies the next segment. It is [`SEGMENT_END_BYTES`]
+/// long. See [`Encoder::seal`] for `sequence` and `file_bytes`.
 pub fn segment_end(
     segment: &SegmentHeader,
     sequence: u64,

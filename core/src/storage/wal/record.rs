@@ -10,9 +10,9 @@ pub enum Record {
         /// The encoded entry.
         payload: Vec<u8>,
     },
-    /// The vote of this member. The last one counts.
+    /// This member's vote. The last such record wins.
     Vote(Vec<u8>),
-    /// The committed position. The last one counts. It may be older than the actual one.
+    /// The committed position, which may lag behind the actual one. The last such record wins.
     Committed(Vec<u8>),
     /// Deletes all entries from this index on.
     TruncateFrom {
@@ -26,7 +26,7 @@ pub enum Record {
         /// The index of the last purged entry.
         index: u64,
     },
-    /// The process started. So the batch before this one is not the last one any more.
+    /// The process has started. This record ensures that earlier batches are never mistaken for a torn tail.
     Opened,
     /// The process stopped cleanly.
     Closed,

@@ -1,4 +1,4 @@
-//! Reads a segment: finds the end of the log, and tells a torn tail from damage.
+//! Reads a segment: finds the end of its data, and distinguishes a torn tail from damage.
 
 use std::fmt;
 
@@ -31,7 +31,7 @@ pub struct SegmentContents<'a> {
     pub next_batch: u64,
     /// The length of the file when the last batch was written. The file may be longer now.
     pub file_bytes: u64,
-    /// The nonce of the next segment. `None` if this segment has no end.
+    /// The nonce of the next segment. `None` if this segment has no end marker.
     pub next_nonce: Option<u64>,
     /// The torn tail to cut off. Only the last segment may have one, see [`Chain`](super::Chain).
     pub torn: Option<TornTail>,
@@ -75,13 +75,13 @@ pub enum CorruptionKind {
         /// The member id in the header.
         found: u64,
     },
-    /// The segment belongs to another log of this member. The data of the member was created again before or since.
+    /// The segment belongs to another WAL of this member, from before or after its data was recreated.
     WrongLog,
-    /// The previous segment names another one as the next. So this segment is from a diverged copy of the log.
+    /// The previous segment identifies a different successor, so this segment comes from a diverged copy of the WAL.
     WrongBranch,
-    /// The file is shorter than it was.
+    /// The file has been truncated.
     Shortened {
-        /// The minimum length that it had.
+        /// The length that the file is known to have had, in bytes.
         file_bytes: u64,
     },
     /// The segment number in the header is not the expected one.
@@ -122,7 +122,7 @@ pub enum Proof {
     },
     /// There is a later segment in use.
     LaterSegment,
-    /// It is the first batch of its segment. That one is durable before the segment gets its name.
+    /// The batch is the first of its segment, which is always durable before the segment gets its name.
     FirstOfSegment,
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use super::REPLACE;
 use super::record::RecordRef;
 
-/// Call `apply` with every record of every segment in order, then `finish`.
+/// Rebuilds the raft log from WAL records. Call `apply` with every record of every segment in order, then `finish`.
 ///
 /// Entries that the checkpoint covers are checked but not copied.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ pub enum ReplayError {
         /// The lower index.
         found: u64,
     },
-    /// Purged entries are deleted from the end of the log, although they were committed.
+    /// A truncation would delete entries that were already purged, and therefore committed.
     TruncatesPurged {
         /// The last purged index.
         purged: u64,
@@ -85,8 +85,8 @@ pub enum ReplayError {
 }
 
 impl Replay {
-    /// `checkpoint` is the last index that the newest usable checkpoint covers. Only entries after it are kept. Without
-    /// a checkpoint the log must begin at index 0, the first raft index.
+    /// Starts a replay. `checkpoint` is the last index that the newest usable checkpoint covers; only later entries are
+    /// kept. Without a checkpoint, the log must begin at index 0, the first raft index.
     pub fn new(checkpoint: Option<u64>) -> Replay {
         Replay {
             checkpoint,

@@ -105,7 +105,7 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     )
 }
 
-/// The length of a segment header.
+/// The length of a segment header, in bytes.
 pub const SEGMENT_HEADER_BYTES: usize = 64;
 
 /// The format version that is written. Other versions are not read.
