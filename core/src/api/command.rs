@@ -142,8 +142,8 @@ impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed(error) => write!(f, "malformed command: {error}"),
-            Self::Unknown => f.write_str("a command this version does not know"),
-            Self::Misframed => f.write_str("not exactly one command"),
+            Self::Unknown => f.write_str("unknown command, probably from a newer release"),
+            Self::Misframed => f.write_str("the bytes do not contain exactly one command"),
         }
     }
 }

@@ -74,7 +74,7 @@ impl AuthStore {
             .flat_map(|it| &it.permissions)
             .all(has_valid_range)
         {
-            return Err("a permission without a valid range");
+            return Err("a permission has an invalid key range");
         }
         let mut store = Self {
             enabled: encoded.enabled,

@@ -57,7 +57,7 @@ impl<'a> Database<'a> {
         let has = |name: &str| reader.buckets().contains(&name.into());
         if contents == Contents::Snapshot && has(schema::KEY_CHANGES) {
             return Err(invalid(
-                "it has only the changes between two backups; restore the folder that it is in",
+                "it contains only the changes between two backups; restore from the folder that contains it",
             ));
         }
         let needed = [
@@ -113,7 +113,7 @@ impl<'a> Database<'a> {
                 && (1..VERSION_MAX).contains(&version);
             if kv.key.is_empty() || revision < 2 || !(is_put || is_tombstone) {
                 return Err(invalid(format!(
-                    "no put or delete gives this record of revision {revision}"
+                    "the record at revision {revision} is not a valid put or delete"
                 )));
             }
             visit(match is_tombstone {
@@ -174,7 +174,7 @@ fn read_meta(reader: &mut Reader<'_>) -> io::Result<(String, i64)> {
     })?;
     if !["", "3.5.0", "3.6.0", "3.7.0"].contains(&version.as_str()) {
         return Err(invalid(format!(
-            "its storage version is {version}, and this release reads 3.5 to 3.7; use a newer release"
+            "its storage version is {version}, but this release reads 3.5 to 3.7; use a newer release"
         )));
     }
     Ok((version, compact_revision))
@@ -189,7 +189,7 @@ fn read_leases(reader: &mut Reader<'_>) -> io::Result<BTreeMap<i64, LeaseTerms>>
             remaining_ttl,
         } = Message::decode(value)?;
         if id == 0 || key != id.to_be_bytes() || ttl > TTL_SECONDS_MAX {
-            return Err(invalid("no grant gives this lease"));
+            return Err(invalid("the lease has an invalid id or TTL"));
         }
         let ttl_seconds = ttl.max(1);
         let remaining_seconds = remaining_ttl.clamp(0, ttl_seconds);
@@ -221,7 +221,7 @@ fn read_auth(reader: &mut Reader<'_>) -> io::Result<AuthStore> {
                 auth.revision = revision.unsigned_abs()
             }
             // Damage must not switch auth off.
-            _ => return Err(invalid("neither authEnabled nor authRevision")),
+            _ => return Err(invalid("not a valid authEnabled or authRevision entry")),
         }
         Ok(())
     })?;

@@ -15,7 +15,7 @@ use crate::mvcc::view::FIRST_REVISION;
 use crate::raft;
 use crate::storage::snapshot::{self, Writer};
 
-const WITHOUT_HISTORY: &str = "if there is no better file, --bump-revision 1 --mark-compacted restores what is left, without history";
+const WITHOUT_HISTORY: &str = "if you have no intact copy, --bump-revision 1 --mark-compacted restores the remaining keys without their history";
 const BEFORE_THE_GAP: &str =
     "use the backups of another member, or a --to-revision that earlier files reach";
 
@@ -53,7 +53,7 @@ impl RevisionCheck {
             _ => last == (main, sub - 1),
         };
         if (main, sub) <= last {
-            return Err(invalid(format!("revision {main} is there twice")));
+            return Err(invalid(format!("revision {main} appears twice")));
         }
         if main > self.compact_revision && !follows {
             return Err(invalid(format!(

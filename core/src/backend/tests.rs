@@ -182,7 +182,7 @@ fn only_the_compact_revision_may_lack_changes() {
     for (second, expected) in [
         (put("a", (3, 1), 2), "missing before change 1 of revision 3"),
         (put("a", (4, 0), 2), "missing before change 0 of revision 4"),
-        (put("b", (2, 0), 1), "revision 2 is there twice"),
+        (put("b", (2, 0), 1), "revision 2 appears twice"),
         (
             put("a", (3, 0), 3),
             "\"a\" at revision 3: a history with a gap",

@@ -167,8 +167,8 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             write!(f, "undelivered, {reason}: {message:?}")
         }
         Input::Written { up_to, result } => match result {
-            Ok(()) => write!(f, "write {up_to} of the log is done"),
-            Err(error) => write!(f, "the log has failed: {error}"),
+            Ok(()) => write!(f, "WAL write {up_to} is done"),
+            Err(error) => write!(f, "a WAL write has failed: {error}"),
         },
         Input::Checkpointed { index, result } => match result {
             Ok(_) => write!(f, "the checkpoint at entry {index} is durable"),

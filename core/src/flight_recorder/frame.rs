@@ -24,8 +24,8 @@ pub enum RecordingError {
 impl fmt::Display for RecordingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Torn => f.write_str("a frame does not have its checksum"),
-            Self::Malformed(what) => write!(f, "{what}; use the release that has recorded it"),
+            Self::Torn => f.write_str("a frame is incomplete or has a wrong checksum"),
+            Self::Malformed(what) => write!(f, "{what}; replay it with the release that recorded it"),
             Self::Diverged(what) => write!(f, "the replay differs from the recording: {what}"),
         }
     }
@@ -83,5 +83,5 @@ pub(super) fn open(frame: &[u8]) -> Result<(u8, &[u8]), RecordingError> {
 }
 
 pub(super) fn unknown(tag: u8) -> RecordingError {
-    RecordingError::Malformed(format!("a frame of the unknown kind {tag}"))
+    RecordingError::Malformed(format!("unknown frame type {tag}"))
 }

@@ -182,7 +182,7 @@ impl Replay {
             self.progress.comparisons += 1;
             if digest != status.digest {
                 return Err(RecordingError::Diverged(format!(
-                    "after entry {} the digest of the state is {digest:08x}, and was {:08x}",
+                    "after entry {} the state digest is {digest:08x}, but {:08x} was recorded",
                     last.unwrap_or(0),
                     status.digest
                 )));
@@ -241,7 +241,7 @@ impl MemberReplay {
         match status == recorded && self.appended.is_empty() {
             true => Ok(()),
             false => Err(RecordingError::Diverged(format!(
-                "the member has {status:?}, and had {recorded:?}"
+                "the member has {status:?}, but {recorded:?} was recorded"
             ))),
         }
     }

@@ -133,7 +133,7 @@ impl BaseDecoder {
             (RELEASE, value) => {
                 let release: String = codec::decode(value)?;
                 if release != env!("CARGO_PKG_VERSION") {
-                    let what = format!("it is a recording of release {release}");
+                    let what = format!("the recording is from release {release}");
                     return Err(RecordingError::Malformed(what));
                 }
             }

@@ -176,11 +176,11 @@ impl Leases {
     pub(crate) fn restore_terms(&mut self, all: &[LeaseTerms]) -> Result<(), &'static str> {
         for terms in all {
             if terms.id == 0 || terms.ttl_seconds <= 0 {
-                return Err("a lease that could not have been granted");
+                return Err("a lease has an invalid id or TTL");
             }
             let lease = self.get(terms.id).cloned().unwrap_or_default();
             if lease.ttl_seconds != 0 {
-                return Err("a lease listed twice");
+                return Err("a lease is listed twice");
             }
             let lease = Lease {
                 granted_index: terms.granted_index,

@@ -107,8 +107,8 @@ pub enum FrameError {
 impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Compressed => f.write_str("compressed messages are not understood"),
-            Self::TooLong(bytes) => write!(f, "a frame of {bytes} bytes is longer than any may be"),
+            Self::Compressed => f.write_str("compressed messages are not supported"),
+            Self::TooLong(bytes) => write!(f, "a frame of {bytes} bytes exceeds the size limit"),
             Self::Malformed(error) => error.fmt(f),
         }
     }

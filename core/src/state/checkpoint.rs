@@ -86,7 +86,7 @@ pub struct BadMetadata(pub(crate) String);
 
 impl fmt::Display for BadMetadata {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the checkpoint does not describe itself: {}", self.0)
+        write!(f, "the checkpoint has invalid metadata: {}", self.0)
     }
 }
 

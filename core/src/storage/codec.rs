@@ -42,7 +42,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
         KIB..MIB => decode_within::<T, { 64 * MIB }>(bytes),
         MIB..=VALUE_BYTES_MAX => decode_within::<T, { 4 * VALUE_BYTES_MAX }>(bytes),
         length => Err(DecodeError(format!(
-            "{length} bytes are more than any record holds"
+            "{length} bytes exceed the maximum record size"
         ))),
     }
 }

@@ -89,6 +89,6 @@ pub use recover::{
 pub use replay::{Replay, ReplayError, Replayed};
 pub use segment::{FORMAT_VERSION, LogIdentity, SEGMENT_HEADER_BYTES, SegmentHeader};
 
-const REPLACE: &str = "if this is a member of several, remove it from the cluster and add it anew; if it is alone, restore \
-                       its data directory from a backup";
-const MIXED_UP: &str = "put the right file back; never mix files of different data directories";
+const REPLACE: &str = "remove this member from the cluster and add it again with an empty data directory, or, if it \
+                       is the only member, restore its data directory from a backup";
+const MIXED_UP: &str = "put the original file back, and never mix files from different data directories";

@@ -150,7 +150,7 @@ fn a_log_with_truncated_missing_or_swapped_files_is_a_start_error() {
             cut(first, 5000);
         }),
         ("gone", second, "is missing", &|| remove(second)),
-        ("gone", second, "are gone", &|| remove(first)),
+        ("gone", second, "are missing", &|| remove(first)),
         ("all gone", wal, "is missing", &|| {
             remove(first);
             remove(second);
@@ -158,7 +158,7 @@ fn a_log_with_truncated_missing_or_swapped_files_is_a_start_error() {
         (
             "swapped",
             first,
-            "offset 0: the file holds segment 2",
+            "offset 0: the file contains segment 2",
             &|| {
                 fs::copy(kept(first), second).expect("a copy");
                 fs::copy(kept(second), first).expect("a copy");

@@ -80,7 +80,7 @@ impl<'a> Reader<'a> {
         ) = (meta, source.size());
         if pages > size / page_bytes {
             return Err(invalid(format!(
-                "it is truncated: it should have {pages} pages of {page_bytes} bytes, and ends at byte {size}"
+                "it is truncated: it should have {pages} pages of {page_bytes} bytes, but ends at byte {size}"
             )));
         }
         let reached = vec![0; in_memory(pages.div_ceil(64))];
@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
             page_bytes, pages, ..
         } = self.meta;
         if !(2..pages).contains(&id) {
-            return Err(invalid(format!("there is no such page among {pages}")));
+            return Err(invalid(format!("there is no such page; the database has {pages}")));
         }
         let mut page = vec![0; in_memory(page_bytes)];
         self.source.read_at(&mut page, id * page_bytes)?;
@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
         }
         let rest = in_memory((end - id - 1) * page_bytes);
         page.try_reserve_exact(rest)
-            .map_err(|_| invalid("it is larger than the memory"))?;
+            .map_err(|_| invalid("it is too large to fit in memory"))?;
         page.resize(page.len() + rest, 0);
         self.source
             .read_at(&mut page[in_memory(page_bytes)..], (id + 1) * page_bytes)?;
@@ -183,7 +183,7 @@ impl<'a> Reader<'a> {
         let [kind, count] = [8, 10].map(|at| u16::from_le_bytes([page[at], page[at + 1]]));
         if ![LEAF, BRANCH].contains(&kind) || (count == 0 && (kind == BRANCH || depth > 0)) {
             return Err(invalid(format!(
-                "a tree has no page of kind {kind} with {count} elements"
+                "a page of kind {kind} with {count} elements is not valid in a tree"
             )));
         }
         let mut used = HEADER_BYTES + usize::from(count) * ELEMENT_BYTES;

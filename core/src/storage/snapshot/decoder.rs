@@ -186,13 +186,13 @@ impl Decoder {
         }
         let records = u64::from_le_bytes(payload[..8].try_into().expect("eight bytes"));
         if records != self.contents.records || !self.contents.partial.is_empty() {
-            return Err("the number of records is not the one announced");
+            return Err("the record count does not match the closing frame");
         }
         if self.extra.len() as u64 != header.extra_bytes {
             return Err("fewer extra bytes than announced");
         }
         if payload[8..] != self.hash.to_le_bytes() {
-            return Err("the frames are not the ones that were written");
+            return Err("the checksum over all frames does not match");
         }
         self.closed = true;
         Ok(())
@@ -225,7 +225,7 @@ impl Contents {
     }
 
     fn push_record(&mut self, bytes: &[u8], header: &Header) -> Result<(), Reason> {
-        let record = Record::from_bytes(bytes).ok_or("bytes that are no record")?;
+        let record = Record::from_bytes(bytes).ok_or("an invalid record")?;
         if record.mod_revision() > header.revision {
             return Err("a record newer than the snapshot");
         }
@@ -257,7 +257,7 @@ impl Contents {
             return Ok(());
         };
         if history.retained(header.compact_revision).count() != records {
-            return Err("a record that the compaction removed");
+            return Err("a record that compaction should have removed");
         }
         let newest = history.newest();
         if newest.lease() != 0 {
@@ -391,7 +391,7 @@ fn header(payload: &[u8], offset: u64) -> Result<Header, SnapshotError> {
     let ordered =
         header.compact_revision >= NEVER_COMPACTED && header.compact_revision <= header.revision;
     if !ordered || header.revision < FIRST_REVISION || header.revision == i64::MAX {
-        return Err(malformed("revisions no store could have"));
+        return Err(malformed("invalid revisions in the header"));
     }
     Ok(header)
 }

@@ -294,7 +294,7 @@ impl fmt::Display for CorruptionKind {
             CorruptionKind::OtherVersion { version } => {
                 write!(
                     f,
-                    "log format {version} is not format {FORMAT_VERSION}, which this version reads; {UPGRADE}"
+                    "the WAL has format {version}, but this release reads only format {FORMAT_VERSION}; {UPGRADE}"
                 )
             }
             CorruptionKind::WrongCluster { found } => {
@@ -306,25 +306,25 @@ impl fmt::Display for CorruptionKind {
             CorruptionKind::WrongLog => {
                 write!(
                     f,
-                    "the segment belongs to another log of this member, whose data was made anew before or since; {MIXED_UP}"
+                    "the segment belongs to another log of this member, from before or after its data directory was recreated; {MIXED_UP}"
                 )
             }
             CorruptionKind::WrongBranch => {
                 write!(
                     f,
-                    "the segment before this one was followed by another, so this one is from another copy of the log; {MIXED_UP}"
+                    "the previous segment has a different successor, so this one is from another copy of the log; {MIXED_UP}"
                 )
             }
             CorruptionKind::Shortened { file_bytes } => {
                 write!(
                     f,
-                    "the file ends here but had at least {file_bytes} bytes, and what is missing may have been acknowledged; {REPLACE}"
+                    "the file ends here but had at least {file_bytes} bytes, so acknowledged writes may be lost; {REPLACE}"
                 )
             }
             CorruptionKind::WrongSegment { found } => {
                 write!(
                     f,
-                    "the file holds segment {found} under the name of another; {MIXED_UP}"
+                    "the file contains segment {found}, which does not match its name; {MIXED_UP}"
                 )
             }
             CorruptionKind::BatchDamaged { sequence, proof } => {
@@ -336,16 +336,16 @@ impl fmt::Display for CorruptionKind {
             CorruptionKind::SequenceGap { expected, found } => {
                 write!(
                     f,
-                    "batch {expected} should come next but batch {found} does, so part of the log is missing; {REPLACE}"
+                    "expected batch {expected} but found batch {found}, so part of the log is missing; {REPLACE}"
                 )
             }
             CorruptionKind::UnknownRecord { tag } => {
-                write!(f, "record of the unknown kind {tag}; {UPGRADE}")
+                write!(f, "unknown record type {tag}; {UPGRADE}")
             }
             CorruptionKind::MalformedRecord => {
                 write!(
                     f,
-                    "a batch with a good checksum holds a malformed record, which is a fault of the writer; {REPLACE}"
+                    "a batch has a valid checksum but contains a malformed record, which indicates a bug in the writer; {REPLACE}"
                 )
             }
         }
@@ -355,11 +355,11 @@ impl fmt::Display for CorruptionKind {
 impl fmt::Display for Proof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Proof::LaterBatch { offset } => write!(f, "a later batch stands at offset {offset}"),
+            Proof::LaterBatch { offset } => write!(f, "a later batch exists at offset {offset}"),
             Proof::LaterSegment => f.write_str("a later segment is in use"),
             Proof::FirstOfSegment => f.write_str("it is the first of its segment"),
         }
     }
 }
 
-const UPGRADE: &str = "start the version that wrote it";
+const UPGRADE: &str = "start the release that wrote this file";

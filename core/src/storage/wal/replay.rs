@@ -220,7 +220,7 @@ impl fmt::Display for ReplayError {
             ReplayError::EntryOutOfOrder { expected, found } => {
                 write!(
                     f,
-                    "entry {found} stands where entry {expected} should; {REPLACE}"
+                    "expected entry {expected} but found entry {found}; {REPLACE}"
                 )
             }
             ReplayError::EntriesMissing { expected, found } => {
@@ -232,18 +232,18 @@ impl fmt::Display for ReplayError {
             ReplayError::BeginningMissing { last, checkpoint } => {
                 write!(
                     f,
-                    "the segments before this one had entries up to {last} and are gone, but "
+                    "the earlier segments, with entries up to {last}, are missing, and "
                 )?;
                 write_checkpoint(f, *checkpoint)?;
                 write!(
                     f,
-                    "; put the missing segments or the checkpoint file back, or {REPLACE}"
+                    "; put the missing segments or the checkpoint file back; otherwise {REPLACE}"
                 )
             }
             ReplayError::CheckpointMissing { purged, checkpoint } => {
                 write!(f, "the log was purged up to entry {purged} but ")?;
                 write_checkpoint(f, *checkpoint)?;
-                write!(f, "; put the missing checkpoint file back, or {REPLACE}")
+                write!(f, "; put the missing checkpoint file back; otherwise {REPLACE}")
             }
             ReplayError::PurgeWentBack { purged, found } => {
                 write!(
@@ -254,7 +254,7 @@ impl fmt::Display for ReplayError {
             ReplayError::TruncatesPurged { purged, found } => {
                 write!(
                     f,
-                    "entries after {found} are declared void although those up to {purged} are committed; {REPLACE}"
+                    "the log is truncated from entry {found}, although entries up to {purged} are committed; {REPLACE}"
                 )
             }
             ReplayError::IndexOutOfRange => {

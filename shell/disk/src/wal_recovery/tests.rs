@@ -126,7 +126,7 @@ fn a_missing_or_renamed_file_is_an_error() {
     let cases: &[(u64, &str, Befall<'_>)] = &[
         (
             2,
-            "the segments before this one had entries up to",
+            "the earlier segments, with entries up to",
             &|dir| {
                 fs::remove_file(at(dir, 1)).unwrap();
             },
@@ -140,7 +140,7 @@ fn a_missing_or_renamed_file_is_an_error() {
         (2, "this segment of the log is missing", &|dir| {
             (2..=5).for_each(|segment| fs::remove_file(at(dir, segment)).unwrap());
         }),
-        (2, "offset 0: the file holds segment 4", &|dir| {
+        (2, "offset 0: the file contains segment 4", &|dir| {
             fs::rename(at(dir, 2), dir.join("aside")).unwrap();
             fs::rename(at(dir, 4), at(dir, 2)).unwrap();
             fs::rename(dir.join("aside"), at(dir, 4)).unwrap();
@@ -166,7 +166,7 @@ fn a_missing_or_renamed_file_is_an_error() {
         ),
         (
             5,
-            "offset 0: the segment before this one was followed by another",
+            "offset 0: the previous segment has a different successor",
             &|dir| {
                 fs::copy(at(branch.path(), 5), at(dir, 5)).unwrap();
             },

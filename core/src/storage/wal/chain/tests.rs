@@ -142,7 +142,7 @@ fn a_cut_file_or_one_with_a_hole_is_reported_with_its_offset() {
         (
             "an older file has a hole",
             |log| log[1].1[300..400].fill(0),
-            "segment 5: offset 216: batch 9 was acknowledged (a later batch stands at offset",
+            "segment 5: offset 216: batch 9 was acknowledged (a later batch exists at offset",
         ),
         (
             "an older file has data after its end",
@@ -158,7 +158,7 @@ fn missing_and_misnamed_files_are_rejected() {
         (
             "the oldest segment is missing",
             |log| drop(log.remove(0)),
-            "segment 5: the segments before this one had entries up to 3 and are gone, but there is no usable checkpoint",
+            "segment 5: the earlier segments, with entries up to 3, are missing, and there is no usable checkpoint",
         ),
         (
             "a segment in the middle is missing",
@@ -181,7 +181,7 @@ fn missing_and_misnamed_files_are_rejected() {
                 let (front, back) = log.split_at_mut(3);
                 std::mem::swap(&mut front[1].1, &mut back[0].1);
             },
-            "segment 5: offset 0: the file holds segment 7 under the name of another",
+            "segment 5: offset 0: the file contains segment 7, which does not match its name",
         ),
         (
             "the newest file has the next name",
@@ -191,7 +191,7 @@ fn missing_and_misnamed_files_are_rejected() {
         (
             "the newest file is duplicated",
             |log| log.push((8, log[3].1.clone())),
-            "segment 8: offset 0: the file holds segment 7 under the name of another",
+            "segment 8: offset 0: the file contains segment 7, which does not match its name",
         ),
     ]);
 }
