@@ -41,7 +41,7 @@ pub(super) struct ReadIndex {
     last: Option<(Leader, u64, Duration)>,
     /// What came of requests: from raft on this leader, before the quorum check, or from another member.
     results: Rc<RefCell<VecDeque<NumberedResult>>>,
-    /// The number of the next request. Earlier incarnations of this member have used smaller ones.
+    /// The number of the next request. Earlier incarnations of this member have used different ones.
     next_number: u64,
     /// The next request starts no earlier than this.
     retry_at: Duration,

@@ -92,7 +92,7 @@ pub(crate) fn count_keys(
     request: &RangeRequest,
     work: &mut Work,
 ) -> Result<usize, KvError> {
-    /// The summaries of so many leaves are read in the time of one look at a key.
+    /// Reading the summaries of this many leaves takes as long as one key read.
     const LEAVES_PER_UNIT: usize = 8;
     let range = KeyRange::new(&request.key, &request.range_end);
     let wanted = match limit(request) {

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | overwrites that do not make any value much larger | the reserve |
 //! | an existing `compact_rev_key` under any prefix | twice the reserve |
-//! | `compact_rev_key` at the root, or directly under a prefix with a quota | any amount, for a few versions of the key |
+//! | `compact_rev_key` at the root, or directly under a prefix with a quota | any amount, for a few versions |
 //!
 //! The last case is unlimited because deletes are never rejected, and their tombstones could use up any reserve.
 

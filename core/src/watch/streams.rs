@@ -47,7 +47,7 @@ pub struct WatchStreams<S> {
     ended: bool,
 }
 
-/// Who reads each stream, and the newest rights. Every watcher is allowed by them.
+/// The caller of each stream, and the latest permissions. Every existing watcher is allowed under them.
 #[derive(Default)]
 struct Readers {
     /// By stream index.
@@ -64,7 +64,7 @@ impl Readers {
         )
     }
 
-    /// Takes the rights of a view, before the hub gets its events.
+    /// Adopts the permissions of a view and cancels the watchers that they deny, before the hub gets the view's events.
     fn update(&mut self, hub: &mut Hub, published: &Published, settings: &HubConfig) {
         if published.auth.is_newer_than(&self.auth) {
             let before = std::mem::replace(&mut self.auth, Arc::clone(&published.auth));

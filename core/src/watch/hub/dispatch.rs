@@ -72,7 +72,7 @@ impl Hub {
             .collect()
     }
 
-    /// The same with a lookup for each record. `None` if there are too many events.
+    /// Finds the watchers with events by looking up each record. `None` if there are too many events.
     fn select_by_record(&mut self, records: &[Record]) -> Option<Vec<(u32, Selection)>> {
         let mut matched: Vec<(u32, usize)> = Vec::new();
         let mut found = std::mem::take(&mut self.found);
