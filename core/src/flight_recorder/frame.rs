@@ -25,7 +25,9 @@ impl fmt::Display for RecordingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Torn => f.write_str("a frame is incomplete or has a wrong checksum"),
-            Self::Malformed(what) => write!(f, "{what}; replay it with the release that recorded it"),
+            Self::Malformed(what) => {
+                write!(f, "{what}; replay it with the release that recorded it")
+            }
             Self::Diverged(what) => write!(f, "the replay differs from the recording: {what}"),
         }
     }

@@ -91,4 +91,5 @@ pub use segment::{FORMAT_VERSION, LogIdentity, SEGMENT_HEADER_BYTES, SegmentHead
 
 const REPLACE: &str = "remove this member from the cluster and add it again with an empty data directory, or, if it \
                        is the only member, restore its data directory from a backup";
-const MIXED_UP: &str = "put the original file back, and never mix files from different data directories";
+const MIXED_UP: &str =
+    "put the original file back, and never mix files from different data directories";

@@ -150,7 +150,9 @@ impl<'a> Reader<'a> {
             page_bytes, pages, ..
         } = self.meta;
         if !(2..pages).contains(&id) {
-            return Err(invalid(format!("there is no such page; the database has {pages}")));
+            return Err(invalid(format!(
+                "there is no such page; the database has {pages}"
+            )));
         }
         let mut page = vec![0; in_memory(page_bytes)];
         self.source.read_at(&mut page, id * page_bytes)?;

@@ -243,7 +243,10 @@ impl fmt::Display for ReplayError {
             ReplayError::CheckpointMissing { purged, checkpoint } => {
                 write!(f, "the log was purged up to entry {purged} but ")?;
                 write_checkpoint(f, *checkpoint)?;
-                write!(f, "; put the missing checkpoint file back; otherwise {REPLACE}")
+                write!(
+                    f,
+                    "; put the missing checkpoint file back; otherwise {REPLACE}"
+                )
             }
             ReplayError::PurgeWentBack { purged, found } => {
                 write!(

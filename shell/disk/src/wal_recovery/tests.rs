@@ -124,13 +124,9 @@ fn a_missing_or_renamed_file_is_an_error() {
     type Befall<'a> = &'a dyn Fn(&Path);
     let at = segment_path;
     let cases: &[(u64, &str, Befall<'_>)] = &[
-        (
-            2,
-            "the earlier segments, with entries up to",
-            &|dir| {
-                fs::remove_file(at(dir, 1)).unwrap();
-            },
-        ),
+        (2, "the earlier segments, with entries up to", &|dir| {
+            fs::remove_file(at(dir, 1)).unwrap();
+        }),
         (3, "this segment of the log is missing", &|dir| {
             fs::remove_file(at(dir, 3)).unwrap();
         }),
