@@ -6,6 +6,7 @@ pub mod command;
 pub mod error;
 pub mod key;
 pub mod lease;
+pub mod lock;
 pub mod membership;
 pub mod request;
 pub mod response;

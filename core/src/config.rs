@@ -49,6 +49,8 @@ pub struct MemberConfig {
     pub auto_compaction: AutoCompaction,
     /// The maximum number of learners.
     pub learners_max: usize,
+    /// Whether this member, while it leads, promotes the learners that have caught up.
+    pub auto_promote_learners: bool,
     /// Whether changes of the membership that endanger the quorum are rejected.
     pub strict_reconfiguration: bool,
     /// The interval of corruption checks. None for no checks.
@@ -101,6 +103,7 @@ impl MemberConfig {
             lease_record_interval: Some(Duration::from_secs(60)),
             auto_compaction: AutoCompaction::Off,
             learners_max: 1,
+            auto_promote_learners: false,
             strict_reconfiguration: true,
             comparison_interval: Some(Duration::from_secs(5)),
             limits: MemberLimits::default(),

@@ -101,6 +101,14 @@ pub enum Failpoint {
     ComparesOnlyEffects,
     /// A leader sends snapshots without comparing its state with that of others.
     SendsUncheckedSnapshots,
+    /// A leader that should promote learners by itself never does.
+    NeverPromotesLearners,
+    /// A leader that promotes learners by itself does so no matter how far they lag.
+    AutoPromotesLaggingLearners,
+    /// The key of an abandoned lock call is not deleted.
+    KeepsAbandonedLockKeys,
+    /// The key of an abandoned lock call is deleted even if a later call has written it.
+    DeletesRewrittenLockKeys,
 }
 
 /// The faults that are injected into one member or watch hub. Always none in a release build.

@@ -39,8 +39,10 @@ mod input_batch;
 mod inspect;
 mod kept;
 mod leader_transfer;
+mod learner_promotion;
 mod lease_requests;
 mod lessor;
+mod lock_keys;
 mod log_stall;
 mod member_discovery;
 mod membership_change;
@@ -74,7 +76,9 @@ use checkpoints::Checkpoints;
 use context::Context;
 use corruption_check::CorruptionCheck;
 use leader_transfer::LeaderTransfer;
+use learner_promotion::LearnerPromotion;
 use lease_requests::LeaseRequests;
+use lock_keys::LockKeys;
 use log_stall::LogStall;
 use member_discovery::MemberDiscovery;
 use membership_change::MembershipChanges;
@@ -105,10 +109,12 @@ pub struct Member {
     proposals: Proposals,
     read_index: ReadIndex,
     lease_requests: LeaseRequests,
+    lock_keys: LockKeys,
     membership_changes: MembershipChanges,
     leader_transfer: LeaderTransfer,
     // The cluster.
     attributes: AttributePublisher,
+    learner_promotion: LearnerPromotion,
     check_quorum: CheckQuorum,
     member_discovery: MemberDiscovery,
     peer_directories: PeerDirectories,
@@ -181,9 +187,11 @@ impl Member {
             proposals: Proposals::new(config.incarnation),
             read_index: ReadIndex::new(config.incarnation),
             lease_requests: LeaseRequests::new(config),
+            lock_keys: LockKeys::default(),
             membership_changes: MembershipChanges::default(),
             leader_transfer: LeaderTransfer::default(),
             attributes: AttributePublisher::default(),
+            learner_promotion: LearnerPromotion::default(),
             check_quorum: CheckQuorum::default(),
             member_discovery: MemberDiscovery::new(&cx, &view.removed),
             peer_directories,
@@ -240,6 +248,7 @@ impl Member {
             Input::Checkpointed { index, result } => {
                 self.checkpoints.handle_result(cx, index, result);
             }
+            Input::LockCallEnded { call, end } => self.lock_keys.handle_end(cx, call, end),
         }
         self.step();
     }
@@ -374,6 +383,7 @@ impl Member {
                     .handle_proposal_result(proposal, result.err()),
                 Proposer::AutoCompaction => self.auto_compactor.handle_result(&self.cx, &result),
                 Proposer::Attributes => self.attributes.handle_result(&self.cx, result.is_ok()),
+                Proposer::LockKeys(proposal) => self.handle_lock_result(*proposal, result),
                 Proposer::Client(_) | Proposer::Remote { .. } => {
                     unreachable!("clients are answered at once")
                 }
@@ -403,12 +413,18 @@ impl Member {
     fn poll_protocols(&mut self) -> bool {
         let mut has_work = self.poll_lease_requests();
         has_work |= self.poll_auto_compaction();
+        while let Some(cleanup) = self.lock_keys.poll(&self.cx) {
+            self.propose_for_lock(cleanup);
+        }
         let is_corrupt = self.corruption_check.is_corrupt();
         if let Some(attributes) = self.attributes.poll(&mut self.cx, is_corrupt) {
             self.proposals.propose_attributes(&self.cx, attributes);
         }
         let timeout_error = self.check_quorum.timeout_error(&self.cx);
         has_work |= self.membership_changes.poll(&mut self.cx, &timeout_error);
+        for id in self.learner_promotion.poll(&self.cx) {
+            has_work |= self.membership_changes.promote_learner(&self.cx, id);
+        }
         has_work |= self.poll_leader_transfer();
         let is_raft_leader = metrics::leads(&self.cx.raft);
         let (comparisons, is_corrupt) = (

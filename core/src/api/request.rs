@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::command::Command;
 use crate::api::lease::LeaseRequestKind;
+use crate::api::lock::LockRequest;
 use crate::api::membership::MembershipChange;
 
 /// A request that the published view alone cannot answer.
@@ -11,9 +12,8 @@ use crate::api::membership::MembershipChange;
 pub enum ClientRequest {
     /// Proposes a command.
     Propose(Command),
-    /// The same for a client that must know the result. If it is unknown at the deadline, the client waits until it is
-    /// known, or until no member can know it any more.
-    ProposeWithoutTimeout(Command),
+    /// Begins a Lock or Campaign call.
+    Lock(Box<LockRequest>),
     /// A request to the lessor.
     Lease(LeaseRequestKind),
     /// Prepares a linearizable read.

@@ -8,6 +8,7 @@ use metastore_proto::etcdserverpb::{
 };
 
 use crate::api::lease::LeaseResponse;
+use crate::api::lock::LockResponse;
 
 /// The response to a [`ClientRequest`](crate::api::request::ClientRequest).
 #[derive(Debug)]
@@ -22,6 +23,8 @@ pub enum ClientResponse {
     Members(Arc<[MemberInfo]>),
     /// The leader transfer is complete.
     LeaderTransferred,
+    /// The key of a Lock or Campaign call is in the queue.
+    Lock(Box<LockResponse>),
 }
 
 /// A member of the cluster, as in the member list.

@@ -174,14 +174,14 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             Ok(_) => write!(f, "the checkpoint at entry {index} is durable"),
             Err(error) => write!(f, "the checkpoint at entry {index} has failed: {error}"),
         },
+        Input::LockCallEnded { call, end } => write!(f, "lock call {call} ends: {end:?}"),
     }
 }
 
 fn kind(request: &ClientRequest) -> String {
     match request {
-        ClientRequest::Propose(command) | ClientRequest::ProposeWithoutTimeout(command) => {
-            command.to_string()
-        }
+        ClientRequest::Propose(command) => command.to_string(),
+        ClientRequest::Lock(request) => request.create.to_string(),
         ClientRequest::Lease(_) => "lessor".into(),
         ClientRequest::ReadIndex => "read_index".into(),
         ClientRequest::ChangeMembership(change) => format!("{change:x?}"),

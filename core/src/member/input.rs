@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::lock::LockCallEnd;
 use crate::api::request::ClientRequest;
 use crate::mvcc::Store;
 use crate::raft::{PeerMessage, RecoveredLog};
@@ -52,6 +53,13 @@ pub enum Input {
         index: u64,
         /// The size of its file in bytes, or the error.
         result: Result<u64, String>,
+    },
+    /// A call that began with [`ClientRequest::Lock`] has ended. This must not come before that request.
+    LockCallEnded {
+        /// The id of the call.
+        call: u64,
+        /// How it ended.
+        end: LockCallEnd,
     },
 }
 

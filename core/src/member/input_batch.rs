@@ -14,6 +14,8 @@ pub struct InputBatch {
     shared_steps: [Vec<(u64, ClientRequest)>; 4],
     /// Membership changes and leader transfers. Each has a step of its own.
     cluster_changes: Vec<Input>,
+    /// These come last, because a call may begin and end in the same batch.
+    ended_calls: Vec<Input>,
 }
 
 impl InputBatch {
@@ -21,7 +23,7 @@ impl InputBatch {
     pub fn request(&mut self, token: u64, request: ClientRequest) {
         let step = match request {
             ClientRequest::Propose(_) => 0,
-            ClientRequest::ProposeWithoutTimeout(_) => 1,
+            ClientRequest::Lock(_) => 1,
             ClientRequest::Lease(_) => 2,
             ClientRequest::ReadIndex => 3,
             ClientRequest::ChangeMembership(_)
@@ -42,6 +44,7 @@ impl InputBatch {
             Input::Peer { .. } | Input::Handshake { .. } | Input::PeerUnreachable { .. } => {
                 self.peer_messages.push(input)
             }
+            Input::LockCallEnded { .. } => self.ended_calls.push(input),
             Input::Requests(requests) => {
                 for (token, request) in requests {
                     self.request(token, request);
@@ -58,6 +61,7 @@ impl InputBatch {
         let shared = self.shared_steps.into_iter().filter(|it| !it.is_empty());
         let mut requests: Vec<Input> = shared.map(Input::Requests).collect();
         requests.extend(self.cluster_changes);
+        requests.extend(self.ended_calls);
         if results.is_empty() && requests.is_empty() {
             requests.push(Input::Tick);
         }

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Output;
 use super::context::{Client, Context, NOT_LEADER_PAUSE};
 use super::kept::Kept;
 use super::membership_rules::{self, ClusterStatus, Rules};
@@ -49,8 +50,11 @@ struct ChangeRequest {
 }
 
 /// A change that raft is making. It goes on after its client has timed out.
+#[derive(Default)]
 struct Running {
     client: Option<(Client, Duration)>,
+    /// The learner that this change promotes without a request.
+    learner: Option<u64>,
 }
 
 struct ForwardedChange {
@@ -143,6 +147,30 @@ impl MembershipChanges {
         self.start_next(cx)
     }
 
+    /// Starts to promote a learner without a client, if the rules allow that and no other change runs or waits. Returns
+    /// whether it has started.
+    pub(super) fn promote_learner(&mut self, cx: &Context, id: u64) -> bool {
+        if self.running.is_some() || !self.queue.is_empty() || !self.may_start(cx) {
+            return false;
+        }
+        // `poll` has run before this, and would have started to leave a joint membership.
+        let membership = cx.state_machine.borrow().membership.membership().clone();
+        let change = MembershipChange::Promote { id };
+        let failpoints = cx.config.failpoints();
+        let is_allowed = match check(cx, &change, &membership, &cx.followers()) {
+            Err(MembershipError::NotInSync) => {
+                failpoints.is(Failpoint::AutoPromotesLaggingLearners)
+            }
+            checked => checked.is_ok(),
+        };
+        if is_allowed {
+            let (client, learner) = (None, Some(id));
+            let step = MembershipStep::of(change, &membership);
+            self.start(cx, step, Running { client, learner });
+        }
+        is_allowed
+    }
+
     /// Answers all waiting clients with an error.
     pub(super) fn close(&mut self, cx: &mut Context, error: &RequestError) {
         let running = self.running.as_mut().and_then(|it| it.client.take());
@@ -195,8 +223,13 @@ impl MembershipChanges {
         if result.is_err() {
             self.start_not_before = cx.now + FAILURE_PAUSE;
         }
-        let client = self.running.take().and_then(|running| running.client);
-        if let Some((client, _)) = client {
+        let Some(running) = self.running.take() else {
+            return;
+        };
+        if let (Some(id), Ok(())) = (running.learner, &result) {
+            cx.output(Output::LearnerPromoted(id));
+        }
+        if let Some((client, _)) = running.client {
             respond(cx, client, result);
         }
     }
@@ -301,25 +334,26 @@ impl MembershipChanges {
     // Changes that this member leads.
 
     fn start_next(&mut self, cx: &mut Context) -> bool {
-        if self.running.is_some() || !self.has_work(cx) {
-            return false;
-        }
-        // A leader that has removed itself steps down soon and must start nothing else.
-        let votes = cx.raft.voter_ids().any(|voter| voter == cx.id);
-        if !cx.is_leader() || !votes || self.start_not_before > cx.now {
-            return false;
-        }
-        if !metrics::membership_is_settled(&cx.raft, &cx.state_machine.borrow()) {
+        if self.running.is_some() || !self.has_work(cx) || !self.may_start(cx) {
             return false;
         }
         let membership = cx.state_machine.borrow().membership.membership().clone();
         if let Some(step) = MembershipStep::unfinished(&membership) {
-            self.start(cx, step, None);
+            self.start(cx, step, Running::default());
             return true;
         }
         let followers = cx.followers();
         self.start_next_request(cx, &membership, &followers)
             || self.promote_joining_voter(cx, &membership, &followers)
+    }
+
+    fn may_start(&self, cx: &Context) -> bool {
+        // A leader that has removed itself steps down soon and must start nothing else.
+        let votes = cx.raft.voter_ids().any(|voter| voter == cx.id);
+        if !cx.is_leader() || !votes || self.start_not_before > cx.now {
+            return false;
+        }
+        metrics::membership_is_settled(&cx.raft, &cx.state_machine.borrow())
     }
 
     /// Whether a client waits, or the membership has to be completed. This runs in every step, so its result is kept.
@@ -343,33 +377,19 @@ impl MembershipChanges {
         membership: &MembershipConfig,
         followers: &Progress,
     ) -> bool {
-        let voting = membership.voter_ids().collect();
-        let rules = Rules {
-            learners_max: cx.config.learners_max,
-            strict: cx.config.strict_reconfiguration,
-        };
         while let Some(request) = self.queue.pop_front() {
-            let view = cx.state_machine.borrow().state.view();
-            let members = list_members(membership, &view.members);
-            let status = ClusterStatus {
-                members: &members,
-                voting: &voting,
-                removed: &view.removed,
-                matched: &followers.matched,
-                active: &followers.active,
-                leader: cx.id,
-            };
-            match membership_rules::check(&request.change, &status, rules) {
+            match check(cx, &request.change, membership, followers) {
                 Err(error) if !is_ignored(&cx.config, &request.change, error) => {
                     respond(cx, request.client, Err(RequestError::Membership(error)));
                 }
-                _ if membership_rules::must_wait(&request.change, &status) => {
+                Ok(Allowed::Later) => {
                     self.queue.push_front(request);
                     return false;
                 }
                 _ => {
+                    let (client, learner) = (Some((request.client, request.deadline)), None);
                     let step = MembershipStep::of(request.change, membership);
-                    self.start(cx, step, Some((request.client, request.deadline)));
+                    self.start(cx, step, Running { client, learner });
                     return true;
                 }
             }
@@ -397,18 +417,52 @@ impl MembershipChanges {
             return false;
         };
         let step = MembershipStep::of(MembershipChange::Promote { id }, membership);
-        self.start(cx, step, None);
+        self.start(cx, step, Running::default());
         true
     }
 
-    fn start(&mut self, cx: &Context, step: MembershipStep, client: Option<(Client, Duration)>) {
-        self.running = Some(Running { client });
+    fn start(&mut self, cx: &Context, step: MembershipStep, running: Running) {
+        self.running = Some(running);
         let (raft, result) = (cx.raft.clone(), Rc::clone(&self.result));
         cx.spawn(async move {
             let finished = step.run(raft).await;
             *result.borrow_mut() = Some(finished);
         });
     }
+}
+
+/// When a change that the rules allow may start.
+enum Allowed {
+    Now,
+    /// After a joining voter has caught up.
+    Later,
+}
+
+/// Checks a change against the rules, with what this leader knows about its followers.
+fn check(
+    cx: &Context,
+    change: &MembershipChange,
+    membership: &MembershipConfig,
+    followers: &Progress,
+) -> Result<Allowed, MembershipError> {
+    let view = cx.state_machine.borrow().state.view();
+    let status = ClusterStatus {
+        members: &list_members(membership, &view.members),
+        voting: &membership.voter_ids().collect(),
+        removed: &view.removed,
+        matched: &followers.matched,
+        active: &followers.active,
+        leader: cx.id,
+    };
+    let rules = Rules {
+        learners_max: cx.config.learners_max,
+        strict: cx.config.strict_reconfiguration,
+    };
+    membership_rules::check(change, &status, rules)?;
+    Ok(match membership_rules::must_wait(change, &status) {
+        true => Allowed::Later,
+        false => Allowed::Now,
+    })
 }
 
 /// Answers a client here with all members, or another member with the applied index and the result.

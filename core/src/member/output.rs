@@ -91,4 +91,8 @@ pub enum Output {
     },
     /// A majority has the same state as this member, which had given way to its leader. It serves again.
     CorruptionCleared,
+    /// This leader has promoted the learner with this id without a request.
+    LearnerPromoted(u64),
+    /// An attempt to delete the key of an abandoned Lock or Campaign call has failed with this error.
+    LockKeyCleanupFailed(RequestError),
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::lessor::LessorProposal;
+use super::lock_keys::LockProposal;
 use crate::api::command::Command;
 use crate::raft::request_id::first_request_id;
 
@@ -24,6 +25,8 @@ pub(super) enum Proposer {
     AutoCompaction,
     /// This member, for its own attributes.
     Attributes,
+    /// Boxed, so that the proposals of other clients stay small.
+    LockKeys(Box<LockProposal>),
 }
 
 pub(super) struct PendingProposal {

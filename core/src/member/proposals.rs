@@ -93,25 +93,27 @@ impl Proposals {
 
     // Requests.
 
-    /// A client of this member proposes a command. With `awaits_result` it waits beyond the deadline until the result is known.
+    /// Queues the command of a client of this member, unless too many proposals are pending. With `awaits_result` the
+    /// proposal stays beyond its deadline until the result is known.
     pub(super) fn handle_request(
         &mut self,
-        cx: &mut Context,
-        token: u64,
+        cx: &Context,
+        proposer: Proposer,
         command: Command,
         awaits_result: bool,
-    ) {
+    ) -> Result<(), RequestError> {
         if self.pending.len() >= cx.config.limits.proposals_max {
-            return cx.respond(token, Err(RequestError::TooManyRequests));
+            return Err(RequestError::TooManyRequests);
         }
         let number = self.pending.add(PendingProposal {
-            proposer: Proposer::Client(token),
+            proposer,
             deadline: cx.request_deadline(),
             command,
             state: ProposalState::Queued,
             awaits_result,
         });
         self.queue.push_back(number);
+        Ok(())
     }
 
     /// This member proposes a command itself. The caller limits how many of these are pending.
@@ -279,7 +281,7 @@ impl Proposals {
             return false;
         };
         let is_repeated = match proposal.proposer {
-            Proposer::Client(_) | Proposer::Attributes => !is_expired,
+            Proposer::Client(_) | Proposer::Attributes | Proposer::LockKeys(_) => !is_expired,
             Proposer::Remote { .. } => includes_remote,
             Proposer::Lessor(_) | Proposer::AutoCompaction => false,
         };
@@ -419,9 +421,7 @@ impl Proposals {
                     result,
                 });
             }
-            Proposer::Lessor(_) | Proposer::AutoCompaction | Proposer::Attributes => {
-                self.internal_results.push(finished)
-            }
+            _ => self.internal_results.push(finished),
         }
     }
 

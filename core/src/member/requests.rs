@@ -5,8 +5,12 @@
 //! error has to say so.
 
 use super::Member;
+use super::lock_keys::LockProposal;
+use super::pending_proposals::Proposer;
+use crate::api::command::Command;
 use crate::api::error::RequestError;
 use crate::api::request::ClientRequest;
+use crate::api::response::CommandResponse;
 
 /// The error of a member whose log is stalled. Clients know that nothing was done, and that another member may serve them.
 const STALLED: RequestError = RequestError::NotLeader { leader: None };
@@ -25,10 +29,14 @@ impl Member {
             let cx = &mut self.cx;
             match request {
                 ClientRequest::Propose(command) => {
-                    self.proposals.handle_request(cx, token, command, false)
+                    let client = Proposer::Client(token);
+                    if let Err(error) = self.proposals.handle_request(cx, client, command, false) {
+                        cx.respond(token, Err(error));
+                    }
                 }
-                ClientRequest::ProposeWithoutTimeout(command) => {
-                    self.proposals.handle_request(cx, token, command, true)
+                ClientRequest::Lock(request) => {
+                    let proposal = self.lock_keys.handle_request(token, *request);
+                    self.propose_for_lock(proposal);
                 }
                 ClientRequest::Lease(kind) => self.lease_requests.handle_request(cx, token, kind),
                 ClientRequest::ReadIndex => reads.push(token),
@@ -51,22 +59,49 @@ impl Member {
     /// A stopped member rejects everything. A corrupt one still takes lease requests, changes of the membership and
     /// transfers: the leader decides about them.
     fn rejection(&self, request: &ClientRequest) -> Option<RequestError> {
-        use ClientRequest::{Propose, ProposeWithoutTimeout, ReadIndex};
-        if self.is_stopped {
-            return Some(RequestError::Stopped);
+        match request {
+            _ if self.is_stopped => Some(RequestError::Stopped),
+            ClientRequest::Propose(_) | ClientRequest::Lock(_) => self.write_rejection(),
+            ClientRequest::ReadIndex if self.corruption_check.is_corrupt() => {
+                Some(RequestError::Corrupt)
+            }
+            ClientRequest::Lease(_) if self.is_stalled_without_leader() => Some(STALLED),
+            _ => None,
         }
-        let needs_state = matches!(request, Propose(_) | ProposeWithoutTimeout(_) | ReadIndex);
-        if needs_state && self.corruption_check.is_corrupt() {
+    }
+
+    fn write_rejection(&self) -> Option<RequestError> {
+        if self.corruption_check.is_corrupt() {
             return Some(RequestError::Corrupt);
         }
+        // After a short stall a write still succeeds, and few clients repeat one that has failed.
         let (stall, now) = (&self.log_stall, self.cx.now);
-        let is_stalled = match request {
-            // After a short stall a write still succeeds, and few clients repeat one that has failed.
-            Propose(_) | ProposeWithoutTimeout(_) => stall.blocks_raft(now) || stall.is_hung(now),
-            ClientRequest::Lease(_) => self.is_stalled_without_leader(),
-            _ => false,
-        };
-        is_stalled.then_some(STALLED)
+        (stall.blocks_raft(now) || stall.is_hung(now)).then_some(STALLED)
+    }
+
+    /// Proposes a write or a cleanup of a lock key. It is rejected whenever a client's write would be.
+    pub(super) fn propose_for_lock(&mut self, (proposal, command): (LockProposal, Command)) {
+        // Whether a key needs a cleanup depends on the result of its write, however late that comes.
+        let awaits_result = matches!(proposal, LockProposal::Write(_));
+        let proposer = Proposer::LockKeys(Box::new(proposal.clone()));
+        let error = self.write_rejection().or_else(|| {
+            let proposals = &mut self.proposals;
+            let queued = proposals.handle_request(&self.cx, proposer, command, awaits_result);
+            queued.err()
+        });
+        if let Some(error) = error {
+            self.handle_lock_result(proposal, Err(error));
+        }
+    }
+
+    pub(super) fn handle_lock_result(
+        &mut self,
+        proposal: LockProposal,
+        result: Result<CommandResponse, RequestError>,
+    ) {
+        if let Some(next) = self.lock_keys.handle_result(&mut self.cx, proposal, result) {
+            self.propose_for_lock(next);
+        }
     }
 
     /// Rejects the reads that would wait until the disk works again. Their clients can ask another member.

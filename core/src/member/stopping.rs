@@ -12,6 +12,7 @@ impl Member {
         self.is_stopped = true;
         self.cx.raft.runtime_config().elect(false);
         self.proposals.close(&mut self.cx, &error);
+        self.lock_keys.close(&mut self.cx, &error);
         self.background_compaction.close(&mut self.cx, &error);
         self.read_index.close(&mut self.cx, &error);
         self.lease_requests.close(&mut self.cx, &error);

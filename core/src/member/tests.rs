@@ -120,6 +120,8 @@ struct Cluster {
     withheld: Vec<(u64, u64)>,
     corrupt: Vec<u64>,
     corruption_cleared: Vec<u64>,
+    /// The learners that leaders have promoted without a request.
+    promoted: Vec<u64>,
     /// The chunks of each snapshot that arrived.
     snapshots: BTreeMap<u64, Vec<u64>>,
     /// Whether forwarded requests and their results are lost.
@@ -192,6 +194,7 @@ impl Cluster {
             withheld: Vec::new(),
             corrupt: Vec::new(),
             corruption_cleared: Vec::new(),
+            promoted: Vec::new(),
             snapshots: BTreeMap::new(),
             slow: false,
             waiting_chunks: VecDeque::new(),
@@ -378,7 +381,8 @@ impl Cluster {
                 Output::SnapshotWithheld { target, differs } => {
                     self.withheld.push((target, differs))
                 }
-                Output::Directories(_) => {}
+                Output::Directories(_) | Output::LockKeyCleanupFailed(_) => {}
+                Output::LearnerPromoted(learner) => self.promoted.push(learner),
                 Output::Corrupt { .. } => self.corrupt.push(id),
                 Output::CorruptionCleared => self.corruption_cleared.push(id),
             }
@@ -496,7 +500,9 @@ mod forwarded_changes;
 mod large_deletes;
 mod latency;
 mod leader_transfer;
+mod learner_promotion;
 mod leases;
+mod lock_keys;
 mod member_discovery;
 mod membership;
 mod memory_quota;

@@ -41,6 +41,10 @@ pub enum Timer {
     LogStall,
     /// The attributes of this member are proposed again.
     Attributes,
+    /// The leader tries to promote its learners.
+    LearnerPromotion,
+    /// The key of an abandoned lock call is deleted.
+    LockKeyCleanup,
 }
 
 impl Member {
@@ -54,7 +58,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 17] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 19] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -82,6 +86,8 @@ impl Member {
             (Timer::CorruptionCheck, self.corruption_check.deadline(cx)),
             (Timer::LogStall, self.log_stall.deadline(cx.now)),
             (Timer::Attributes, self.attributes.deadline()),
+            (Timer::LearnerPromotion, self.learner_promotion.deadline()),
+            (Timer::LockKeyCleanup, self.lock_keys.deadline()),
         ]
     }
 }

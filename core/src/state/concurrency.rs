@@ -42,26 +42,15 @@ pub enum QueuePosition {
 }
 
 impl LockKey {
-    /// Reads the response to the transaction that campaigns for the name. Returns the lock key, and the record of its key if the
-    /// same lease had campaigned for the name before. `revision` is the revision of the response.
-    pub fn from_response(
-        name: &[u8],
-        lease: i64,
-        revision: i64,
-        response: TxnResponse,
-    ) -> (Self, Option<KeyValue>) {
-        let mut responses = response.responses.into_iter();
-        let found = responses.find_map(|done| match done.response {
-            Some(Done::ResponseRange(range)) => range.kvs.into_iter().next(),
-            _ => None,
-        });
-        let lock_key = Self {
+    /// The lock key that the transaction of [`create_key`] has created or found.
+    pub fn from_response(name: &[u8], lease: i64, response: &TxnResponse) -> Self {
+        let revision = response.header.map_or(0, |header| header.revision);
+        Self {
             prefix: prefix(name),
             key: key(name, lease),
             lease,
-            revision: found.as_ref().map_or(revision, |kv| kv.create_revision),
-        };
-        (lock_key, found)
+            revision: found_key(response).map_or(revision, |kv| kv.create_revision),
+        }
     }
 
     /// The position of the lock key in a view. The view must not be older than the response to its creation.
@@ -127,22 +116,40 @@ pub fn update_value(key: &[u8], revision: i64, lease: i64, value: Vec<u8>) -> Tx
     }
 }
 
-/// Writes a lock key again without changes, if it still has this create revision.
+/// Writes a lock key again if it still has this create revision, and returns the record that it replaces. Without a
+/// `value` the key keeps its own.
 ///
-/// Clients must do this with a lock key that an earlier call of the same lease made. That call may have been cancelled. Then
-/// it does not delete the key any more, because the key has a new mod revision.
-pub fn touch_key(key: &[u8], revision: i64) -> TxnRequest {
+/// A call does this with a key that an earlier call of the same lease has created. If that call was abandoned, the new mod
+/// revision keeps its cleanup from deleting the key.
+pub(crate) fn rewrite_key(
+    key: &[u8],
+    revision: i64,
+    lease: i64,
+    value: Option<Vec<u8>>,
+) -> TxnRequest {
     let put = PutRequest {
         key: key.to_vec(),
-        ignore_value: true,
-        ignore_lease: true,
-        ..PutRequest::default()
+        ignore_value: value.is_none(),
+        ignore_lease: value.is_none(),
+        lease: if value.is_some() { lease } else { 0 },
+        value: value.unwrap_or_default(),
+        prev_kv: true,
     };
     TxnRequest {
         compare: vec![created_at(key, revision)],
         success: vec![op(Op::RequestPut(put))],
         failure: Vec::new(),
     }
+}
+
+/// The record that a lock key had before the transaction of [`create_key`] or [`rewrite_key`].
+pub(crate) fn found_key(response: &TxnResponse) -> Option<&KeyValue> {
+    let mut responses = response.responses.iter();
+    responses.find_map(|done| match done.response.as_ref()? {
+        Done::ResponseRange(range) => range.kvs.first(),
+        Done::ResponsePut(put) => put.prev_kv.as_ref(),
+        _ => None,
+    })
 }
 
 /// Deletes a lock key, if it still has this create revision.
@@ -155,7 +162,7 @@ pub fn delete_key(key: &[u8], revision: i64) -> TxnRequest {
 }
 
 /// Deletes the lock key of a cancelled call, if it still has this mod revision.
-pub fn delete_unchanged_key(key: &[u8], written: i64) -> TxnRequest {
+pub(crate) fn delete_unchanged_key(key: &[u8], written: i64) -> TxnRequest {
     let unwritten = Compare {
         target: CompareTarget::Mod.into(),
         target_union: Some(TargetUnion::ModRevision(written)),
@@ -269,7 +276,7 @@ mod tests {
         let (made, _, left) = txn(&create_key(b"n", 7, Vec::new()));
         let found = left.expect("a lock key");
         assert_eq!((made, found.create_revision), (false, created));
-        let (still, written, left) = txn(&touch_key(&found.key, created));
+        let (still, written, left) = txn(&rewrite_key(&found.key, created, 7, None));
         let renewed = left.expect("a lock key");
         assert!(still && written > created);
         assert_eq!(
@@ -280,7 +287,7 @@ mod tests {
         assert!(!late && left.is_some());
         let (deleted, _, left) = txn(&delete_unchanged_key(&found.key, written));
         assert!(deleted && left.is_none());
-        assert!(!txn(&touch_key(&found.key, created)).0);
+        assert!(!txn(&rewrite_key(&found.key, created, 7, None)).0);
     }
 
     #[test]

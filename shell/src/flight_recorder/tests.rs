@@ -38,6 +38,7 @@ fn config() -> MemberConfig {
         lease_record_interval: None,
         auto_compaction: Default::default(),
         learners_max: 1,
+        auto_promote_learners: false,
         strict_reconfiguration: true,
         comparison_interval: None,
         limits: Default::default(),

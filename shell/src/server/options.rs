@@ -71,6 +71,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
             other => other,
         },
         learners_max: config.max_learners as usize,
+        auto_promote_learners: config.auto_promote_learners,
         strict_reconfiguration: config.strict_reconfig_check,
         comparison_interval: Some(COMPARISON_INTERVAL),
         limits: MemberLimits::default(),

@@ -4,6 +4,8 @@
 //! An owner knows this much: it was told that its key is the oldest, and its lease lives for its TTL from the request
 //! for the grant or for the last acknowledged renewal. It owns the lock as long as both hold, whatever has happened to
 //! its key.
+//!
+//! A member deletes the key of a call that its client has abandoned. It must never delete the key of an owner.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -72,12 +74,52 @@ pub fn check(
     let periods = periods(history, ownerships, rate_ppm);
     let mut changes = 0;
     for periods in periods.values() {
+        periods
+            .iter()
+            .try_for_each(|period| check_key_stays(revision_history, period))?;
         for (before, after) in periods.iter().zip(&periods[1..]) {
             check_order(before, after)?;
             changes += u64::from(before.claim != after.claim);
         }
     }
     Ok(changes)
+}
+
+/// Checks that the key of an abandoned call is gone. Call it when its member has had time to delete the key, and the
+/// lease cannot have expired yet.
+///
+/// # Errors
+/// If the newest revision still has the key.
+pub fn check_deleted(revision_history: &RevisionHistory, claim: &LockKey) -> Result<(), Failure> {
+    let keys = revision_history.keys(revision_history.last());
+    match position(&keys.unwrap_or_default(), claim) {
+        QueuePosition::Lost => Ok(()),
+        _ => Err(wrong(format!(
+            "the call that created {} in revision {} was abandoned, and the key is not deleted",
+            claim.key.escape_ascii(),
+            claim.revision
+        ))),
+    }
+}
+
+/// An owner keeps its key until it releases the lock or its lease may have expired.
+fn check_key_stays(
+    revision_history: &RevisionHistory,
+    period: &OwnedPeriod<'_>,
+) -> Result<(), Failure> {
+    let OwnedPeriod {
+        claim, client, to, ..
+    } = period;
+    let later = (claim.revision..).map_while(|at| Some((at, revision_history.revision(at)?)));
+    let mut owned = later.take_while(|(_, revision)| revision.shown_at < *to);
+    match owned.find(|(_, revision)| !revision.keys.contains_key(claim.key.as_slice())) {
+        None => Ok(()),
+        Some((at, _)) => Err(wrong(format!(
+            "revision {at} deletes {}, and client {client} owns that lock until {:.3}s",
+            claim.key.escape_ascii(),
+            to.as_secs_f64()
+        ))),
+    }
 }
 
 /// A reported position follows from the records of its revision, which is never older than the key.

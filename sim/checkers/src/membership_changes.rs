@@ -14,11 +14,15 @@ use crate::history::{Ending, Record};
 use crate::memberships::{Committed, Memberships, Step};
 use crate::model::Op;
 
-/// Checks all changes and lists.
+/// Checks all changes and lists. With `auto_promote_learners`, a promotion needs no request.
 ///
 /// # Errors
 /// If a check fails.
-pub fn check(history: &[Record], memberships: &Memberships) -> Result<(), Failure> {
+pub fn check(
+    history: &[Record],
+    memberships: &Memberships,
+    auto_promote_learners: bool,
+) -> Result<(), Failure> {
     let mut made = BTreeSet::new();
     let mut unknown = Vec::new();
     for record in history {
@@ -50,7 +54,8 @@ pub fn check(history: &[Record], memberships: &Memberships) -> Result<(), Failur
     }
     for committed in memberships.committed() {
         let index = committed.configuration.index;
-        if committed.step == Step::Internal || made.contains(&index) {
+        let is_automatic = auto_promote_learners && matches!(committed.step, Step::Promoted { .. });
+        if committed.step == Step::Internal || is_automatic || made.contains(&index) {
             continue;
         }
         let asked = unknown.iter().position(|(record, change)| {

@@ -102,8 +102,10 @@ pub enum Op {
     ReadTxn(ReadTxn),
     /// Reads a range with filters, order and limit.
     Range(RangeQuery),
-    /// Creates the client's key in the queue of a lock, unless it exists.
+    /// Creates the client's key in the queue of a lock. If the key exists, the member writes the value in a second entry.
     Campaign {
+        /// The id of the call, by which the client ends it.
+        call: u64,
         /// The name of the lock.
         name: Vec<u8>,
         /// The lease.
@@ -219,7 +221,9 @@ impl Op {
             | Op::PutAndDelete { key, value }
             | Op::PutAndRead { key, value, .. }
             | Op::PutAsOwner { key, value, .. } => put(key, value),
-            Op::Campaign { name, lease, value } => put(&concurrency::key(name, *lease), value),
+            Op::Campaign {
+                name, lease, value, ..
+            } => put(&concurrency::key(name, *lease), value),
             Op::Txn { puts, .. } => puts.iter().map(|(key, value)| put(key, value)).sum(),
             Op::Grant { .. } => GRANT_BYTES,
             _ => 0,

@@ -105,6 +105,11 @@ impl Client {
 
     /// Sends one request, and records it with its outcome.
     pub(crate) async fn perform(&mut self, op: Op) -> Ending {
+        self.perform_within(op, TIMEOUT).await
+    }
+
+    /// Like [`Client::perform`], but waits only for `patience`. Only a campaign may be left before its deadline.
+    pub(crate) async fn perform_within(&mut self, op: Op, patience: Duration) -> Ending {
         let (cluster, number) = (Rc::clone(&self.cluster), self.number);
         let member = self.member;
         let ordinal = self.trace_request(&op);
@@ -128,7 +133,7 @@ impl Client {
                     answer.clone(),
                 ));
                 // A process that ends fails the requests that it knows of. It may not have seen this one.
-                let ending = answer.recv_until(Some(asked + TIMEOUT)).await;
+                let ending = answer.recv_until(Some(asked + patience)).await;
                 ending.unwrap_or_else(|| {
                     cluster.check_deadline(&process, number, asked, &op);
                     Ending::Lost
@@ -256,6 +261,6 @@ impl Client {
 }
 
 /// Longer than the request timeout of a member.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than any lease lives without renewals.
 const STALL_MS_MAX: u64 = 9000;

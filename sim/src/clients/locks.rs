@@ -1,26 +1,32 @@
 //! Clients that compete for locks, as etcd's locks and elections do. They create a key with a lease, wait in the queue
 //! on one member after the other, write while they own the lock, and release it or let the lease expire.
+//! Some abandon a call at any point and repeat it with the same lease, while the first member cleans up their key.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::time::{sleep, timeout};
+use metastore_core::api::lock::LockCallEnd;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::mvcc::work::Work;
 use metastore_core::state::concurrency::{LockKey, QueuePosition};
 use metastore_core::watch::Content;
 
+use self::call::LockCall;
 use super::watch_client::WatchClient;
-use crate::clients::client::Client;
+use crate::clients::client::{Client, TIMEOUT};
 use crate::cluster::Process;
 use crate::faults::injected::InjectedFault;
+use crate::runner::rng::Rng;
 use crate::runner::trace::now;
 use crate::story::event::Kind;
 use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
 use metastore_checkers::leases::min_lifetime;
-use metastore_checkers::locks::{MARKS, Ownership, PREFIX, PositionReport, mark};
+use metastore_checkers::locks::{MARKS, Ownership, PREFIX, PositionReport, check_deleted, mark};
 use metastore_checkers::model::Op;
+
+mod call;
 
 /// Runs until the fault phase ends.
 pub(crate) async fn run(mut client: Client) {
@@ -51,8 +57,38 @@ pub(crate) async fn run(mut client: Client) {
     }
 }
 
-/// In the recovery phase: every lock can be acquired.
-pub(crate) async fn acquire_all(mut client: Client) -> Result<(), Failure> {
+/// In the recovery phase: every lock can be acquired, and the key of an abandoned call is deleted.
+pub(crate) async fn recover(mut client: Client) -> Result<(), Failure> {
+    acquire_all(&mut client).await?;
+    abandoned_key_is_deleted(&mut client).await
+}
+
+/// The lease lives so long that only the member's cleanup can delete the key in time.
+async fn abandoned_key_is_deleted(client: &mut Client) -> Result<(), Failure> {
+    let Some(session) = Session::open(client, 9999, LONG_TTL_SECONDS).await else {
+        return Ok(());
+    };
+    let mut verdict = Ok(());
+    let call = LockCall::begin(client, &name(0), session.lease, TIMEOUT).await;
+    if let Some((call, claim)) = call.filter(|(call, _)| client.cluster.is_member(call.process.id))
+    {
+        let (process, give_up_at) = (Rc::clone(&call.process), now() + CLEANUP_TIMEOUT);
+        drop(call);
+        verdict = loop {
+            sleep(Duration::from_millis(100)).await;
+            match check_deleted(&client.cluster.checkers.borrow().revision_history, &claim) {
+                // A member that has ended knows nothing about the call any more.
+                Err(_) if !process.alive.get() => break Ok(()),
+                Err(_) if now() < give_up_at => {}
+                verdict => break verdict,
+            }
+        };
+    }
+    client.perform(Op::Revoke { id: session.lease }).await;
+    verdict
+}
+
+async fn acquire_all(client: &mut Client) -> Result<(), Failure> {
     for (place, number) in (0..NAMES.len()).zip(1..) {
         let name = name(place);
         let give_up_at = now() + ACQUIRE_TIMEOUT;
@@ -63,10 +99,8 @@ pub(crate) async fn acquire_all(mut client: Client) -> Result<(), Failure> {
                 break;
             }
             client.member = members[client.rng.index(members.len())];
-            if let Some(mut session) = Session::open(&mut client, number, 5).await {
-                own = session
-                    .acquire(&mut client, &name, |_| now() < give_up_at)
-                    .await;
+            if let Some(mut session) = Session::open(client, number, 5).await {
+                own = session.acquire(client, &name, |_| now() < give_up_at).await;
             }
         }
         let Some(claim) = own else {
@@ -88,6 +122,8 @@ struct Session {
     lease: i64,
     ttl_seconds: i64,
     alive_until: Duration,
+    /// Decides which calls the client abandons.
+    impatience: Rng,
 }
 
 impl Session {
@@ -100,6 +136,10 @@ impl Session {
             lease,
             ttl_seconds,
             alive_until: begun + min_lifetime(ttl_seconds, rate_ppm),
+            impatience: Rng::new(
+                client.cluster.world.seed,
+                &format!("abandoned calls {lease}"),
+            ),
         })
     }
 
@@ -127,19 +167,33 @@ impl Session {
         is_active: impl Fn(&Client) -> bool,
     ) -> Option<LockKey> {
         while is_active(client) && now() < self.alive_until {
-            let Some((process, claim)) = self.campaign(client, name).await else {
-                sleep(Duration::from_millis(20)).await;
+            let patience = match self.abandons(client) {
+                true => Duration::from_millis(self.impatience.between(1, 40)),
+                false => TIMEOUT,
+            };
+            let call = LockCall::begin(client, name, self.lease, patience).await;
+            let Some((mut call, claim)) = call else {
+                sleep(Duration::from_millis(self.impatience.between(1, 20))).await;
                 continue;
             };
+            let process = Rc::clone(&call.process);
             while is_active(client) && process.alive.get() {
+                if self.abandons(client) {
+                    client.pick_member();
+                    break;
+                }
                 client.cluster.wait_while_paused(&process).await;
                 if now() >= self.alive_until {
                     return None;
                 }
                 match position(client, &process, &claim) {
-                    QueuePosition::Owner => return Some(claim),
+                    QueuePosition::Owner => {
+                        call.end = LockCallEnd::Acquired;
+                        return Some(claim);
+                    }
                     QueuePosition::Lost => return None,
                     QueuePosition::WaitingFor(before) => {
+                        call.end = LockCallEnd::AbandonedWhileWaiting;
                         let third = u64::try_from(self.ttl_seconds * 1000 / 3).unwrap_or(1000);
                         let timeout = Duration::from_millis(client.rng.between(100, third));
                         let deleted =
@@ -147,6 +201,7 @@ impl Session {
                         let injected = client.cluster.world.injected_fault
                             == Some(InjectedFault::OwnsLockTooEarly);
                         if injected && deleted {
+                            call.end = LockCallEnd::Acquired;
                             return Some(claim);
                         }
                     }
@@ -159,20 +214,9 @@ impl Session {
         None
     }
 
-    /// Creates the client's key through one member. Returns it with the process that answered.
-    async fn campaign(&self, client: &mut Client, name: &[u8]) -> Option<(Rc<Process>, LockKey)> {
-        let process = client.cluster.process(client.member);
-        let campaign = Op::Campaign {
-            name: name.to_vec(),
-            lease: self.lease,
-            value: client.unique_word(),
-        };
-        let Ending::Wrote(CommandResponse::Txn(response)) = client.perform(campaign).await else {
-            return None;
-        };
-        let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        let (claim, _) = LockKey::from_response(name, self.lease, revision, response);
-        Some((process?, claim))
+    /// Whether the client leaves its call now, which it does only in the fault phase.
+    fn abandons(&mut self, client: &Client) -> bool {
+        client.is_active() && self.impatience.permille(150)
     }
 }
 
@@ -311,3 +355,6 @@ fn name(place: usize) -> Vec<u8> {
 const NAMES: [&[u8]; 2] = [b"lock", b"seat"];
 /// Longer than the leases of a whole queue take to expire.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(40);
+/// Time for several attempts of a cleanup, and a TTL that is well beyond it.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
+const LONG_TTL_SECONDS: i64 = 25;

@@ -7,6 +7,7 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::command::Request;
 use metastore_core::api::error::{RequestError, SpaceError};
 use metastore_core::api::lease::LeaseResponse;
+use metastore_core::api::lock::LockCallEnd;
 use metastore_core::api::response::{ClientResponse, CommandResponse};
 use metastore_core::member::Input;
 use metastore_core::member::Member;
@@ -42,6 +43,8 @@ pub(crate) enum Call {
     Client(Op, Caller, Channel<Ending>),
     /// A command that is not in the client history: about users, roles or alarms, or one that must be rejected.
     Command(Request, Channel<Result<ClientResponse, RequestError>>),
+    /// The campaign with this id has ended.
+    LockCallEnded(u64, LockCallEnd),
     /// Requests the state, for a backup.
     State(Channel<StateView>),
     Peer {
@@ -189,6 +192,8 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             }
             Output::Corrupt { by_majority, .. } => cluster.declared_corrupt(process, by_majority),
             Output::CorruptionCleared => cluster.declared_sound(process),
+            Output::LearnerPromoted(_) => cluster.sometimes.saw(Situation::AutoPromoted),
+            Output::LockKeyCleanupFailed(_) => cluster.sometimes.saw(Situation::LockCleanupFailed),
         }
     }
     process
@@ -341,6 +346,7 @@ fn ending(process: &Process, pending: &PendingRequest, response: ClientResponse)
         },
         ClientResponse::Members(members) => Ending::Changed(members),
         ClientResponse::LeaderTransferred => Ending::Transferred,
+        ClientResponse::Lock(response) => Ending::Wrote(response.created),
     }
 }
 

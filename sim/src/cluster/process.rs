@@ -246,6 +246,7 @@ impl Cluster {
             checkpoint_entries: self.world.checkpoint_entries(),
             auto_compaction: AutoCompaction::Off,
             learners_max: 1,
+            auto_promote_learners: self.world.auto_promote_learners > 0,
             strict_reconfiguration: true,
             comparison_interval: Some(COMPARISON_INTERVAL),
             limits: self.world.limits(),

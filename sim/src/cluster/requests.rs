@@ -6,6 +6,7 @@ use std::time::Duration;
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::api::error::{KvError, RequestError, SpaceError};
+use metastore_core::api::lock::LockRequest;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::api::validate::TxnLimits;
@@ -109,6 +110,7 @@ pub(super) fn inputs(
                 process.kept.replace(member.kept());
                 answer.push(StateSummary::of(member));
             }
+            Call::LockCallEnded(call, end) => batch.push(Input::LockCallEnded { call, end }),
             Call::State(answer) => answer.push(member.state_view()),
             Call::Nothing => {}
         }
@@ -135,9 +137,20 @@ fn enqueue(
             pending.caller.clone(),
         );
         match op {
-            // Lock keys. Their clients have to know the outcome, as on a server.
-            Op::Campaign { .. } => {
-                batch.request(token, ClientRequest::ProposeWithoutTimeout(command))
+            Op::Campaign {
+                call,
+                name,
+                lease,
+                value,
+            } => {
+                let request = LockRequest {
+                    call: *call,
+                    name: name.clone(),
+                    lease: *lease,
+                    value: Some(value.clone()),
+                    create: command,
+                };
+                batch.request(token, ClientRequest::Lock(Box::new(request)));
             }
             _ => batch.request(token, ClientRequest::Propose(command)),
         }

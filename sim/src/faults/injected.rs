@@ -6,7 +6,7 @@ mod worlds;
 
 use metastore_core::failpoint::{Failpoint as CoreFault, Failpoints};
 
-use self::worlds::{CORRUPTS, LEADERS_LEAVE, LEASES_RETURN, MANY_KEYS, WIPES};
+use self::worlds::{CORRUPTS, LEADERS_LEAVE, LEASES_RETURN, LOCKS, MANY_KEYS, PROMOTES, WIPES};
 
 /// An injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -535,6 +535,30 @@ impl InjectedFault {
         Mutant::of_backups(
             CoreFault::CountsUnverifiedBackups,
             "counts-unverified-backups",
+        ),
+        Mutant::in_worlds(
+            PROMOTES,
+            CoreFault::NeverPromotesLearners,
+            "never-promotes-learners",
+            &["liveness"],
+        ),
+        Mutant::in_worlds(
+            PROMOTES,
+            CoreFault::AutoPromotesLaggingLearners,
+            "auto-promotes-lagging-learners",
+            &["membership"],
+        ),
+        Mutant::in_worlds(
+            LOCKS,
+            CoreFault::KeepsAbandonedLockKeys,
+            "keeps-abandoned-lock-keys",
+            &["locks"],
+        ),
+        Mutant::in_worlds(
+            LOCKS,
+            CoreFault::DeletesRewrittenLockKeys,
+            "deletes-rewritten-lock-keys",
+            &["locks"],
         ),
     ];
 

@@ -437,6 +437,7 @@ fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
         checkpoint_entries: None,
         auto_compaction: AutoCompaction::Off,
         learners_max: 1,
+        auto_promote_learners: false,
         strict_reconfiguration: true,
         comparison_interval: None,
         limits: MemberLimits::default(),

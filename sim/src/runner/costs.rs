@@ -175,7 +175,12 @@ async fn lost_lock_request_ends(
         return Ok(());
     };
     let (name, value) = (b"lost".to_vec(), Vec::new());
-    let op = Op::Campaign { name, lease, value };
+    let op = Op::Campaign {
+        call: u64::MAX,
+        name,
+        lease,
+        value,
+    };
     cluster.network.borrow_mut().cut((member, leader));
     let request = spawn_local(ask(Rc::clone(cluster), member, op));
     sleep(MESSAGE_MAX).await;

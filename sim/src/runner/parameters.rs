@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 52] = [
+pub(crate) const ALL: [Parameter; 53] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -38,6 +38,7 @@ pub(crate) const ALL: [Parameter; 52] = [
         source: |value| format!("Duration::from_millis({})", grouped(value)),
     },
     number!(membership_clients, Some(0)),
+    number!(auto_promote_learners, Some(0)),
     number!(watch_clients, Some(0)),
     number!(lock_clients, Some(0)),
     number!(sticky_read_clients, Some(0)),

@@ -17,7 +17,7 @@ use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 
 /// Removes members without a node, starts members that never ran, and waits until all members that were added as voters
-/// vote. Then the newest voter must be able to lead.
+/// vote, and also the learners if leaders promote them. Then the newest voter must be able to lead.
 pub(crate) async fn repair_membership(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let mut client = Client::new(Rc::clone(cluster), REPAIRER);
     // First the changes of clients are completed, and what leaders still do for them.
@@ -64,12 +64,13 @@ async fn take_part(client: &mut Client, list: &[MemberInfo]) -> bool {
         }
     }
     let checkers = cluster.checkers.borrow();
+    let may_stay = |info: &MemberInfo| info.is_learner && cluster.world.auto_promote_learners == 0;
     let settled = checkers.memberships.newest().is_some_and(|now| {
         now.is_listed_as(list)
             && now.voters.len() == 1
             && list
                 .iter()
-                .all(|info| info.is_learner || now.is_voter(info.id))
+                .all(|info| may_stay(info) || now.is_voter(info.id))
     });
     all && settled
 }

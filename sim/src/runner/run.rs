@@ -238,7 +238,8 @@ fn check(cluster: &Cluster) -> Result<(), Failure> {
         fairness::check(&history, within, timeout)?;
     }
     hung_disk::check_handovers(cluster)?;
-    membership_changes::check(&history, &checkers.memberships)?;
+    let auto_promotes = cluster.world.auto_promote_learners > 0;
+    membership_changes::check(&history, &checkers.memberships, auto_promotes)?;
     check_watches(cluster)?;
     let at_first = revision_history
         .keys(revision_history.base())
@@ -342,7 +343,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     sleep(SETTLE).await;
     if cluster.world.lock_clients > 0 {
         let client = Client::new(Rc::clone(cluster), LOCK_CLIENT);
-        let round = clients::locks::acquire_all(client).await;
+        let round = clients::locks::recover(client).await;
         round.map_err(|failure| first_failure_or(cluster, failure))?;
     }
     let ended = leases_end(cluster).await;

@@ -86,6 +86,10 @@ situations! {
     RenewedTooLate = "a renewal came too late",
     LeasedKeysDeleted = "a range with keys of a lease was deleted",
     AttachedTooLate = "a key was to be attached to a missing lease",
+    // Locks.
+    LockCallAbandoned = "a client left a lock call before its response",
+    LockKeyRewritten = "a lock call found the key of an earlier one and wrote it again",
+    LockCleanupFailed = "an attempt to delete an abandoned lock key failed",
     // Watchers.
     ResumedAcrossCompaction = "a watcher resumed across a compaction",
     OvertakenByCompaction = "a watcher was cancelled because its start was compacted",
@@ -113,6 +117,7 @@ situations! {
     RemovedRestarted = "a removed member was restarted and told",
     NonMemberSent = "a non-member told a member that it was removed",
     NotInSync = "a promotion was rejected because the learner lagged",
+    AutoPromoted = "a leader promoted a learner without a request",
     NodeReplaced = "a destroyed node was replaced",
     ChangeForwarded = "a membership change was forwarded to the leader",
     AddedAtOldAddress = "a member was added at the peer URL of a removed one",

@@ -29,6 +29,8 @@ pub(crate) struct World {
     pub(crate) lease_clients: u64,
     /// Clients that change the membership.
     pub(crate) membership_clients: u64,
+    /// If not 0, leaders promote the learners that have caught up without a request.
+    pub(crate) auto_promote_learners: u64,
     /// Clients that compete for locks.
     pub(crate) lock_clients: u64,
     /// Clients with several watchers on one stream, which start where watches have had bugs.
@@ -302,6 +304,7 @@ impl World {
         self.flight_recorder = operators.permille(100).into();
         self.invalid_clients = operators.permille(200).into();
         self.tenant_clients = Rng::new(self.seed, "tenants").permille(150).into();
+        self.auto_promote_learners = Rng::new(self.seed, "promotions").permille(250).into();
         let mut starts = Rng::new(self.seed, "flags and releases");
         self.other_quota_permille = [0, 300, 800][starts.index(3)];
         self.older_release_permille = [0, 0, 0, 0, 0, 0, 200, 500][starts.index(8)];
@@ -459,7 +462,7 @@ impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} connections={} disk-restarts={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} invalid-clients={} tenant-clients={} measures-costs={} corrupt-members={} wiped-members={} omitted={}",
+            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} auto-promote-learners={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} connections={} disk-restarts={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} invalid-clients={} tenant-clients={} measures-costs={} corrupt-members={} wiped-members={} omitted={}",
             self.seed,
             self.injected_fault.map_or("none", InjectedFault::name),
             self.members,
@@ -467,6 +470,7 @@ impl fmt::Display for World {
             self.transfer_clients,
             self.lease_clients,
             self.membership_clients,
+            self.auto_promote_learners,
             self.lock_clients,
             self.sticky_read_clients,
             self.auth_clients,
@@ -537,7 +541,7 @@ mod tests {
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_log_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients
-            other_quota_permille older_release_permille tenant_clients measures_costs corrupt_members wiped_members;
+            other_quota_permille older_release_permille tenant_clients measures_costs corrupt_members wiped_members auto_promote_learners;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

@@ -30,7 +30,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("leftovers", "A membership change takes with it all that members keep about members."),
     ("linearizable", "A request sees every write that was acknowledged before it began."),
     ("liveness", "When the faults are over, the cluster recovers by itself."),
-    ("locks", "A lock has one owner at a time, and its owners follow each other in order."),
+    ("locks", "A lock has one owner at a time, and its owners follow each other in order. The key of an abandoned call is deleted, and never that of an owner."),
     ("lost-disk", "A member that has lost its disk does not vote again, and no write that it acknowledged is dropped silently."),
     ("majority", "A majority whose members reach each other serves clients."),
     ("membership", "Members agree on who belongs to the cluster, and only a quorum of those elects a leader."),

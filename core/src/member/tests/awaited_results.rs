@@ -13,13 +13,7 @@ impl Cluster {
     }
 
     fn claim(&mut self, at: u64, token: u64) {
-        let put = PutRequest {
-            key: b"claim".to_vec(),
-            ..PutRequest::default()
-        };
-        let command = Request::Put(put).into();
-        let proposals = vec![Proposal { token, command }];
-        self.handle(at, client::propose_without_timeout(proposals));
+        self.handle(at, client::campaign(token, "v"));
     }
 
     fn claims(&self, at: u64) -> i64 {

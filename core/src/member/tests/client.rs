@@ -3,9 +3,11 @@
 
 use super::*;
 use crate::api::lease::LeaseRequest;
+use crate::api::lock::LockRequest;
 use crate::api::membership::MembershipChange;
 use crate::api::request::ClientRequest;
 use crate::api::response::ClientResponse;
+use crate::state::concurrency;
 
 const KIND: u64 = 0xff << 56;
 const PROPOSAL: u64 = 0;
@@ -25,10 +27,16 @@ pub(super) fn propose(proposals: Vec<Proposal>) -> Input {
     })
 }
 
-pub(super) fn propose_without_timeout(proposals: Vec<Proposal>) -> Input {
-    input(proposals, |it| {
-        (it.token, ClientRequest::ProposeWithoutTimeout(it.command))
-    })
+/// A Campaign call without a lease. Its token is also its id, and its key is `n/0`.
+pub(super) fn campaign(token: u64, value: &str) -> Input {
+    let request = LockRequest {
+        call: token,
+        name: b"n".to_vec(),
+        lease: 0,
+        value: Some(value.into()),
+        create: Request::Txn(concurrency::create_key(b"n", 0, value.into())).into(),
+    };
+    Input::Requests(vec![(token, ClientRequest::Lock(Box::new(request)))])
 }
 
 pub(super) fn read(tokens: Vec<u64>) -> Input {
@@ -75,6 +83,7 @@ impl Cluster {
         }
         match (kind, result) {
             (PROPOSAL, Ok(Applied(it))) => once(&mut self.answers, token, Ok(it)),
+            (PROPOSAL, Ok(Lock(it))) => once(&mut self.answers, token, Ok(it.created)),
             (PROPOSAL, Err(it)) => once(&mut self.answers, token, Err(it)),
             (READ, it @ (Ok(ReadIndexReached) | Err(_))) => {
                 self.reads.insert(token, it.map(drop));

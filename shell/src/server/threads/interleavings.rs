@@ -72,6 +72,7 @@ fn settings() -> MemberConfig {
         lease_record_interval: None,
         auto_compaction: AutoCompaction::Off,
         learners_max: 1,
+        auto_promote_learners: false,
         strict_reconfiguration: true,
         comparison_interval: None,
         limits: MemberLimits::default(),

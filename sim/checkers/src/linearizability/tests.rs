@@ -394,6 +394,7 @@ fn a_second_campaign_returns_the_existing_key() {
     let grant = LeaseGrantRequest { id: 7, ttl: 5 };
     scene.store.grant_lease(1, &grant).expect("it is free");
     let stake = Op::Campaign {
+        call: 1,
         name: b"c/n".to_vec(),
         lease: 7,
         value: b"v".to_vec(),

@@ -3,9 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use metastore_core::api::response::CommandResponse;
+use metastore_core::state::concurrency;
+
 use super::Floors;
 use crate::Failure;
-use crate::history::Record;
+use crate::history::{Ending, Record};
 use crate::leases::{LeaseEnd, lease_ended_by};
 use crate::model::{Effect, Keys, Op, changes_in_words};
 use crate::revision_history::{Revision, RevisionHistory};
@@ -18,7 +21,9 @@ pub(super) fn check_unknown_writes(
     floors: &Floors,
     writers: &BTreeMap<i64, &Record>,
 ) -> Result<Vec<LeaseEnd>, Failure> {
-    let unknown = unknown(history);
+    let rewrites: Vec<Record> = history.iter().filter_map(rewrite).collect();
+    let mut unknown: Vec<&Record> = history.iter().filter(|it| is_unknown(it)).collect();
+    unknown.extend(&rewrites);
     let mut causes = Causes::of(history, unknown.len());
     let (mut open, mut ends) = (Vec::new(), Vec::new());
     for revision in revision_history.known() {
@@ -64,13 +69,35 @@ pub(super) fn check_unknown_writes(
     }
 }
 
-/// The requests with an unknown outcome.
-fn unknown(history: &[Record]) -> Vec<&Record> {
-    let is_unknown = |record: &&Record| match &record.ended {
+/// Whether the outcome of a request is unknown.
+fn is_unknown(record: &Record) -> bool {
+    match &record.ended {
         None => true,
         Some((_, ending)) => ending.revision().is_none() && !ending.had_no_effect(),
+    }
+}
+
+/// The put that a member makes for a campaign which has found its key, or may have. No response names its revision.
+fn rewrite(record: &Record) -> Option<Record> {
+    let Op::Campaign {
+        name, lease, value, ..
+    } = &record.op
+    else {
+        return None;
     };
-    history.iter().filter(is_unknown).collect()
+    let has_found = match &record.ended {
+        Some((_, Ending::Wrote(CommandResponse::Txn(txn)))) => !txn.succeeded,
+        _ => is_unknown(record),
+    };
+    has_found.then(|| Record {
+        op: Op::Put {
+            key: concurrency::key(name, *lease),
+            value: value.clone(),
+            lease: *lease,
+        },
+        ended: None,
+        ..*record
+    })
 }
 
 /// Whether a request does what a revision did.

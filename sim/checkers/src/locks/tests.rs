@@ -1,6 +1,6 @@
 use metastore_core::mvcc::{Changes, Store};
 use metastore_core::state::concurrency;
-use metastore_proto::etcdserverpb::{LeaseGrantResponse, PutRequest};
+use metastore_proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantResponse, PutRequest};
 
 use super::super::revision_history::tests::shown_by;
 use super::*;
@@ -120,4 +120,42 @@ fn a_decreasing_fencing_token_is_noticed() {
     };
     assert_eq!(marked([b"4 a", b"9 b"]), Ok(0));
     assert_eq!(marked([b"9 b", b"4 a"]), Err("locks"));
+}
+
+/// Revision 2 creates the key of lease 1, and revision 3 deletes it at five seconds.
+fn deleted_at_five() -> RevisionHistory {
+    let (mut store, mut revision_history) = (Store::new(), RevisionHistory::default());
+    let key = claim(1, 2).key;
+    let put = PutRequest {
+        key: key.clone(),
+        ..PutRequest::default()
+    };
+    store.put(&put, &mut Changes::new()).expect("a valid put");
+    let learnt = revision_history.learn(1, &shown_by(&store, 1, 1), Duration::ZERO);
+    learnt.expect("an honest store");
+    let delete = DeleteRangeRequest {
+        key,
+        ..DeleteRangeRequest::default()
+    };
+    let _ = store.delete_range(&delete, &mut Changes::new());
+    let learnt = revision_history.learn(3, &shown_by(&store, 2, 1), Duration::from_secs(5));
+    learnt.expect("an honest store");
+    revision_history
+}
+
+#[test]
+fn the_deletion_of_an_owners_key_is_noticed() {
+    let verdict = |until| {
+        let owner = [ownership(1, 2, 3, Some(until))];
+        check(&[granted(1, 1)], &deleted_at_five(), &[], &owner, 0).map_err(|it| it.checker)
+    };
+    assert_eq!(verdict(5), Ok(0));
+    assert_eq!(verdict(6), Err("locks"));
+}
+
+#[test]
+fn an_abandoned_key_that_stays_is_noticed() {
+    assert_eq!(check_deleted(&deleted_at_five(), &claim(1, 2)), Ok(()));
+    let stays = revision_history(&[(b"c/n/1", b"")]);
+    assert!(check_deleted(&stays, &claim(1, 2)).is_err());
 }

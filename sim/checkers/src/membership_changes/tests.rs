@@ -82,7 +82,7 @@ fn honest() -> Vec<Record> {
 }
 
 fn verdict(history: &[Record]) -> Result<(), &'static str> {
-    check(history, &memberships()).map_err(|failure| failure.checker)
+    check(history, &memberships(), false).map_err(|failure| failure.checker)
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_rejection_because_of_lagging_members_needs_such_members() {
     let alone = committed(vec![configuration(0, &[&[1]], &[1])]);
     let alone = alone.expect("a cluster of one");
     let refused = Ending::Refused(RequestError::Membership(Unhealthy));
-    let checked = check(&[record(Op::Change(voter), 50, 55, refused)], &alone);
+    let checked = check(&[record(Op::Change(voter), 50, 55, refused)], &alone, false);
     let checked = checked.map_err(|failure| failure.checker);
     assert_eq!(checked, Err("changes"), "one alone may always grow");
 }
@@ -193,4 +193,14 @@ fn an_outdated_member_list_is_noticed() {
     assert_eq!(list(5, false), Ok(()));
     assert_eq!(list(3, false), Err("changes"));
     assert_eq!(list(3, true), Ok(()));
+}
+
+#[test]
+fn a_promotion_needs_a_request_unless_leaders_promote_by_themselves() {
+    let mut history = honest();
+    history.remove(1);
+    assert_eq!(verdict(&history), Err("changes"));
+    assert_eq!(check(&history, &memberships(), true), Ok(()));
+    history.pop();
+    assert!(check(&history, &memberships(), true).is_err());
 }

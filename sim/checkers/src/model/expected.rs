@@ -57,7 +57,9 @@ impl Op {
     /// that a mistake in them is found.
     fn model_request(&self) -> Option<Request> {
         Some(Request::Txn(match self {
-            Op::Campaign { name, lease, value } => {
+            Op::Campaign {
+                name, lease, value, ..
+            } => {
                 let key = concurrency::key(name, *lease);
                 let put = RequestPut(put_request(&key, value, *lease));
                 if_created_at(&key, 0, put, Some(RequestRange(read_request(&key, &[], 0))))

@@ -49,9 +49,9 @@ impl Op {
                 OpRequest::RequestPut(put_request(key, value, 0)),
                 OpRequest::RequestRange(read_request(key, end, 0)),
             ),
-            Op::Campaign { name, lease, value } => {
-                Request::Txn(concurrency::create_key(name, *lease, value.clone()))
-            }
+            Op::Campaign {
+                name, lease, value, ..
+            } => Request::Txn(concurrency::create_key(name, *lease, value.clone())),
             Op::Resign { claim, revision } => {
                 Request::Txn(concurrency::delete_key(claim, *revision))
             }

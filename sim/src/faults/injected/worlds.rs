@@ -54,3 +54,10 @@ pub(super) const LEADERS_LEAVE: &[(&str, u64)] = &[
     ("loss_permille", 200),
     ("silent_loss", 1),
 ];
+
+/// Learners are added, and leaders promote them without a request.
+pub(super) const PROMOTES: &[(&str, u64)] =
+    &[("auto_promote_learners", 1), ("membership_clients", 2)];
+
+/// Clients abandon and repeat many lock calls.
+pub(super) const LOCKS: &[(&str, u64)] = &[("lock_clients", 3), ("pause_ms_max", 20)];
