@@ -17,7 +17,7 @@ use metastore_core::api::key::KeyRange;
 use metastore_core::auth::{Access, AuthStore, ROOT};
 use metastore_core::mvcc::leases::Leases;
 use metastore_core::mvcc::{Changes, CompactionProgress, Store};
-use metastore_core::storage::snapshot::{Decoder, Encoder};
+use metastore_core::storage::checkpoint::{Decoder, Encoder};
 use metastore_proto::authpb::Permission;
 use metastore_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::request_op::Request;

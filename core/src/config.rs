@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::command::MemberAttributes;
 use crate::failpoint::Failpoints;
-use crate::storage::snapshot;
+use crate::storage::checkpoint;
 
 /// The configuration of a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -139,7 +139,7 @@ pub struct MemberLimits {
     pub append_bytes: usize,
     /// Bytes of proposals, or of responses to lease requests, after which the next message begins.
     pub message_bytes: usize,
-    /// Bytes in a chunk of a snapshot, at most [`snapshot::PAYLOAD_BYTES`].
+    /// Bytes in a chunk of a snapshot, at most [`checkpoint::PAYLOAD_BYTES`].
     pub chunk_bytes: usize,
     /// Changes that background compaction checks in one slice.
     pub compaction_changes: usize,
@@ -172,7 +172,7 @@ impl Default for MemberLimits {
             read_bytes: 1 << 20,
             append_bytes: 2 << 20,
             message_bytes: 1 << 20,
-            chunk_bytes: snapshot::PAYLOAD_BYTES,
+            chunk_bytes: checkpoint::PAYLOAD_BYTES,
             compaction_changes: 256,
             apply_work: 1 << 18,
             apply_pause: Duration::from_micros(100),

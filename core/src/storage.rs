@@ -1,6 +1,6 @@
 //! Formats on disk, as functions on bytes. The shell accesses the files.
 
+pub mod checkpoint;
 pub mod codec;
 pub mod directories;
-pub mod snapshot;
 pub mod wal;

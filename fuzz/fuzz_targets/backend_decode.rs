@@ -12,7 +12,7 @@ use metastore_core::api::command::Request;
 use metastore_core::backend::{Contents, Database, Export, Import, LeaseTime, RevisionCheck};
 use metastore_core::raft::{self, RecoveredLog};
 use metastore_core::state::State;
-use metastore_core::storage::snapshot;
+use metastore_core::storage::checkpoint;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest,
 };
@@ -79,7 +79,7 @@ fn restore(bytes: &Vec<u8>) -> io::Result<State> {
     records.into_iter().try_for_each(|it| import.push(it))?;
     import.finish(&BTreeMap::from([(1, Vec::new())]))?;
     let decoded =
-        snapshot::decode(checkpoint.get_ref()).expect("a restore writes what a start reads");
+        checkpoint::decode(checkpoint.get_ref()).expect("a restore writes what a start reads");
     Ok(raft::replay(Some(decoded), RecoveredLog::default()).expect("its metadata too"))
 }
 

@@ -3,9 +3,9 @@
 #![forbid(unsafe_code)]
 
 pub mod apply_vs_model;
+pub mod checkpoint_decode;
 #[cfg(test)]
 mod seeds;
-pub mod snapshot_decode;
 pub mod txn_vs_model;
 pub mod wal_decode;
 pub mod world;

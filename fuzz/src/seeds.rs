@@ -4,8 +4,8 @@
 //! `WRITE_SEEDS=1` writes the files again.
 
 mod apply_vs_model;
+mod checkpoint_decode;
 mod encode;
-mod snapshot_decode;
 mod txn_vs_model;
 mod wal_decode;
 

@@ -4,7 +4,7 @@ use metastore_core::api::error::KvError;
 use metastore_core::api::lease::LeaseTerms;
 use metastore_core::api::validate::{self, TxnLimits};
 use metastore_core::mvcc::{Change, Changes, CompactionProgress, Record, Store};
-use metastore_core::storage::snapshot;
+use metastore_core::storage::checkpoint;
 use metastore_model::{self as model, Error, Model};
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
@@ -229,9 +229,9 @@ impl World {
 
     /// Writes a snapshot and restores the store from it.
     pub fn reload(&mut self) {
-        let frames = snapshot::Encoder::new(self.store.view(), b"extra");
+        let frames = checkpoint::Encoder::new(self.store.view(), b"extra");
         let bytes: Vec<u8> = frames.flatten().collect();
-        let (reloaded, extra) = snapshot::decode(&bytes).expect("what was just written");
+        let (reloaded, extra) = checkpoint::decode(&bytes).expect("what was just written");
         assert_eq!(extra, b"extra");
         self.take(reloaded);
     }

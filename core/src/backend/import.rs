@@ -12,7 +12,7 @@ use crate::mvcc::Record;
 use crate::mvcc::record::Position;
 use crate::mvcc::view::FIRST_REVISION;
 use crate::raft;
-use crate::storage::snapshot::{self, Writer};
+use crate::storage::checkpoint::{self, Writer};
 
 const WITHOUT_HISTORY: &str = "if there is no better file, --bump-revision 1 --mark-compacted restores what is left, without history";
 const BEFORE_THE_GAP: &str =
@@ -127,7 +127,7 @@ impl<W: Write + Seek> Import<W> {
         let checked = match self.last.take().filter(is_retained) {
             Some(previous) => {
                 self.writer.push(&previous)?;
-                snapshot::follows(&previous, &record)
+                checkpoint::follows(&previous, &record)
             }
             None if revision > compact && record.version() != 1 => {
                 Err("a history without its beginning")

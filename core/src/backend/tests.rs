@@ -17,7 +17,7 @@ use crate::mvcc::record::{PutNumbers, RecordPacker};
 use crate::mvcc::{Record, generate};
 use crate::raft::{self, RecoveredLog};
 use crate::state::State;
-use crate::storage::snapshot;
+use crate::storage::checkpoint;
 
 const PAGE: usize = 4096;
 
@@ -69,7 +69,7 @@ fn import(mut records: Vec<Record>, metadata: Metadata) -> io::Result<State> {
     records.into_iter().try_for_each(|it| import.push(it))?;
     import.finish(&BTreeMap::from([(1, Vec::new())]))?;
     let state = raft::replay(
-        Some(snapshot::decode(checkpoint.get_ref()).unwrap()),
+        Some(checkpoint::decode(checkpoint.get_ref()).unwrap()),
         RecoveredLog::default(),
     )
     .unwrap();

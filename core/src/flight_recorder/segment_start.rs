@@ -12,7 +12,7 @@ use crate::raft::RecoveredLog;
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::state::checkpoint::SnapshotMetadata;
 use crate::storage::directories::Directories;
-use crate::storage::{codec, snapshot};
+use crate::storage::{checkpoint, codec};
 
 const RELEASE: u8 = 16;
 const HEADER: u8 = 17;
@@ -59,7 +59,7 @@ pub struct LoadedBase {
 pub struct BaseDecoder {
     header: Header,
     entries: Vec<Entry>,
-    checkpoint: Option<snapshot::Decoder>,
+    checkpoint: Option<checkpoint::Decoder>,
     has_ended: bool,
 }
 
@@ -106,7 +106,7 @@ impl Base {
                 Metadata::Encoded(bytes) => bytes,
                 Metadata::Shared(metadata) => metadata.encode(),
             };
-            snapshot::Encoder::new(view, &metadata).map(|chunk| {
+            checkpoint::Encoder::new(view, &metadata).map(|chunk| {
                 let mut bytes = Vec::new();
                 frame::push_with(&mut bytes, CHUNK, |bytes| bytes.extend(chunk));
                 bytes
@@ -140,7 +140,7 @@ impl BaseDecoder {
             (HEADER, value) => self.header = codec::decode(value)?,
             (ENTRY, value) => self.entries.push(codec::decode(value)?),
             (CHUNK, value) => {
-                let decoder = self.checkpoint.get_or_insert_with(snapshot::Decoder::new);
+                let decoder = self.checkpoint.get_or_insert_with(checkpoint::Decoder::new);
                 decoder.push(value).map_err(malformed)?;
             }
             (END, _) => self.has_ended = true,
@@ -157,7 +157,7 @@ impl BaseDecoder {
         if !self.has_ended {
             return Err(RecordingError::Torn);
         }
-        let checkpoint = self.checkpoint.map(snapshot::Decoder::finish);
+        let checkpoint = self.checkpoint.map(checkpoint::Decoder::finish);
         Ok(LoadedBase {
             time: self.header.time,
             config: self.header.config,
@@ -175,6 +175,6 @@ impl BaseDecoder {
     }
 }
 
-fn malformed(error: snapshot::SnapshotError) -> RecordingError {
+fn malformed(error: checkpoint::DecodeError) -> RecordingError {
     RecordingError::Malformed(error.to_string())
 }

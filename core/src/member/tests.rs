@@ -17,9 +17,9 @@ use crate::raft::message::{Body, Forwarded, MessageKind, PeerMessage};
 use crate::raft::network::{Reply, Request as PeerRequest};
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::raft::{RecoveredLog, position_of};
+use crate::storage::checkpoint::{self, Encoder};
 use crate::storage::codec;
 use crate::storage::directories::Directories;
-use crate::storage::snapshot::{self, Encoder};
 use crate::storage::wal::Record;
 
 /// The durable contents of a disk.
@@ -63,7 +63,7 @@ impl Disk {
         let checkpoint = self
             .checkpoint
             .as_ref()
-            .map(|bytes| snapshot::decode(bytes).expect("a checkpoint that this test wrote"));
+            .map(|bytes| checkpoint::decode(bytes).expect("a checkpoint that this test wrote"));
         let purged = checkpoint
             .as_ref()
             .and_then(|(_, about)| position_of(about).expect("a good description"));

@@ -14,7 +14,7 @@ use super::network::Reply;
 use super::snapshot_send::{self, CHUNKS_MAX, Chunk};
 use super::state_machine::snapshot_from;
 use super::types::{Snapshot, Vote};
-use crate::storage::snapshot::Decoder;
+use crate::storage::checkpoint::Decoder;
 
 /// The minimum time without chunks after which an incomplete snapshot is dropped.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);

@@ -23,7 +23,7 @@ use super::rpc::{Call, CallError};
 use super::runtime::{Instant, Stepped};
 use super::state_machine::checkpoint_from;
 use super::types::{Snapshot, TypeConfig, Vote};
-use crate::storage::snapshot::Encoder;
+use crate::storage::checkpoint::Encoder;
 
 /// The maximum number of unacknowledged chunks.
 pub(crate) const CHUNKS_MAX: usize = 4;

@@ -1,8 +1,8 @@
 //! Encodes inputs as bytes: the inverse of `Arbitrary`.
 
 use crate::apply_vs_model::Op as ApplyOp;
-use crate::snapshot_decode::{
-    Edit, Forgery, Input as SnapshotInput, Op as SnapshotOp, Shape, Workload,
+use crate::checkpoint_decode::{
+    Edit, Forgery, Input as CheckpointInput, Op as CheckpointOp, Shape, Workload,
 };
 use crate::txn_vs_model::{Input as TxnInput, Op as TxnOp};
 use crate::wal_decode::{Damage, Input as WalInput, Item, Reader, Shape as WalShape};
@@ -120,7 +120,7 @@ fields!(Txn: compare success failure);
 fields!(TxnInput: operations_max ops);
 fields!(Workload: extra ops);
 fields!(Forgery: frame_bytes edits);
-fields!(SnapshotInput<'_>: piece_bytes shape);
+fields!(CheckpointInput<'_>: piece_bytes shape);
 fields!(WalInput<'_>: checkpoint shape);
 
 variants!(End: OneKey, Open, Before(key));
@@ -133,7 +133,7 @@ variants!(ApplyOp:
 variants!(TxnOp:
     Put(it), Delete(it), Read(it bytes), Txn(it), Fill { first keys value together },
     Again { key times }, Twice { key order }, Compact(it), RemoveCompacted(it), Reload, Grant, Revoke);
-variants!(SnapshotOp:
+variants!(CheckpointOp:
     Put(it), Long { key bytes }, Fill { first keys value together }, Again { key times },
     Twice { key order }, Delete(it), Compact(it), RemoveCompacted(it), Grant(it), Revoke(it));
 variants!(Edit:

@@ -7,8 +7,8 @@ use std::{io, panic, thread};
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
 use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
+use metastore_core::storage::checkpoint::{DecodeError, Decoder};
 use metastore_core::storage::codec;
-use metastore_core::storage::snapshot::{Decoder, SnapshotError};
 use metastore_core::storage::wal::Replayed;
 
 use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
@@ -100,7 +100,7 @@ pub enum RecoveryError {
         /// Its file.
         path: PathBuf,
         /// What is wrong.
-        source: SnapshotError,
+        source: DecodeError,
     },
     /// The records of the log are whole, but cannot be decoded.
     #[error("{path}: {what}; the log was written by another version or is damaged")]
@@ -273,7 +273,7 @@ fn after_checkpoint(
 mod tests {
     use std::sync::Arc;
 
-    use metastore_core::storage::snapshot::Encoder;
+    use metastore_core::storage::checkpoint::Encoder;
     use tempfile::TempDir;
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::io;
 
 use metastore_core::state::checkpoint::Checkpoint;
-use metastore_core::storage::snapshot::Encoder;
+use metastore_core::storage::checkpoint::Encoder;
 use metastore_disk::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints, Pace};
 use metastore_disk::files::Files;
 

@@ -16,7 +16,7 @@ use metastore_core::backend::{Export, FileChain, Import, LeaseTime, Metadata};
 use metastore_core::mvcc::Record;
 use metastore_core::raft::{self, RecoveredLog};
 use metastore_core::state::StateView;
-use metastore_core::storage::snapshot;
+use metastore_core::storage::checkpoint;
 
 use self::continuity::Continuity;
 use crate::clients::client::Client;
@@ -152,7 +152,7 @@ fn restore(
         .try_for_each(|record| import.push(record))?;
     let fingerprint = import.fingerprint()?;
     let imported = import.finish(&BTreeMap::from([(1, Vec::new())]))?;
-    let decoded = snapshot::decode(checkpoint.get_ref()).map_err(io::Error::other)?;
+    let decoded = checkpoint::decode(checkpoint.get_ref()).map_err(io::Error::other)?;
     let state = raft::replay(Some(decoded), RecoveredLog::default()).map_err(io::Error::other)?;
     state.validate();
     let restored = Restored {

@@ -10,7 +10,7 @@ use metastore_core::api::response::ClientResponse;
 use metastore_core::config::MemberConfig;
 use metastore_core::member::{Input, Member, Output, Recovered};
 use metastore_core::raft::disk_op::DiskOp;
-use metastore_core::storage::snapshot::Encoder;
+use metastore_core::storage::checkpoint::Encoder;
 
 use super::Cluster;
 use super::disk::Disk;

@@ -7,9 +7,9 @@ use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_core::raft::types::Vote;
 use metastore_core::state::checkpoint::Checkpoint;
+use metastore_core::storage::checkpoint::Encoder;
 use metastore_core::storage::codec;
 use metastore_core::storage::directories::Directories;
-use metastore_core::storage::snapshot::Encoder;
 use metastore_core::storage::wal::Record;
 
 use crate::cluster::driver::Call;

@@ -9,7 +9,7 @@ use prost::Message as _;
 use super::*;
 use crate::api::lease::LeaseTerms;
 use crate::mvcc::generate::{self, LEASE};
-use crate::storage::snapshot;
+use crate::storage::checkpoint;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -82,14 +82,14 @@ fn compare_all(view: &View, model: &Model) {
 
 fn restored(store: &Store) -> Store {
     let extra = b"extra data".to_vec();
-    let bytes: Vec<u8> = snapshot::Encoder::new(store.view(), &extra)
+    let bytes: Vec<u8> = checkpoint::Encoder::new(store.view(), &extra)
         .flatten()
         .collect();
-    let (mut copy, copied_extra) = snapshot::decode(&bytes).expect("a snapshot decodes");
+    let (mut copy, copied_extra) = checkpoint::decode(&bytes).expect("a snapshot decodes");
     copy.validate();
     assert_eq!(copied_extra, extra);
     assert_eq!(copy.state_hash(), store.state_hash());
-    let again: Vec<u8> = snapshot::Encoder::new(copy.view(), &extra)
+    let again: Vec<u8> = checkpoint::Encoder::new(copy.view(), &extra)
         .flatten()
         .collect();
     assert_eq!(again, bytes, "equal states give equal bytes");

@@ -12,7 +12,7 @@ use super::*;
 use crate::api::command::{Command, Request};
 use crate::mvcc::{Changes, CompactionProgress, Store, generate};
 use crate::state::State;
-use crate::storage::snapshot;
+use crate::storage::checkpoint;
 
 mod cost;
 
@@ -212,10 +212,10 @@ fn usual_transactions_are_far_below_the_limit() {
 
 /// The same state restored from a snapshot. Its leaves are filled differently and it has no compacted records.
 fn restored(store: &Store) -> Store {
-    let bytes: Vec<u8> = snapshot::Encoder::new(store.view(), b"")
+    let bytes: Vec<u8> = checkpoint::Encoder::new(store.view(), b"")
         .flatten()
         .collect();
-    let (mut copy, _) = snapshot::decode(&bytes).expect("a snapshot decodes");
+    let (mut copy, _) = checkpoint::decode(&bytes).expect("a snapshot decodes");
     let terms: Vec<_> = store.leases().terms().collect();
     copy.restore_leases(&terms).expect("the leases of the keys");
     copy

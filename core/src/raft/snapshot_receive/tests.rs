@@ -7,7 +7,7 @@ use crate::api::command::{Command, Request};
 use crate::raft::state_machine::checkpoint_from;
 use crate::raft::types::SnapshotMeta;
 use crate::state::State;
-use crate::storage::snapshot::Encoder;
+use crate::storage::checkpoint::Encoder;
 
 const NOW: Duration = Duration::from_secs(1);
 

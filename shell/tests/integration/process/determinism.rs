@@ -16,7 +16,7 @@ use metastore_core::member::Input;
 use metastore_core::member::Output;
 use metastore_core::member::{Member, Recovered};
 use metastore_core::raft::disk_op::DiskOp;
-use metastore_core::storage::snapshot::Encoder;
+use metastore_core::storage::checkpoint::Encoder;
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,

@@ -1,11 +1,11 @@
 use super::check;
-use crate::snapshot_decode::{Edit, Forgery, Input, Op, Shape, Workload, encode, run};
+use crate::checkpoint_decode::{Edit, Forgery, Input, Op, Shape, Workload, encode, run};
 use crate::world::ChangeOrder;
 use crate::{Delete, End, Key, Put};
 
 fn seed(name: &str, piece_bytes: u16, shape: Shape<'static>) {
     let input = Input { piece_bytes, shape };
-    let (bytes, target) = (&mut Vec::new(), "snapshot_decode");
+    let (bytes, target) = (&mut Vec::new(), "checkpoint_decode");
     check(target, name, &input, bytes, |it: &Input<'_>| run(it));
 }
 

@@ -52,9 +52,9 @@ enum Stage {
 
 /// The reason why bytes are not a valid snapshot. Offsets are from the start of the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotError {
+pub enum DecodeError {
     /// The stream does not start with a snapshot header.
-    NotASnapshot,
+    NotACheckpoint,
     /// This version does not know the format of the snapshot.
     UnknownFormat {
         /// The format version.
@@ -175,26 +175,26 @@ impl Iterator for Encoder {
 }
 
 /// Decodes a complete snapshot in memory.
-pub fn decode(bytes: &[u8]) -> Result<(Store, Vec<u8>), SnapshotError> {
+pub fn decode(bytes: &[u8]) -> Result<(Store, Vec<u8>), DecodeError> {
     let mut decoder = Decoder::new();
     decoder.push(bytes)?;
     decoder.finish()
 }
 
-impl fmt::Display for SnapshotError {
+impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SnapshotError::NotASnapshot => write!(f, "not a snapshot"),
-            SnapshotError::UnknownFormat { version } => {
+            DecodeError::NotACheckpoint => write!(f, "not a snapshot"),
+            DecodeError::UnknownFormat { version } => {
                 write!(f, "unknown snapshot format {version}")
             }
-            SnapshotError::Truncated { offset } => {
+            DecodeError::Truncated { offset } => {
                 write!(f, "snapshot ends in the frame at byte {offset}")
             }
-            SnapshotError::Damaged { offset } => {
+            DecodeError::Damaged { offset } => {
                 write!(f, "snapshot damaged in the frame at byte {offset}")
             }
-            SnapshotError::Malformed { offset, reason } => {
+            DecodeError::Malformed { offset, reason } => {
                 write!(
                     f,
                     "snapshot malformed in the frame at byte {offset}: {reason}"
@@ -204,7 +204,7 @@ impl fmt::Display for SnapshotError {
     }
 }
 
-impl std::error::Error for SnapshotError {}
+impl std::error::Error for DecodeError {}
 
 fn header_frame(revision: i64, compact_revision: i64, extra: &[u8]) -> Vec<u8> {
     let mut header = Vec::with_capacity(HEADER_BYTES);

@@ -25,7 +25,7 @@ fn encoded(store: &Store, extra: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_snapshot_is_decoded_from_pieces_of_any_size() {
+fn a_checkpoint_is_decoded_from_pieces_of_any_size() {
     let store = store(9000, 200);
     let extra = vec![9; 700_000];
     let bytes = encoded(&store, &extra);
@@ -45,7 +45,7 @@ fn a_snapshot_is_decoded_from_pieces_of_any_size() {
 }
 
 #[test]
-fn a_snapshot_does_not_depend_on_background_compaction() {
+fn a_checkpoint_does_not_depend_on_background_compaction() {
     let mut store = store(3000, 10);
     store
         .compact(&CompactionRequest {
@@ -68,7 +68,7 @@ fn a_snapshot_does_not_depend_on_background_compaction() {
 }
 
 #[test]
-fn an_empty_store_has_a_snapshot() {
+fn an_empty_store_has_a_checkpoint() {
     let (copy, extra) = decode(&encoded(&Store::new(), b"x")).expect("a valid snapshot");
     copy.validate();
     assert_eq!(
@@ -78,12 +78,12 @@ fn an_empty_store_has_a_snapshot() {
 }
 
 #[test]
-fn a_truncated_snapshot_is_rejected() {
+fn a_truncated_checkpoint_is_rejected() {
     let bytes = encoded(&store(30, 10), b"extra");
     for length in 0..bytes.len() {
         let error = decode(&bytes[..length]).expect_err("a truncated snapshot");
         assert!(
-            matches!(error, SnapshotError::Truncated { .. }),
+            matches!(error, DecodeError::Truncated { .. }),
             "{length}: {error}"
         );
     }
@@ -96,8 +96,8 @@ fn a_flipped_byte_is_rejected() {
         bytes[at] ^= 0x10;
         let error = decode(&bytes).expect_err("a byte was flipped");
         let offset = match error {
-            SnapshotError::NotASnapshot => 0,
-            SnapshotError::Truncated { offset } | SnapshotError::Damaged { offset } => offset,
+            DecodeError::NotACheckpoint => 0,
+            DecodeError::Truncated { offset } | DecodeError::Damaged { offset } => offset,
             other => panic!("{at}: {other}"),
         };
         assert!(
@@ -129,7 +129,7 @@ fn missing_and_swapped_frames_are_rejected() {
     let end = longer.len() as u64 - 1;
     assert_eq!(
         decode(&longer).err(),
-        Some(SnapshotError::Malformed {
+        Some(DecodeError::Malformed {
             offset: end,
             reason: "bytes after the end"
         })
@@ -160,6 +160,6 @@ fn an_unknown_format_is_reported() {
     header.extend_from_slice(&7u32.to_le_bytes());
     assert_eq!(
         decode(&frame(KIND_HEADER, &header)).err(),
-        Some(SnapshotError::UnknownFormat { version: 7 })
+        Some(DecodeError::UnknownFormat { version: 7 })
     );
 }

@@ -1,8 +1,8 @@
 //! Decoder: builds a store from a snapshot that arrives in pieces. Checks everything it reads.
 
 use super::{
-    FORMAT_VERSION, FRAME_BYTES_MAX, FRAME_HEAD_BYTES, HEADER_BYTES, KIND_CLOSE, KIND_EXTRA,
-    KIND_HEADER, KIND_RECORDS, MAGIC, SnapshotError, frame_crc,
+    DecodeError, FORMAT_VERSION, FRAME_BYTES_MAX, FRAME_HEAD_BYTES, HEADER_BYTES, KIND_CLOSE,
+    KIND_EXTRA, KIND_HEADER, KIND_RECORDS, MAGIC, frame_crc,
 };
 use crate::mvcc::event_log::EventLog;
 use crate::mvcc::history::History;
@@ -25,7 +25,7 @@ pub struct Decoder {
     extra: Vec<u8>,
     contents: Contents,
     closed: bool,
-    failed: Option<SnapshotError>,
+    failed: Option<DecodeError>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +68,7 @@ impl Decoder {
     }
 
     /// Decodes the next bytes of the stream.
-    pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
+    pub fn push(&mut self, mut bytes: &[u8]) -> Result<(), DecodeError> {
         if let Some(error) = self.failed {
             return Err(error);
         }
@@ -78,7 +78,7 @@ impl Decoder {
     }
 
     /// Returns the store and the extra data. The stream must be complete.
-    pub fn finish(self) -> Result<(Store, Vec<u8>), SnapshotError> {
+    pub fn finish(self) -> Result<(Store, Vec<u8>), DecodeError> {
         let offset = self.offset;
         match (self.failed, self.header) {
             (Some(error), _) => Err(error),
@@ -86,16 +86,16 @@ impl Decoder {
                 let store = self.contents.into_store(header);
                 store
                     .map(|store| (store, self.extra))
-                    .map_err(|reason| SnapshotError::Malformed { offset, reason })
+                    .map_err(|reason| DecodeError::Malformed { offset, reason })
             }
-            _ => Err(SnapshotError::Truncated { offset }),
+            _ => Err(DecodeError::Truncated { offset }),
         }
     }
 
-    fn push_frames(&mut self, bytes: &mut &[u8]) -> Result<(), SnapshotError> {
+    fn push_frames(&mut self, bytes: &mut &[u8]) -> Result<(), DecodeError> {
         while !bytes.is_empty() {
             if self.closed {
-                return Err(SnapshotError::Malformed {
+                return Err(DecodeError::Malformed {
                     offset: self.offset,
                     reason: "bytes after the end",
                 });
@@ -126,7 +126,7 @@ impl Decoder {
     }
 
     /// The length of the frame that starts with these bytes. `None` if there are too few bytes to know it.
-    fn frame_length(&self, bytes: &[u8]) -> Result<Option<usize>, SnapshotError> {
+    fn frame_length(&self, bytes: &[u8]) -> Result<Option<usize>, DecodeError> {
         let Some(head) = bytes.get(..FRAME_HEAD_BYTES) else {
             return Ok(None);
         };
@@ -137,17 +137,17 @@ impl Decoder {
         Ok(Some(FRAME_HEAD_BYTES + body))
     }
 
-    fn damaged(&self) -> SnapshotError {
+    fn damaged(&self) -> DecodeError {
         if self.offset == 0 {
-            SnapshotError::NotASnapshot
+            DecodeError::NotACheckpoint
         } else {
-            SnapshotError::Damaged {
+            DecodeError::Damaged {
                 offset: self.offset,
             }
         }
     }
 
-    fn frame(&mut self, frame: &[u8]) -> Result<(), SnapshotError> {
+    fn frame(&mut self, frame: &[u8]) -> Result<(), DecodeError> {
         let (head, body) = frame.split_at(FRAME_HEAD_BYTES);
         if frame_crc(&head[..4], body)
             != u32::from_le_bytes(head[4..].try_into().expect("four bytes"))
@@ -156,10 +156,10 @@ impl Decoder {
         }
         let (kind, payload) = (body[0], &body[1..]);
         let offset = self.offset;
-        let malformed = |reason| SnapshotError::Malformed { offset, reason };
+        let malformed = |reason| DecodeError::Malformed { offset, reason };
         match (kind, self.header) {
             (KIND_HEADER, None) => self.header = Some(header(payload, offset)?),
-            (_, None) => return Err(SnapshotError::NotASnapshot),
+            (_, None) => return Err(DecodeError::NotACheckpoint),
             (KIND_EXTRA, Some(header)) => {
                 self.extra.extend_from_slice(payload);
                 if self.extra.len() as u64 > header.extra_bytes {
@@ -370,15 +370,15 @@ pub(crate) fn follows(previous: &Record, record: &Record) -> Result<(), Reason> 
     Ok(())
 }
 
-fn header(payload: &[u8], offset: u64) -> Result<Header, SnapshotError> {
+fn header(payload: &[u8], offset: u64) -> Result<Header, DecodeError> {
     if payload.get(..8) != Some(MAGIC) || payload.len() < 12 {
-        return Err(SnapshotError::NotASnapshot);
+        return Err(DecodeError::NotACheckpoint);
     }
     let version = u32::from_le_bytes(payload[8..12].try_into().expect("four bytes"));
     if version != FORMAT_VERSION {
-        return Err(SnapshotError::UnknownFormat { version });
+        return Err(DecodeError::UnknownFormat { version });
     }
-    let malformed = |reason| SnapshotError::Malformed { offset, reason };
+    let malformed = |reason| DecodeError::Malformed { offset, reason };
     if payload.len() != HEADER_BYTES {
         return Err(malformed("a header of the wrong length"));
     }

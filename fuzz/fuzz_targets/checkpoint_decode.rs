@@ -3,6 +3,6 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use metastore_fuzz::snapshot_decode::{Input, run};
+use metastore_fuzz::checkpoint_decode::{Input, run};
 
 fuzz_target!(|input: Input<'_>| run(&input));

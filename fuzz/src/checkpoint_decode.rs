@@ -4,7 +4,7 @@ mod forgery;
 
 use arbitrary::Arbitrary;
 use metastore_core::mvcc::{CompactionProgress, Store};
-use metastore_core::storage::snapshot::{self, Decoder, Encoder};
+use metastore_core::storage::checkpoint::{self, Decoder, Encoder};
 use metastore_proto::etcdserverpb::{CompactionRequest, PutRequest};
 
 pub use forgery::{Edit, Forgery};
@@ -149,7 +149,7 @@ pub fn encode(store: &Store, extra: &[u8]) -> Vec<u8> {
 
 fn decode(bytes: &[u8], piece_bytes: u16) -> Option<(Store, Vec<u8>)> {
     let mut decoder = Decoder::new();
-    let whole = snapshot::decode(bytes);
+    let whole = checkpoint::decode(bytes);
     // Many pieces of one byte would be slow.
     let piece_bytes = usize::from(piece_bytes).max(1 + bytes.len() / PIECES_MAX);
     for piece in bytes.chunks(piece_bytes) {
@@ -210,7 +210,7 @@ fn forged(bytes: &[u8], piece_bytes: u16) -> bool {
     let Some((mut store, extra)) = decode(bytes, piece_bytes) else {
         return false;
     };
-    let again = snapshot::decode(&encode(&store, &extra));
+    let again = checkpoint::decode(&encode(&store, &extra));
     let (again, extra_again) = again.expect("a state can be written again");
     assert_eq!(again.state_hash(), store.state_hash());
     assert!(extra_again == extra);
