@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 pub use catalog::{Catalog, Folder, RecoveryPoint, SelectError, Selected, Series};
 pub use writer::{Bookmark, Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
 
-use crate::backend::Contents;
+use crate::etcd_snapshot::Contents;
 use crate::failpoint::{Failpoint, Failpoints};
 use crate::state::StateView;
 

@@ -13,7 +13,7 @@
 //! | [`config`] | the configuration of a member |
 //! | [`raft`] | raft, by openraft |
 //! | [`peers`] | the messages of a connection between members, as bytes |
-//! | [`backend`] | etcd's snapshots as bytes |
+//! | [`etcd_snapshot`] | etcd's snapshots as bytes |
 //! | [`backup`] | which backups a member writes and deletes, and which a restore reads |
 //! | [`watch`] | which watcher receives which event |
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
@@ -28,9 +28,9 @@ compile_error!("injected faults are for simulations; no release build of the ser
 
 pub mod api;
 pub mod auth;
-pub mod backend;
 pub mod backup;
 pub mod config;
+pub mod etcd_snapshot;
 pub mod failpoint;
 pub mod flight_recorder;
 pub mod member;

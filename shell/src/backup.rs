@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chrono::Utc;
-use metastore_core::backend::LeaseTime;
 use metastore_core::backup::{Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
+use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_core::failpoint::Failpoints;
 use metastore_core::mvcc::View;
 use metastore_core::state::StateView;

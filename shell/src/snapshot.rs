@@ -1,4 +1,4 @@
-//! Snapshot files: etcd's database, followed by its SHA-256. `metastore_core::backend` decides what the bytes mean.
+//! Snapshot files: etcd's database, followed by its SHA-256. `metastore_core::etcd_snapshot` decides what the bytes mean.
 
 pub(crate) mod conversion;
 pub(crate) mod file;

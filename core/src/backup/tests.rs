@@ -7,7 +7,7 @@ use metastore_proto::etcdserverpb::{AuthUserGrantRoleRequest, PutRequest};
 use super::*;
 use crate::api::auth::{AuthChange, AuthRequest, Caller, UserPassword};
 use crate::api::command::{Command, Request};
-use crate::backend::{Export, FileChain, LeaseTime};
+use crate::etcd_snapshot::{Export, FileChain, LeaseTime};
 use crate::state::State;
 
 const NOW: Clocks = Clocks {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::{BackupFile, Object, Position, SeriesId, digest_of, first_conflict, verified};
-use crate::backend::Contents;
+use crate::etcd_snapshot::Contents;
 use crate::failpoint::{Failpoint, Failpoints};
 use crate::mvcc::{Record, View};
 use crate::state::StateView;

@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, NaiveDateTime, Utc};
-use metastore_core::backend::Contents;
 use metastore_core::backup::{BackupFile, Folder, Object, Position, SeriesId};
+use metastore_core::etcd_snapshot::Contents;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 const MARKER: &str = ".verified";

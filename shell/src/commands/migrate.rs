@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use metastore_core::backend::{Contents, Database, Metadata};
+use metastore_core::etcd_snapshot::{Contents, Database, Metadata};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 

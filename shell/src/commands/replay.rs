@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, SecondsFormat, Utc};
-use metastore_core::backend::LeaseTime;
+use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_core::flight_recorder::{self, BaseDecoder, Event, RecordingError, Status};
 use metastore_core::member::Input;
 use metastore_core::state::StateView;

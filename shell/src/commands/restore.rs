@@ -12,8 +12,8 @@ use std::thread;
 
 use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, Utc};
-use metastore_core::backend::Imported;
 use metastore_core::backup::RecoveryPoint;
+use metastore_core::etcd_snapshot::Imported;
 use metastore_core::raft::RESTORED_INDEX;
 use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::data_dir::{DataDir, MemberIdentity};

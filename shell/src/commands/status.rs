@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::{env, io};
 
 use anyhow::{Context, Result};
-use metastore_core::backend::{Contents, Database, Imported};
 use metastore_core::backup::RecoveryPoint;
+use metastore_core::etcd_snapshot::{Contents, Database, Imported};
 use serde_json::json;
 
 use super::backups::BackupSource;

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use futures_util::Stream;
 use metastore_core::api::alarm::Alarm;
 use metastore_core::auth::Access;
-use metastore_core::backend::LeaseTime;
+use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::downgrade_request::DowngradeAction;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use metastore_core::auth::Access;
-use metastore_core::backend::LeaseTime;
+use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_proto::etcdserverpb::SnapshotResponse;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;

@@ -6,7 +6,7 @@ use std::thread;
 
 use anyhow::{Context, Result, bail, ensure};
 use metastore_core::api::lease::TTL_SECONDS_MAX;
-use metastore_core::backend::{FileChain, Import, REVISION_MAX, ReadAt};
+use metastore_core::etcd_snapshot::{FileChain, Import, REVISION_MAX, ReadAt};
 
 use super::file::SnapshotFile;
 use super::progress::Progress;

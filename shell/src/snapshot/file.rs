@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use metastore_core::backend::ReadAt;
+use metastore_core::etcd_snapshot::ReadAt;
 
 use super::HASH_BYTES;
 use super::stream::HashCheck;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use aws_lc_rs::digest::{Context, SHA256};
-use metastore_core::backend::{Export, LeaseTime};
+use metastore_core::etcd_snapshot::{Export, LeaseTime};
 use metastore_core::mvcc::Record;
 use metastore_core::state::StateView;
 use tokio::sync::mpsc::{Receiver, Sender, channel};

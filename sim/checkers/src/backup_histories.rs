@@ -221,8 +221,8 @@ impl BackupHistories {
 
 #[cfg(test)]
 mod tests {
-    use metastore_core::backend::Contents;
     use metastore_core::backup::Position;
+    use metastore_core::etcd_snapshot::Contents;
 
     use super::*;
 

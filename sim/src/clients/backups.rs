@@ -12,7 +12,7 @@ use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_checkers::backups::{self, Restored};
 use metastore_checkers::revision_history::RevisionHistory;
-use metastore_core::backend::{Export, FileChain, Import, LeaseTime, Metadata};
+use metastore_core::etcd_snapshot::{Export, FileChain, Import, LeaseTime, Metadata};
 use metastore_core::mvcc::Record;
 use metastore_core::raft::{self, RecoveredLog};
 use metastore_core::state::StateView;

@@ -17,7 +17,7 @@ const LAYERS: &[&str] = &[
     "config",
     "raft",
     "peers",
-    "backend",
+    "etcd_snapshot",
     "backup",
     "watch",
     "member",

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use metastore_core::auth::StoredAuth;
-use metastore_core::backend::{Contents, Database, Metadata};
+use metastore_core::etcd_snapshot::{Contents, Database, Metadata};
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use metastore_core::api::command::Request;
-use metastore_core::backend::{Export, LeaseTime};
+use metastore_core::etcd_snapshot::{Export, LeaseTime};
 use metastore_core::state::State;
 use metastore_test_support::connection::single_threaded_runtime;
 use metastore_test_support::etcd_programs::{etcd, etcdutl};

@@ -11,11 +11,11 @@ use metastore_checkers::backups;
 use metastore_checkers::revision_history::RevisionHistory;
 use metastore_core::api::auth::{AuthChange, AuthRequest, Caller};
 use metastore_core::api::command::{Command, Request};
-use metastore_core::backend::{Export, LeaseTime};
 use metastore_core::backup::{
     BackupFile, Bookmark, Catalog, Clocks, Folder, MemberState, NewSeries, Object, Plan, Policy,
     RecoveryPoint, SelectError, SeriesId, Step, Writer,
 };
+use metastore_core::etcd_snapshot::{Export, LeaseTime};
 use metastore_core::failpoint::Failpoints;
 use metastore_core::mvcc::Record;
 use metastore_core::state::{State, StateView};

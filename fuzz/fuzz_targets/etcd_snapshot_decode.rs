@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use libfuzzer_sys::fuzz_target;
 use metastore_core::api::auth::{AuthChange, AuthRequest, UserPassword};
 use metastore_core::api::command::Request;
-use metastore_core::backend::{Contents, Database, Export, Import, LeaseTime, RevisionCheck};
+use metastore_core::etcd_snapshot::{Contents, Database, Export, Import, LeaseTime, RevisionCheck};
 use metastore_core::raft::{self, RecoveredLog};
 use metastore_core::state::State;
 use metastore_core::storage::checkpoint;

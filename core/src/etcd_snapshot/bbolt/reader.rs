@@ -9,7 +9,7 @@ use std::io;
 use super::{
     BRANCH, BUCKET_BYTES, ELEMENT_BYTES, HEADER_BYTES, IS_BUCKET, LEAF, MAGIC, VERSION, fnv_1a,
 };
-use crate::backend::invalid;
+use crate::etcd_snapshot::invalid;
 
 /// A tree of two children a branch with this depth has more pages than any disk.
 const DEPTH_MAX: usize = 48;
