@@ -285,7 +285,7 @@ impl Member {
         let membership = state_machine.membership.membership();
         let mut configs = membership.get_joint_config().iter();
         membership.get_node(&self.cx.id).is_some_and(|peer| {
-            !peer.auto_promote || configs.all(|voters| voters.contains(&self.cx.id))
+            !peer.added_as_voter || configs.all(|voters| voters.contains(&self.cx.id))
         })
     }
 
@@ -296,7 +296,7 @@ impl Member {
         if is_new && !cx.config.initial_members.is_empty() {
             let peer = |urls: &Vec<String>| Peer {
                 urls: urls.clone(),
-                auto_promote: true,
+                added_as_voter: true,
             };
             let initial = cx.config.initial_members.iter();
             let members: BTreeMap<u64, Peer> =

@@ -190,9 +190,9 @@ pub(super) fn must_wait(change: &MembershipChange, cluster: &ClusterStatus<'_>) 
         .filter(|voter| cluster.active.contains(voter))
         .count();
     let mut voters = cluster.voters();
-    let auto_promote =
+    let added_as_voter =
         |it: &MemberInfo| !cluster.voting.contains(&it.id) && cluster.active.contains(&it.id);
-    cluster.voting.contains(id) && active < quorum(rest().count()) && voters.any(auto_promote)
+    cluster.voting.contains(id) && active < quorum(rest().count()) && voters.any(added_as_voter)
 }
 
 /// A quorum must remain even if the new member never starts. A cluster of one may always grow.

@@ -36,7 +36,7 @@ pub fn force_new_cluster(
     let index = last.map_or(0, |last| last.index() + 1);
     let peer = Peer {
         urls: peer_urls,
-        auto_promote: true,
+        added_as_voter: true,
     };
     let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)]));
     let membership = membership.expect("the one voter is a member");

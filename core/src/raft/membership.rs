@@ -16,7 +16,7 @@ pub(crate) type MembershipConfig = Membership<u64, Peer>;
 pub(crate) fn learners(membership: &MembershipConfig) -> impl Iterator<Item = u64> {
     let votes = |id| membership.voter_ids().any(|voter| voter == id);
     let nodes = membership.nodes();
-    nodes.filter_map(move |(id, peer)| (!peer.auto_promote && !votes(*id)).then_some(*id))
+    nodes.filter_map(move |(id, peer)| (!peer.added_as_voter && !votes(*id)).then_some(*id))
 }
 
 /// A membership change for openraft.
@@ -33,7 +33,7 @@ impl MembershipStep {
             } => {
                 let peer = Peer {
                     urls: peer_urls,
-                    auto_promote: !learner,
+                    added_as_voter: !learner,
                 };
                 ChangeMembers::AddNodes(BTreeMap::from([(id, peer)]))
             }
@@ -47,9 +47,9 @@ impl MembershipStep {
             MembershipChange::Update { id, peer_urls } => {
                 let peer = Peer {
                     urls: peer_urls,
-                    auto_promote: membership
+                    added_as_voter: membership
                         .get_node(&id)
-                        .is_some_and(|peer| peer.auto_promote),
+                        .is_some_and(|peer| peer.added_as_voter),
                 };
                 ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]))
             }
@@ -84,10 +84,10 @@ pub(crate) fn is_unfinished(membership: &MembershipConfig) -> bool {
 
 /// The learners that become voters when they have caught up.
 pub(crate) fn joining_voters(membership: &MembershipConfig) -> impl Iterator<Item = u64> {
-    let auto_promote = |id: &u64| {
+    let added_as_voter = |id: &u64| {
         membership
             .get_node(id)
-            .is_some_and(|peer| peer.auto_promote)
+            .is_some_and(|peer| peer.added_as_voter)
     };
-    membership.learner_ids().filter(auto_promote)
+    membership.learner_ids().filter(added_as_voter)
 }

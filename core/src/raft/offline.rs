@@ -41,7 +41,7 @@ pub(crate) fn restored_metadata(
                 *id,
                 Peer {
                     urls: urls.clone(),
-                    auto_promote: true,
+                    added_as_voter: true,
                 },
             )
         })

@@ -50,7 +50,7 @@ pub struct Peer {
     pub urls: Vec<String>,
     /// Whether the member was added as a voter. It is a learner until it has caught up, so that a member that has not
     /// even started does not count in the quorum. Then the leader promotes it.
-    pub auto_promote: bool,
+    pub added_as_voter: bool,
 }
 
 /// The position of an entry: the term of its leader, and its index.

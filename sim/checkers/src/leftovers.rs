@@ -84,7 +84,7 @@ mod tests {
     fn at_rest_nothing_is_left_of_a_removal_and_nothing_lacks_after_an_addition_or_a_promotion() {
         let peer = Peer {
             urls: Vec::new(),
-            auto_promote: false,
+            added_as_voter: false,
         };
         let newest = Configuration {
             term: 1,

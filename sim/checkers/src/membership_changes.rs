@@ -95,7 +95,7 @@ fn matches(change: &MembershipChange, step: &Step) -> bool {
                 learner,
             },
             Step::Added { id: added, peer },
-        ) => (id, peer_urls, *learner) == (added, &peer.urls, !peer.auto_promote),
+        ) => (id, peer_urls, *learner) == (added, &peer.urls, !peer.added_as_voter),
         (MembershipChange::Remove { id }, Step::Removed { id: removed }) => id == removed,
         (MembershipChange::Update { id, peer_urls }, Step::Updated { id: updated, urls }) => {
             (id, peer_urls) == (updated, urls)
@@ -164,7 +164,7 @@ fn refused(
     let votes = |committed: &Committed, id: u64| {
         let of = &committed.configuration;
         let peer = of.members.get(&id);
-        peer.is_some_and(|peer| peer.auto_promote || of.is_voter(id))
+        peer.is_some_and(|peer| peer.added_as_voter || of.is_voter(id))
     };
     let voters = |committed: &Committed| {
         let ids = committed.configuration.members.keys();

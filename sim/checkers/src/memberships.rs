@@ -53,7 +53,7 @@ impl Configuration {
     pub fn is_listed_as(&self, list: &[MemberInfo]) -> bool {
         let says = |info: &MemberInfo| {
             self.members.get(&info.id).is_some_and(|peer| {
-                let is_learner = !peer.auto_promote && !self.is_voter(info.id);
+                let is_learner = !peer.added_as_voter && !self.is_voter(info.id);
                 (&peer.urls, is_learner) == (&info.peer_urls, info.is_learner)
             })
         };
@@ -431,7 +431,7 @@ fn step_between(from: &Configuration, to: &Configuration) -> Result<Step, String
             },
         });
     }
-    let promoted = |id: &&u64| !from.is_voter(**id) && !from.members[*id].auto_promote;
+    let promoted = |id: &&u64| !from.is_voter(**id) && !from.members[*id].added_as_voter;
     let mut promoted = to.voters.iter().flatten().filter(promoted);
     let step = promoted.next().map(|id| Step::Promoted { id: *id });
     Ok(step.unwrap_or(Step::Internal))

@@ -61,7 +61,7 @@ mod tests {
     fn three() -> Configuration {
         let peer = Peer {
             urls: Vec::new(),
-            auto_promote: false,
+            added_as_voter: false,
         };
         Configuration {
             term: 1,

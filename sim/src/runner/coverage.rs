@@ -248,7 +248,7 @@ fn has_promotion_due(process: &Process) -> bool {
     let newest = process.newest_membership.borrow();
     newest.as_ref().is_some_and(|newest| {
         let mut members = newest.members.iter();
-        members.any(|(id, peer)| peer.auto_promote && !newest.is_voter(*id))
+        members.any(|(id, peer)| peer.added_as_voter && !newest.is_voter(*id))
     })
 }
 

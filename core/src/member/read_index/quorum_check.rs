@@ -77,7 +77,7 @@ mod tests {
                 id,
                 Peer {
                     urls: Vec::new(),
-                    auto_promote: true,
+                    added_as_voter: true,
                 },
             )
         };

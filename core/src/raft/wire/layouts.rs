@@ -49,9 +49,15 @@ fn put() -> Command {
 
 /// A voter and a learner.
 fn membership() -> Membership<u64, Peer> {
-    let peer = |id: u64, auto_promote| {
+    let peer = |id: u64, added_as_voter| {
         let urls = vec![format!("http://m{id}")];
-        (id, Peer { urls, auto_promote })
+        (
+            id,
+            Peer {
+                urls,
+                added_as_voter,
+            },
+        )
     };
     let nodes: BTreeMap<u64, Peer> = [peer(1, true), peer(2, false)].into();
     Membership::new(vec![BTreeSet::from([1])], nodes).expect("every voter is a member")
@@ -70,8 +76,8 @@ fn layout_of_the_log_and_checkpoints() {
         "0509010a0a080a016b1201761807"
     );
     let members = "01010102010109687474703a2f2f6d3101020109687474703a2f2f6d3200";
-    let auto_promote = entry(EntryPayload::Membership(membership()));
-    assert_eq!(hex(&auto_promote), format!("050902{members}"));
+    let added_as_voter = entry(EntryPayload::Membership(membership()));
+    assert_eq!(hex(&added_as_voter), format!("050902{members}"));
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(5, 9)),
         last_membership: StoredMembership::new(Some(log_id(5, 8)), membership()),

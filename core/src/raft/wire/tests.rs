@@ -63,7 +63,7 @@ fn entry() -> impl Strategy<Value = Entry> {
         let ids: BTreeSet<u64> = members.keys().copied().collect();
         let peer = |url: String| Peer {
             urls: vec![url],
-            auto_promote: true,
+            added_as_voter: true,
         };
         let nodes: BTreeMap<u64, Peer> = members
             .into_iter()

@@ -6,7 +6,7 @@ use super::*;
 pub(crate) fn configuration(index: u64, voters: &[&[u64]], members: &[u64]) -> Configuration {
     let peer = |id: &u64| Peer {
         urls: vec![format!("http://m{id}")],
-        auto_promote: false,
+        added_as_voter: false,
     };
     Configuration {
         term: 1,
@@ -178,7 +178,7 @@ fn a_promotion_of_a_lagging_member_is_noticed() {
 fn a_list_has_all_that_the_membership_has() {
     let joining = Peer {
         urls: vec!["http://m3".into()],
-        auto_promote: true,
+        added_as_voter: true,
     };
     let mut membership = configuration(1, &[&[1]], &[1, 2, 3]);
     membership.members.insert(3, joining);
