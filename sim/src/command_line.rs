@@ -69,10 +69,10 @@ enum Task {
     Meta(OneSeed),
     /// Shrink a failing seed, and print the rest as a scenario
     Shrink(OneSeed),
-    /// Run 300 seeds with their situations, and all mutants
+    /// Run 300 seeds with their situations, and all injected faults
     Pr,
     /// Inject each known fault. It must be found within its number of seeds
-    Mutants,
+    InjectedFaults,
     /// Measure latency and throughput in virtual time
     Perf {
         #[arg(default_value_t = 1)]
@@ -153,7 +153,7 @@ impl Task {
             Task::Meta(OneSeed { seed, options }) => seeds::meta(seed, &options),
             Task::Shrink(OneSeed { seed, options }) => shrink::shrink(seed, &options),
             Task::Pr => seeds::pull_request(),
-            Task::Mutants => seeds::mutants(),
+            Task::InjectedFaults => seeds::injected_faults(),
             Task::Perf { seed } => Ok(perf::perf(seed)),
             Task::Scenario { name, seed, output } => match (scenarios::named(&name), seed) {
                 (Some(scenario), Some(seed)) => Ok(scenario.run(seed, output.telling())),
@@ -255,7 +255,7 @@ mod tests {
             ..Options::default()
         };
         assert_eq!(task(&silent), meta(options));
-        assert_eq!(task(&["mutants"]), Some(Task::Mutants));
+        assert_eq!(task(&["injected-faults"]), Some(Task::InjectedFaults));
         let limit = |option, number| {
             let line = parse(&[option, number, "--from", "3"]).expect("it is valid");
             assert_eq!(

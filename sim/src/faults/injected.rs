@@ -66,7 +66,7 @@ pub(crate) enum InjectedFault {
 }
 
 /// An injected fault, and who must find it.
-pub(crate) struct Mutant {
+pub(crate) struct Injection {
     pub(crate) injected_fault: InjectedFault,
     pub(crate) name: &'static str,
     /// Each of the checkers must fail within this number of seeds.
@@ -77,7 +77,7 @@ pub(crate) struct Mutant {
     pub(crate) set: &'static [(&'static str, u64)],
 }
 
-impl Mutant {
+impl Injection {
     const fn new(
         injected_fault: InjectedFault,
         name: &'static str,
@@ -113,448 +113,448 @@ impl Mutant {
 
 impl InjectedFault {
     /// All injected faults. The checkers of each are those that would be useless if they missed it.
-    pub(crate) const ALL: &'static [Mutant] = &[
-        Mutant::new(
+    pub(crate) const ALL: &'static [Injection] = &[
+        Injection::new(
             InjectedFault::AckBeforeSync,
             "ack-before-sync",
             200,
             &["quorum"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::ReadWithoutReadIndex,
             "read-without-read-index",
             100,
             &["linearizable"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::StaleLeaderRead,
             "stale-leader-read",
             200,
             &["linearizable"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::LosesSyncedBatch,
             "loses-synced-batch",
             100,
             &["durable"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::VoteNotDurable,
             "vote-not-durable",
             200,
             &["membership"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::LeaderRestore),
             "leader-restore",
             200,
             &["one-history", "membership"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::CheckpointWithoutLeases,
             "checkpoint-without-leases",
             200,
             &["equal-states"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::ShortensLeases,
             "shortens-leases",
             100,
             &["leases"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::PromotesEarly),
             "promotes-early",
             200,
             &["membership"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::ReusesMemberIds),
             "ids-return",
             200,
             &["membership"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::AcksChangesEarly,
             "acks-changes-early",
             100,
             &["changes"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::ListWithoutReadIndex,
             "list-without-read-index",
             200,
             &["changes"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::LosesWatchResponses,
             "loses-watch-responses",
             100,
             &["watch"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::TruncationNotDurable,
             "truncation-not-durable",
             200,
             &["recovery"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::DropsLogEarly,
             "drops-log-early",
             200,
             &["recovery"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::CheckpointWithoutRemoved,
             "checkpoint-without-removed",
             200,
             &["replay"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::GuardsTooEarly,
             "guards-too-early",
             200,
             &["answers", "bank"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::FollowersRevokeLeases),
             "followers-end-leases",
             200,
             &["leases"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::FollowersRenewLeases),
             "renews-anywhere",
             200,
             &["leases"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::ShowsUncommitted),
             "shows-uncommitted",
             200,
             &["equal-states"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::ForgetsCompaction),
             "forgets-compaction",
             200,
             &["replay"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::ReusesRevision),
             "reuses-revision",
             200,
             &["one-history"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::TearsTransaction),
             "tears-transaction",
             200,
             &["one-history"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::AppliesTwice),
             "applies-twice",
             200,
             &["one-history"],
         ),
-        Mutant {
+        Injection {
             // Members are removed all the time and crash for a moment, also a leader that removes itself. The others
             // have shorter logs than a voter, and get no vote for that reason alone.
             set: LEADERS_LEAVE,
-            ..Mutant::new(
+            ..Injection::new(
                 InjectedFault::Core(CoreFault::VotesForRemovedMembers),
                 "votes-for-removed",
                 200,
                 &["membership"],
             )
         },
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::IgnoresRemoval),
             "removed-keeps-voting",
             200,
             &["liveness"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::TrustsOneRemovalNotice),
             "trusts-any-removal-notice",
             200,
             &["membership"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::AcceptsNonMembers),
             "accepts-non-members",
             200,
             &["membership"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::ReusesReadIndex),
             "keeps-read-index",
             200,
             &["linearizable"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::AcceptsDuplicateProposals),
             "accepts-duplicate-proposals",
             200,
             &["once"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::RetriesEarly),
             "retries-too-early",
             200,
             &["once"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::InstallsEarly),
             "installs-early",
             200,
             &["membership"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::SkipsCompacted),
             "watch-skips-compacted",
             200,
             &["watch"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::StartsEarly),
             "watch-starts-early",
             200,
             &["watch"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::ProgressTooEarly),
             "progress-too-early",
             200,
             &["watch"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::NewestAsPrevious),
             "newest-as-previous",
             200,
             &["watch"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::ReadsOlderView,
             "reads-older-view",
             200,
             &["monotonic-reads"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::OwnsLockTooEarly,
             "owns-lock-too-early",
             200,
             &["locks"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::DropsResponses,
             "drops-responses",
             100,
             &["deadline"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::CountsCompactedBytes),
             "counts-compacted-records",
             200,
             &["liveness"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::SkipsAuthAtApply),
             "skips-auth-at-apply",
             100,
             &["auth"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::KeepsDeniedWatchers),
             "keeps-denied-watchers",
             100,
             &["auth"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::FailureBranchReadsOld,
             "failure-branch-reads-old",
             200,
             &["answers"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::ReadTxnMixesRevisions,
             "read-txn-mixes-revisions",
             200,
             &["answers"],
         ),
-        Mutant::new(InjectedFault::QuotaHalved, "quota-halved", 200, &["quota"]),
-        Mutant::new(
+        Injection::new(InjectedFault::QuotaHalved, "quota-halved", 200, &["quota"]),
+        Injection::new(
             InjectedFault::RenewalSaysLonger,
             "renewal-says-longer",
             200,
             &["leases"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::CheckpointWithoutRemainingTtls,
             "checkpoint-without-remaining-ttls",
             200,
             &["equal-states"],
         ),
-        Mutant {
+        Injection {
             // Many leases are revoked and granted again just when they expire, with writes in between. Then it is known
             // which of two leases with one id a revocation ended.
             set: LEASES_RETURN,
-            ..Mutant::new(
+            ..Injection::new(
                 InjectedFault::Core(CoreFault::RevokesReusedLease),
                 "expiry-ends-newer-lease",
                 200,
                 &["leases"],
             )
         },
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::OmitsPrevious),
             "forgets-previous",
             200,
             &["watch"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::LosesWakeUps),
             "loses-wake-ups",
             200,
             &["watch"],
         ),
-        Mutant {
+        Injection {
             set: MANY_KEYS,
-            ..Mutant::new(
+            ..Injection::new(
                 InjectedFault::Core(CoreFault::ShowsPartialDeletes),
                 "shows-half-deletes",
                 200,
                 &["equal-states"],
             )
         },
-        Mutant::new(
+        Injection::new(
             InjectedFault::StopsWithoutFlush,
             "stops-without-flush",
             200,
             &["recovery"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::AcceptsTruncatedFiles,
             "accepts-truncated-files",
             200,
             &["disk-damage"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::LeadsWithoutQuorum),
             "heartbeats-without-quorum",
             200,
             &["majority"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::KeepsRemovedSenders),
             "keeps-removed-senders",
             100,
             &["leftovers"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::ListsRemovedMembers),
             "lists-removed-members",
             100,
             &["leftovers"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::LeadsWithHungDisk),
             "leads-with-hung-disk",
             100,
             &["hung-disk"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::InterruptsFragments),
             "interrupts-fragments",
             100,
             &["stream-order"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::CancelsCompactedSilently),
             "cancels-compacted-silently",
             100,
             &["stream-order"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::OvertakesOtherWatchers),
             "overtakes-other-watchers",
             100,
             &["stream-order"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::Core(CoreFault::RetriesBehindSnapshot),
             "retries-behind-snapshot",
             200,
             &["once"],
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             WIPES,
             CoreFault::IgnoresDirectories,
             "ignores-directories",
             &["lost-disk"],
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             WIPES,
             CoreFault::ForgetsDirectories,
             "forgets-directories",
             &["lost-disk"],
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             WIPES,
             CoreFault::TruncatesDisputedEntries,
             "truncates-disputed-entries",
             &["lost-disk"],
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             CORRUPTS,
             CoreFault::ComparesOnlyEffects,
             "compares-only-effects",
             &["corruption"],
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             CORRUPTS,
             CoreFault::SendsUncheckedSnapshots,
             "sends-unchecked-snapshots",
             &["corruption"],
         ),
-        Mutant::new(
+        Injection::new(
             InjectedFault::BackupLosesRecord,
             "backup-loses-record",
             100,
             &["backups"],
         ),
-        Mutant::of_backups(CoreFault::ContinuesAnyBackups, "continues-any-backups"),
-        Mutant::of_backups(CoreFault::RestoresAnyHistory, "restores-any-history"),
-        Mutant::of_backups(
+        Injection::of_backups(CoreFault::ContinuesAnyBackups, "continues-any-backups"),
+        Injection::of_backups(CoreFault::RestoresAnyHistory, "restores-any-history"),
+        Injection::of_backups(
             CoreFault::RestoresFirstFileOfRevision,
             "restores-first-file-of-revision",
         ),
-        Mutant::of_backups(CoreFault::TrustsBackupTimes, "trusts-backup-times"),
-        Mutant::of_backups(CoreFault::RestoresByWrongClock, "restores-by-wrong-clock"),
-        Mutant::of_backups(
+        Injection::of_backups(CoreFault::TrustsBackupTimes, "trusts-backup-times"),
+        Injection::of_backups(CoreFault::RestoresByWrongClock, "restores-by-wrong-clock"),
+        Injection::of_backups(
             CoreFault::CountsUnverifiedBackups,
             "counts-unverified-backups",
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             PROMOTES,
             CoreFault::NeverPromotesLearners,
             "never-promotes-learners",
             &["liveness"],
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             PROMOTES,
             CoreFault::AutoPromotesLaggingLearners,
             "auto-promotes-lagging-learners",
             &["membership"],
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             LOCKS,
             CoreFault::KeepsAbandonedLockKeys,
             "keeps-abandoned-lock-keys",
             &["locks"],
         ),
-        Mutant::in_worlds(
+        Injection::in_worlds(
             LOCKS,
             CoreFault::DeletesRewrittenLockKeys,
             "deletes-rewritten-lock-keys",
@@ -564,15 +564,15 @@ impl InjectedFault {
 
     /// The injected fault of this name.
     pub(crate) fn named(name: &str) -> Option<InjectedFault> {
-        let found = Self::ALL.iter().find(|mutant| mutant.name == name);
-        found.map(|mutant| mutant.injected_fault)
+        let found = Self::ALL.iter().find(|injection| injection.name == name);
+        found.map(|injection| injection.injected_fault)
     }
 
     /// Its name on the command line.
     pub(crate) fn name(self) -> &'static str {
         let found = Self::ALL
             .iter()
-            .find(|mutant| mutant.injected_fault == self);
+            .find(|injection| injection.injected_fault == self);
         found.expect("every injected fault is in the list").name
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::faults::injected::{InjectedFault, Mutant};
+use crate::faults::injected::{InjectedFault, Injection};
 use crate::runner::child::{self, NO_RESULT, Ran, checker_of};
 use crate::runner::shrink;
 use crate::runner::sometimes::{COVERED, Situation, Tally, without_counts};
@@ -83,14 +83,14 @@ pub(crate) fn swarm(
     Ok(false)
 }
 
-/// What a change has to pass before it is merged: seeds with their situations, and the mutants.
+/// What a change has to pass before it is merged: seeds with their situations, and the injected faults.
 pub(crate) fn pull_request() -> io::Result<bool> {
     let options = Options {
         counts: true,
         ..Options::default()
     };
     let kept = swarm(1, Limit::Seeds(PULL_REQUEST_SEEDS), &options, (false, true))?;
-    Ok(mutants()? && kept)
+    Ok(injected_faults()? && kept)
 }
 
 /// Runs a seed twice, in two processes, and compares the full traces. Returns whether they are equal and all checks
@@ -127,12 +127,12 @@ pub(crate) fn meta(seed: u64, options: &Options) -> io::Result<bool> {
 
 /// Proves that the checkers can fail: each injected fault must be found within its number of seeds, by each of its
 /// checkers. If an assertion of consensus or another checker fails first, that proves nothing about them.
-pub(crate) fn mutants() -> io::Result<bool> {
+pub(crate) fn injected_faults() -> io::Result<bool> {
     let (mut all, mut needed) = (true, Vec::new());
-    for mutant in InjectedFault::ALL {
+    for injection in InjectedFault::ALL {
         let mut last = 0;
-        for checker in mutant.checkers {
-            match seeds_needed(mutant, checker)? {
+        for checker in injection.checkers {
+            match seeds_needed(injection, checker)? {
                 Some(seeds) => last = last.max(seeds),
                 None => last = u64::MAX,
             }
@@ -144,7 +144,7 @@ pub(crate) fn mutants() -> io::Result<bool> {
     needed.sort_unstable();
     let median = needed.get(needed.len() / 2).copied().unwrap_or(u64::MAX);
     println!(
-        "{} mutants, {found} found; half of them within {median} seeds, at most {MEDIAN_MAX}",
+        "{} injected faults, {found} found; half of them within {median} seeds, at most {MEDIAN_MAX}",
         needed.len(),
     );
     Ok(all && median <= MEDIAN_MAX)
@@ -152,14 +152,14 @@ pub(crate) fn mutants() -> io::Result<bool> {
 
 /// Injects a fault into seed after seed until this checker fails. Returns the number of seeds. None if the checker did
 /// not fail, or a run had no result.
-fn seeds_needed(mutant: &Mutant, checker: &str) -> io::Result<Option<u64>> {
+fn seeds_needed(injection: &Injection, checker: &str) -> io::Result<Option<u64>> {
     let options = Options {
-        injected_fault: Some(mutant.injected_fault),
-        set: mutant.set.to_vec(),
+        injected_fault: Some(injection.injected_fault),
+        set: injection.set.to_vec(),
         ..Options::default()
     };
     let words = |seed: u64| child::words(seed, &options, &["--brief"]);
-    let (name, seeds) = (mutant.name, mutant.seeds);
+    let (name, seeds) = (injection.name, injection.seeds);
     let ends = |text: &str| checker_of(text).is_some_and(|by| by == checker || by == NO_RESULT);
     let swarm = SeedRuns::run(1, Limit::Seeds(seeds), &words, &ends, false)?;
     let others: Vec<String> = swarm
@@ -368,7 +368,7 @@ fn children_cpu_seconds() -> f64 {
         / TICKS_PER_SECOND
 }
 
-/// Half of the mutants must be found within this number of seeds.
+/// Half of the injected faults must be found within this number of seeds.
 const MEDIAN_MAX: u64 = 50;
 /// This many seeds reach all situations, unless the worlds have become too tame.
 const MANY_SEEDS: u64 = 1000;

@@ -7,13 +7,13 @@ use crate::runner::child::NO_RESULT;
 
 #[test]
 fn every_injected_fault_is_found_by_its_name() {
-    for mutant in InjectedFault::ALL {
+    for injection in InjectedFault::ALL {
         assert_eq!(
-            InjectedFault::named(mutant.name),
-            Some(mutant.injected_fault)
+            InjectedFault::named(injection.name),
+            Some(injection.injected_fault)
         );
-        assert_eq!(mutant.injected_fault.name(), mutant.name);
-        assert!((1..=200).contains(&mutant.seeds));
+        assert_eq!(injection.injected_fault.name(), injection.name);
+        assert!((1..=200).contains(&injection.seeds));
     }
     assert_eq!(InjectedFault::named("weeds"), None);
 }
@@ -28,11 +28,11 @@ fn every_injected_fault_has_its_row_in_the_readme() {
 
 #[test]
 fn every_injected_fault_has_a_checker() {
-    for mutant in InjectedFault::ALL {
-        assert!(!mutant.checkers.is_empty(), "{}", mutant.name);
+    for injection in InjectedFault::ALL {
+        assert!(!injection.checkers.is_empty(), "{}", injection.name);
         // An assertion is no checker, and a run without a result proves nothing.
         let by_nobody = ["invariant", NO_RESULT];
-        assert!(by_nobody.iter().all(|it| !mutant.checkers.contains(it)));
+        assert!(by_nobody.iter().all(|it| !injection.checkers.contains(it)));
     }
     let checkers: BTreeSet<&str> = InjectedFault::ALL
         .iter()
