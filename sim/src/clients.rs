@@ -18,7 +18,7 @@ pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod membership;
-mod rights;
+mod permissions;
 pub(crate) mod sticky_reads;
 pub(crate) mod tenants;
 pub(crate) mod transfers;

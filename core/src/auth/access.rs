@@ -7,7 +7,7 @@ use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
 use super::interval_set::IntervalSet;
-use super::store::{AuthStore, Rights, User};
+use super::store::{AuthStore, Permissions, User};
 use crate::api::auth::{Caller, Credential};
 use crate::api::command::Request;
 use crate::api::error::AuthError;
@@ -72,10 +72,12 @@ impl AuthStore {
         let Caller::User(name, _) = caller else {
             return None;
         };
-        match self.users.get(&**name).map(|user| &user.rights) {
+        match self.users.get(&**name).map(|user| &user.permissions) {
             _ if !self.enabled => None,
-            Some(rights) if rights.is_root => None,
-            Some(rights) if !rights.write.is_empty() => Some(crc32c::crc32c(name.as_bytes())),
+            Some(permissions) if permissions.is_root => None,
+            Some(permissions) if !permissions.write.is_empty() => {
+                Some(crc32c::crc32c(name.as_bytes()))
+            }
             _ => Some(0),
         }
     }
@@ -143,7 +145,7 @@ impl<'a> Check<'a> {
             }
             Access::Root | Access::GetUser(_) | Access::GetRole(_) => self.root(),
             Access::Read(range) => self.read(range),
-            Access::ReadKeys(keys) => self.all_keys(Some(keys), |rights| &rights.read),
+            Access::ReadKeys(keys) => self.all_keys(Some(keys), |permissions| &permissions.read),
             Access::WriteLease(id) => self.write_lease(id),
             Access::Execute(request) => self.request(request),
         }
@@ -208,29 +210,31 @@ impl<'a> Check<'a> {
     }
 
     fn read(&self, range: KeyRange<'_>) -> Checked {
-        let rights = self.key_rights()?;
-        allow_if(rights.is_root || rights.read.covers(range))
+        let permissions = self.key_permissions()?;
+        allow_if(permissions.is_root || permissions.read.covers(range))
     }
 
     fn write(&self, range: KeyRange<'_>, reads_too: bool) -> Checked {
-        let rights = self.key_rights()?;
+        let permissions = self.key_permissions()?;
         allow_if(
-            rights.is_root
-                || rights.write.covers(range) && (!reads_too || rights.read.covers(range)),
+            permissions.is_root
+                || permissions.write.covers(range)
+                    && (!reads_too || permissions.read.covers(range)),
         )
     }
 
     fn write_lease(&self, id: i64) -> Checked {
-        self.all_keys(self.leases.get(id).map(|lease| &lease.keys), |rights| {
-            &rights.write
-        })
+        self.all_keys(
+            self.leases.get(id).map(|lease| &lease.keys),
+            |permissions| &permissions.write,
+        )
     }
 
-    fn all_keys(&self, keys: Option<&Keys>, allowed: fn(&Rights) -> &IntervalSet) -> Checked {
+    fn all_keys(&self, keys: Option<&Keys>, allowed: fn(&Permissions) -> &IntervalSet) -> Checked {
         self.identity()?;
         match keys {
             Some(keys) if !keys.is_empty() && self.root().is_err() => {
-                allow_if(allowed(self.key_rights()?).covers_all(keys))
+                allow_if(allowed(self.key_permissions()?).covers_all(keys))
             }
             _ => Ok(()),
         }
@@ -239,14 +243,16 @@ impl<'a> Check<'a> {
     fn root(&self) -> Checked {
         match self.identity()? {
             Identity { name: "", .. } => Err(AuthError::UserEmpty),
-            Identity { user, .. } => allow_if(user.ok_or(AuthError::UserNotFound)?.rights.is_root),
+            Identity { user, .. } => {
+                allow_if(user.ok_or(AuthError::UserNotFound)?.permissions.is_root)
+            }
         }
     }
 
-    fn key_rights(&self) -> Result<&'a Rights, AuthError> {
+    fn key_permissions(&self) -> Result<&'a Permissions, AuthError> {
         match self.identity()? {
             Identity { is_old: true, .. } => Err(AuthError::OldRevision),
-            Identity { user, .. } => Ok(&user.ok_or(AuthError::PermissionDenied)?.rights),
+            Identity { user, .. } => Ok(&user.ok_or(AuthError::PermissionDenied)?.permissions),
         }
     }
 

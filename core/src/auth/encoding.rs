@@ -93,7 +93,7 @@ impl AuthStore {
                 password_hash: user.password.hash,
                 password_revision: user.password_revision,
                 roles: user.roles.into_iter().collect(),
-                rights: Arc::default(),
+                permissions: Arc::default(),
             };
             store
                 .users

@@ -35,12 +35,12 @@ pub(super) struct User {
     /// The revision after the user was added or got a new password. Earlier logins have ended.
     pub(super) password_revision: u64,
     pub(super) roles: BTreeSet<String>,
-    pub(super) rights: Arc<Rights>,
+    pub(super) permissions: Arc<Permissions>,
 }
 
 /// The merged permissions of some roles.
 #[derive(Default)]
-pub(super) struct Rights {
+pub(super) struct Permissions {
     pub(super) is_root: bool,
     pub(super) read: IntervalSet,
     pub(super) write: IntervalSet,
@@ -154,7 +154,7 @@ impl AuthStore {
     fn set_enabled(&mut self, enabled: bool) -> Result<(), AuthError> {
         if enabled {
             let root = self.users.get(ROOT).ok_or(AuthError::RootUserMissing)?;
-            if !root.rights.is_root {
+            if !root.permissions.is_root {
                 return Err(AuthError::RootRoleMissing);
             }
         } else if self.enabled {
@@ -206,7 +206,7 @@ impl AuthStore {
             return Err(AuthError::RoleNotFound);
         }
         if user.roles.insert(role.to_owned()) {
-            self.rights_changed(&[name.into()]);
+            self.permissions_changed(&[name.into()]);
         }
         Ok(())
     }
@@ -215,7 +215,7 @@ impl AuthStore {
         if !self.user_mut(name)?.roles.remove(role) {
             return Err(AuthError::RoleNotGranted);
         }
-        self.rights_changed(&[name.into()]);
+        self.permissions_changed(&[name.into()]);
         Ok(())
     }
 
@@ -240,7 +240,7 @@ impl AuthStore {
                 .roles
                 .remove(role);
         }
-        self.rights_changed(&users);
+        self.permissions_changed(&users);
         Ok(())
     }
 
@@ -251,7 +251,7 @@ impl AuthStore {
         let role = self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)?;
         let range = (permission.key.clone(), permission.range_end.clone());
         if role.insert(range, permission.perm_type) != Some(permission.perm_type) {
-            self.rights_changed(&self.users_with(name));
+            self.permissions_changed(&self.users_with(name));
         }
         Ok(())
     }
@@ -263,7 +263,7 @@ impl AuthStore {
     ) -> Result<(), AuthError> {
         let role = self.roles.get_mut(name).ok_or(AuthError::RoleNotFound)?;
         role.remove(range).ok_or(AuthError::PermissionNotGranted)?;
-        self.rights_changed(&self.users_with(name));
+        self.permissions_changed(&self.users_with(name));
         Ok(())
     }
 
@@ -282,7 +282,7 @@ impl AuthStore {
         users.map(|(name, _)| Arc::clone(name)).collect()
     }
 
-    fn rights_changed(&mut self, users: &[Arc<str>]) {
+    fn permissions_changed(&mut self, users: &[Arc<str>]) {
         self.revision += 1;
         self.compile(users);
     }
@@ -292,14 +292,16 @@ impl AuthStore {
         let mut compiled = BTreeMap::new();
         for name in users {
             let roles = self.users[name].roles.clone();
-            let rights = compiled
+            let permissions = compiled
                 .entry(roles)
-                .or_insert_with_key(|roles| Arc::new(self.rights_of(roles)));
-            self.user_mut(name).expect("the user was just found").rights = Arc::clone(rights);
+                .or_insert_with_key(|roles| Arc::new(self.merge_permissions(roles)));
+            self.user_mut(name)
+                .expect("the user was just found")
+                .permissions = Arc::clone(permissions);
         }
     }
 
-    fn rights_of(&self, roles: &BTreeSet<String>) -> Rights {
+    fn merge_permissions(&self, roles: &BTreeSet<String>) -> Permissions {
         let keys = |wanted: Type| {
             let all = roles
                 .iter()
@@ -309,7 +311,7 @@ impl AuthStore {
                 all.filter(|(_, kind)| [wanted as i32, Type::Readwrite as i32].contains(kind));
             IntervalSet::new(allowed.map(|((key, end), _)| KeyRange::new(key, end)))
         };
-        Rights {
+        Permissions {
             is_root: roles.contains(ROOT),
             read: keys(Type::Read),
             write: keys(Type::Write),

@@ -68,7 +68,7 @@ impl AuthStore {
                 password_hash: has_password.then_some(user.password),
                 password_revision: store.revision,
                 roles: user.roles.into_iter().collect(),
-                rights: Arc::default(),
+                permissions: Arc::default(),
             };
             store.users.insert(name.into(), Arc::new(user));
         }

@@ -104,7 +104,7 @@ fn the_permissions_of_all_roles_add_up() {
 }
 
 #[test]
-fn a_transaction_needs_the_rights_of_both_branches_at_all_depths() {
+fn a_transaction_needs_the_permissions_of_both_branches_at_all_depths() {
     let mut store = store();
     store.apply(&grant("one", WRITE, b"a", b"")).unwrap();
     let failure = |op| TxnRequest {

@@ -25,7 +25,7 @@ pub struct Restored {
 pub fn check_fingerprints(one: &Restored, other: &Restored) -> Result<(), Failure> {
     let [ours, theirs] = [&one.state, &other.state].map(|it| {
         let revisions = (it.kv.revision(), it.kv.compact_revision());
-        (revisions, it.kv.state_hash(), leases(it), rights(it))
+        (revisions, it.kv.state_hash(), leases(it), permissions(it))
     });
     if (ours == theirs) == (one.fingerprint == other.fingerprint) {
         return Ok(());
@@ -79,11 +79,11 @@ pub fn check(
             leases(taken)
         ));
     }
-    if rights(restored) != rights(taken) {
+    if permissions(restored) != permissions(taken) {
         return wrong(format!(
-            "the rights are {}, not {}",
-            rights(restored),
-            rights(taken)
+            "the permissions are {}, not {}",
+            permissions(restored),
+            permissions(taken)
         ));
     }
     let (newest, compacted) = revisions(restored);
@@ -120,7 +120,7 @@ fn leases(state: &StateView) -> Vec<(i64, i64, i64)> {
         .collect()
 }
 
-fn rights(state: &StateView) -> String {
+fn permissions(state: &StateView) -> String {
     let auth = &state.auth;
     let users: Vec<_> = auth
         .user_names()

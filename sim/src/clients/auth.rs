@@ -24,7 +24,7 @@ use metastore_proto::etcdserverpb::{
 };
 
 use crate::clients::client::Client;
-use crate::clients::rights::Rights;
+use crate::clients::permissions::Permissions;
 use crate::cluster::Process;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
@@ -42,13 +42,13 @@ pub(crate) async fn run(mut admin: Client, mut user: Client) {
     if let Err(failure) = enable(&mut admin).await {
         return admin.cluster.fail(failure);
     }
-    let mut rights = None;
+    let mut permissions = None;
     while admin.is_active() {
-        if rights.is_none() {
+        if permissions.is_none() {
             let name = new_name(&mut admin);
-            rights = Rights::grant(&mut admin, &name).await;
+            permissions = Permissions::grant(&mut admin, &name).await;
         }
-        if let Some(Err(failure)) = rights.as_ref().map(|it| it.check(&mut admin)) {
+        if let Some(Err(failure)) = permissions.as_ref().map(|it| it.check(&mut admin)) {
             return admin.cluster.fail(failure);
         }
         let name = new_name(&mut admin);
@@ -165,7 +165,7 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
         }),
     };
     // A certificate does not depend on the password.
-    let keeps_right =
+    let keeps_permission =
         name.ends_with(WITH_CERTIFICATE) && matches!(revoke, AuthChange::UserChangePassword(_));
     let (begun, revoked, ended) = (now(), change(admin, revoke).await, now());
     if admin.is_active() {
@@ -176,7 +176,7 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
     is_over.set(true);
     let (user, mut attempts) = using.await.expect("no panic");
     attempts.extend(watching.await.expect("no panic"));
-    let revocation = revoked.map(|(_, revision)| match keeps_right {
+    let revocation = revoked.map(|(_, revision)| match keeps_permission {
         true => Revocation::NEVER,
         false => Revocation {
             begun,
@@ -184,7 +184,7 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
             revision,
         },
     });
-    let is_kept = keeps_right && revoked.is_some();
+    let is_kept = keeps_permission && revoked.is_some();
     let some = &admin.cluster.sometimes;
     some.saw_if(is_kept, Situation::CertificateOutlivedPassword);
     if let Some(Err(failure)) = revocation.map(|it| auth::check(it, &attempts)) {

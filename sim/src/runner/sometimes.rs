@@ -136,7 +136,7 @@ situations! {
     RefusedAtApply = "an admitted write found no space when it was applied",
     RolledBack = "an upgraded member was started with the previous release again",
     UpgradedUnderFaults = "the cluster version rose in the fault phase",
-    RightMissing = "a user had only some of the rights that a request needs",
+    PermissionMissing = "a user had only some of the rights that a request needs",
     CertificateOutlivedPassword = "the password of a user with a certificate was changed",
     // The final phase.
     CostsMeasured = "the costs of a cluster were measured under one leader",

@@ -24,14 +24,14 @@ const SECTIONS: usize = BOUNDS.len() - 1;
 const REQUESTS: usize = 30;
 
 /// The user, and the right to each section.
-pub(super) struct Rights {
+pub(super) struct Permissions {
     caller: Caller,
     sections: [Option<permission::Type>; SECTIONS],
     /// From this auth revision on the user has them all.
     auth_revision: u64,
 }
 
-impl Rights {
+impl Permissions {
     /// Adds a user with random rights. None if the outcome of a change is unknown.
     pub(super) async fn grant(admin: &mut Client, name: &str) -> Option<Self> {
         use permission::Type::{Read, Readwrite, Write};
@@ -70,11 +70,11 @@ impl Rights {
             let access = Access::Execute(&request);
             let found = auth.authorize(&self.caller, access, &Leases::default());
             let sometimes = &client.cluster.sometimes;
-            sometimes.saw_if(!is_allowed, Situation::RightMissing);
+            sometimes.saw_if(!is_allowed, Situation::PermissionMissing);
             if found.is_ok() != is_allowed {
-                let (id, rights) = (process.id, self.sections);
+                let (id, permissions) = (process.id, self.sections);
                 let details =
-                    format!("m{id}: with {rights:?} from a on, {request:?} gets {found:?}");
+                    format!("m{id}: with {permissions:?} from a on, {request:?} gets {found:?}");
                 return Err(Failure::new("auth", details));
             }
         }
