@@ -39,7 +39,7 @@ pub struct MemberConfig {
     /// Log entries kept in memory before the snapshot, for followers that lag a little.
     pub catch_up_entries: u64,
     /// A checkpoint is written to the disk after this many bytes of log.
-    pub checkpoint_log_bytes: u64,
+    pub checkpoint_wal_bytes: u64,
     /// A checkpoint is also written after this many entries. None for no such limit.
     pub checkpoint_entries: Option<u64>,
     /// How often the remaining time of a lease is recorded. A new leader continues from the record. None to record nothing:
@@ -98,7 +98,7 @@ impl MemberConfig {
             request_timeout: Duration::from_secs(7),
             snapshot_entries: 100,
             catch_up_entries: 50,
-            checkpoint_log_bytes: 1 << 30,
+            checkpoint_wal_bytes: 1 << 30,
             checkpoint_entries: None,
             lease_record_interval: Some(Duration::from_secs(60)),
             auto_compaction: AutoCompaction::Off,

@@ -43,7 +43,6 @@ mod learner_promotion;
 mod lease_requests;
 mod lessor;
 mod lock_keys;
-mod log_stall;
 mod member_discovery;
 mod membership_change;
 pub mod membership_rules;
@@ -60,6 +59,7 @@ mod snapshot_check;
 mod snapshot_install;
 mod stopping;
 mod timers;
+mod wal_stall;
 
 pub use input::{Input, Recovered};
 pub use input_batch::InputBatch;
@@ -79,7 +79,6 @@ use leader_transfer::LeaderTransfer;
 use learner_promotion::LearnerPromotion;
 use lease_requests::LeaseRequests;
 use lock_keys::LockKeys;
-use log_stall::LogStall;
 use member_discovery::MemberDiscovery;
 use membership_change::MembershipChanges;
 use peer_directories::PeerDirectories;
@@ -89,6 +88,7 @@ use read_index::ReadIndex;
 use request_numbers::RequestNumbers;
 use snapshot_check::SnapshotCheck;
 use snapshot_install::SnapshotInstall;
+use wal_stall::WalStall;
 
 /// A cluster member: raft, the replicated state and the waiting clients, without any IO.
 ///
@@ -125,7 +125,7 @@ pub struct Member {
     background_compaction: BackgroundCompaction,
     checkpoints: Checkpoints,
     log_compaction: LogCompaction,
-    log_stall: LogStall,
+    wal_stall: WalStall,
     snapshot_install: SnapshotInstall,
 }
 
@@ -201,7 +201,7 @@ impl Member {
             background_compaction: BackgroundCompaction::new(&cx),
             checkpoints,
             log_compaction,
-            log_stall: LogStall::new(config),
+            wal_stall: WalStall::new(config),
             snapshot_install: SnapshotInstall::new(&cx),
             cx,
         };
@@ -238,7 +238,7 @@ impl Member {
             } => self.handle_handshake(from, directory, known),
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
             Input::Written { up_to, result } => {
-                self.log_stall.handle_synced(up_to);
+                self.wal_stall.handle_synced(up_to);
                 let confirm = || cx.outbox.borrow_mut().confirm_writes(up_to, &result);
                 cx.executor.enter(confirm);
                 if result.is_ok() {
@@ -328,7 +328,7 @@ impl Member {
     /// reads.
     fn run_raft(&mut self) {
         self.proposals.send_queued(&mut self.cx);
-        let is_blocked = self.log_stall.blocks_raft(self.cx.now);
+        let is_blocked = self.wal_stall.blocks_raft(self.cx.now);
         self.check_quorum.poll(&self.cx, is_blocked);
         let forward = |cx: &mut Context, request| self.lease_requests.forward(cx, request);
         self.read_index.start(&mut self.cx, forward);
@@ -399,8 +399,8 @@ impl Member {
             RaftStatus::at(&self.cx.raft, applied, self.cx.now, active)
         };
         let leader = self.check_quorum.update(&self.cx, &status);
-        let leader = leader.filter(|_| !self.log_stall.blocks_raft(self.cx.now));
-        self.log_stall
+        let leader = leader.filter(|_| !self.wal_stall.blocks_raft(self.cx.now));
+        self.wal_stall
             .handle_committed(self.cx.now, status.committed);
         self.compact_log(&status);
         self.background_compaction.handle_applied(&self.cx);
@@ -488,10 +488,10 @@ impl Member {
     /// A leader gives up leadership without a request if it is corrupt, or if its log is stalled.
     fn poll_leader_transfer(&mut self) -> bool {
         if self.cx.is_leader()
-            && self.log_stall.should_hand_over(self.cx.now)
+            && self.wal_stall.should_hand_over(self.cx.now)
             && self.leader_transfer.resign(&self.cx)
         {
-            self.log_stall.handle_handover(self.cx.now);
+            self.wal_stall.handle_handover(self.cx.now);
             return true;
         }
         let is_corrupt = self.corruption_check.is_corrupt();

@@ -6,7 +6,7 @@ mod replay;
 
 use arbitrary::Arbitrary;
 use metastore_core::storage::wal::{
-    Chain, Expected, LogIdentity, Record, Replay, Replayed, SegmentContents, SegmentHeader,
+    Chain, Expected, Record, Replay, Replayed, SegmentContents, SegmentHeader, WalIdentity,
     decode_segment,
 };
 
@@ -57,10 +57,10 @@ pub enum Reader {
     WrongBatch(u8),
 }
 
-const IDENTITY: LogIdentity = LogIdentity {
+const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 1,
     member_id: 2,
-    log_id: 3,
+    wal_id: 3,
 };
 
 /// The header of the segment at this place in the chain.
@@ -182,14 +182,14 @@ fn check_wrong_reader(segments: &[Segment], reader: Reader) {
             ..right
         },
         Reader::WrongCluster(by) => Expected {
-            identity: LogIdentity {
+            identity: WalIdentity {
                 cluster_id: IDENTITY.cluster_id + off(by),
                 ..IDENTITY
             },
             ..right
         },
         Reader::WrongMember(by) => Expected {
-            identity: LogIdentity {
+            identity: WalIdentity {
                 member_id: IDENTITY.member_id + off(by),
                 ..IDENTITY
             },

@@ -10,7 +10,7 @@ pub(super) struct Checkpoints {
     /// The index of the checkpoint that is being written. Those of incoming snapshots do not count.
     running: Option<u64>,
     /// Bytes of the log after the last checkpoint.
-    log_bytes: u64,
+    wal_bytes: u64,
     /// The index of the last checkpoint.
     index: u64,
     /// The size of its file.
@@ -18,18 +18,18 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// `log_bytes` is the size of the log after the checkpoint at `index`.
-    pub(super) fn new(log_bytes: u64, index: u64) -> Self {
+    /// `wal_bytes` is the size of the log after the checkpoint at `index`.
+    pub(super) fn new(wal_bytes: u64, index: u64) -> Self {
         Self {
-            log_bytes,
+            wal_bytes,
             index,
             ..Self::default()
         }
     }
 
     /// The log grows by this many bytes.
-    pub(super) fn handle_log_write(&mut self, bytes: u64) {
-        self.log_bytes += bytes;
+    pub(super) fn handle_wal_write(&mut self, bytes: u64) {
+        self.wal_bytes += bytes;
     }
 
     /// The disk has written a checkpoint, with this file size, or failed to.
@@ -66,7 +66,7 @@ impl Checkpoints {
         let checkpoint = cx.state_machine.borrow().checkpoint();
         if let Some(checkpoint) = checkpoint {
             self.running = Some(checkpoint.index);
-            self.log_bytes = 0;
+            self.wal_bytes = 0;
             self.index = checkpoint.index;
             cx.output(Output::Disk(DiskOp::Checkpoint(checkpoint)));
         }
@@ -74,8 +74,8 @@ impl Checkpoints {
 
     /// A large state is written less often, so that checkpoints do not dominate the disk.
     fn is_due(&self, cx: &Context, entries: u64) -> bool {
-        let bytes_due = cx.config.checkpoint_log_bytes.max(self.file_bytes / 2);
+        let bytes_due = cx.config.checkpoint_wal_bytes.max(self.file_bytes / 2);
         let entries_due = cx.config.checkpoint_entries;
-        self.log_bytes >= bytes_due || entries_due.is_some_and(|due| entries >= due)
+        self.wal_bytes >= bytes_due || entries_due.is_some_and(|due| entries >= due)
     }
 }

@@ -77,7 +77,7 @@ impl Member {
             return;
         }
         // The sender takes it for lost.
-        if self.log_stall.is_hung(self.cx.now) && waits_for_disk(&message.body) {
+        if self.wal_stall.is_hung(self.cx.now) && waits_for_disk(&message.body) {
             return;
         }
         let is_injected = self
@@ -264,9 +264,9 @@ impl Member {
             } = &disk_op
             {
                 let bytes = records.iter().map(|record| record.encoded_len() as u64);
-                self.checkpoints.handle_log_write(bytes.sum());
+                self.checkpoints.handle_wal_write(bytes.sum());
                 if *sync && !records.is_empty() {
-                    self.log_stall.handle_write(self.cx.now, *ticket, records);
+                    self.wal_stall.handle_write(self.cx.now, *ticket, records);
                 }
             }
             self.cx.output(Output::Disk(disk_op));

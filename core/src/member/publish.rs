@@ -30,7 +30,7 @@ struct Status {
     leader: Option<u64>,
     reads_need_no_quorum: bool,
     rejection: Option<RequestError>,
-    log_stalled_for: Option<Duration>,
+    wal_stalled_for: Option<Duration>,
 }
 
 impl Status {
@@ -42,7 +42,7 @@ impl Status {
             leader: published.leader,
             reads_need_no_quorum: published.reads_need_no_quorum,
             rejection: published.rejection.clone(),
-            log_stalled_for: published.log_stalled_for,
+            wal_stalled_for: published.wal_stalled_for,
         }
     }
 }
@@ -101,7 +101,7 @@ impl Member {
             leader: status.leader,
             reads_need_no_quorum: status.reads_need_no_quorum,
             rejection: status.rejection,
-            log_stalled_for: status.log_stalled_for,
+            wal_stalled_for: status.wal_stalled_for,
             members,
             committed_members,
             compactions: Arc::clone(kv.compactions()),
@@ -193,7 +193,7 @@ impl Member {
                 && has_applied_term
                 && !self.corruption_check.is_corrupt(),
             rejection: self.error_for_all_clients(&raft.membership, leader),
-            log_stalled_for: self.log_stall.stalled_for(self.cx.now),
+            wal_stalled_for: self.wal_stall.stalled_for(self.cx.now),
         }
     }
 

@@ -75,7 +75,7 @@ impl Member {
             return Some(RequestError::Corrupt);
         }
         // After a short stall a write still succeeds, and few clients repeat one that has failed.
-        let (stall, now) = (&self.log_stall, self.cx.now);
+        let (stall, now) = (&self.wal_stall, self.cx.now);
         (stall.blocks_raft(now) || stall.is_hung(now)).then_some(STALLED)
     }
 
@@ -108,12 +108,12 @@ impl Member {
     pub(super) fn reject_stalled_reads(&mut self) {
         if self.is_stalled_without_leader() {
             self.read_index.reject_reads(&mut self.cx, &STALLED, true);
-        } else if self.log_stall.stops_replication(self.cx.now) && !self.cx.is_leader() {
+        } else if self.wal_stall.stops_replication(self.cx.now) && !self.cx.is_leader() {
             self.read_index.reject_reads(&mut self.cx, &STALLED, false);
         }
     }
 
     fn is_stalled_without_leader(&self) -> bool {
-        self.cx.published.log_stalled_for.is_some() && self.cx.leader().is_none()
+        self.cx.published.wal_stalled_for.is_some() && self.cx.leader().is_none()
     }
 }

@@ -38,7 +38,7 @@ pub enum Timer {
     /// The next corruption check is due.
     CorruptionCheck,
     /// A write of the log has waited for another half of an election timeout.
-    LogStall,
+    WalStall,
     /// The attributes of this member are proposed again.
     Attributes,
     /// The leader tries to promote its learners.
@@ -84,7 +84,7 @@ impl Member {
             (Timer::SnapshotCheck, self.snapshot_check.deadline()),
             (Timer::MemberDiscovery, self.member_discovery.deadline(cx)),
             (Timer::CorruptionCheck, self.corruption_check.deadline(cx)),
-            (Timer::LogStall, self.log_stall.deadline(cx.now)),
+            (Timer::WalStall, self.wal_stall.deadline(cx.now)),
             (Timer::Attributes, self.attributes.deadline()),
             (Timer::LearnerPromotion, self.learner_promotion.deadline()),
             (Timer::LockKeyCleanup, self.lock_keys.deadline()),

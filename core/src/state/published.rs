@@ -56,7 +56,7 @@ pub struct Published {
     pub rejection: Option<RequestError>,
     /// For how long a write of the log has waited for its sync, rounded down to halves of an election timeout. `None` if
     /// none has waited that long.
-    pub log_stalled_for: Option<Duration>,
+    pub wal_stalled_for: Option<Duration>,
     /// The members that this one talks to, by id: those in the newest membership of the log, committed or not, and
     /// those that others have announced before the log has them.
     pub members: Arc<[MemberInfo]>,
@@ -122,7 +122,7 @@ impl Published {
             leader: None,
             reads_need_no_quorum: false,
             rejection: None,
-            log_stalled_for: None,
+            wal_stalled_for: None,
             members: Arc::new([]),
             committed_members: Arc::new([]),
             compactions: Arc::new([]),

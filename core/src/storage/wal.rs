@@ -82,7 +82,7 @@ pub use recover::{
     Corruption, CorruptionKind, Expected, Proof, SegmentContents, TornTail, decode_segment,
 };
 pub use replay::{Replay, ReplayError, Replayed};
-pub use segment::{FORMAT_VERSION, LogIdentity, SEGMENT_HEADER_BYTES, SegmentHeader};
+pub use segment::{FORMAT_VERSION, SEGMENT_HEADER_BYTES, SegmentHeader, WalIdentity};
 
 const REPLACE: &str = "if this is a member of several, remove it from the cluster and add it anew; if it is alone, restore \
                        its data directory from a backup";

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use metastore_core::storage::wal::LogIdentity;
+use metastore_core::storage::wal::WalIdentity;
 use serde::{Deserialize, Serialize};
 
 use crate::directories;
@@ -54,7 +54,7 @@ pub struct MemberIdentity {
     pub member_id: u64,
     /// The member's name when its data were created.
     pub name: String,
-    /// The id of its log, see [`LogIdentity::log_id`].
+    /// The id of its log, see [`WalIdentity::wal_id`].
     pub log_id: u32,
 }
 
@@ -77,11 +77,11 @@ impl MemberIdentity {
     }
 
     /// The identity that the segments of the log must have.
-    pub fn log(&self) -> LogIdentity {
-        LogIdentity {
+    pub fn log(&self) -> WalIdentity {
+        WalIdentity {
             cluster_id: self.cluster_id,
             member_id: self.member_id,
-            log_id: self.log_id,
+            wal_id: self.log_id,
         }
     }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metastore_core::storage::wal::{
-    Encoder, LogIdentity, Record, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
-    UnfinishedEnd, segment_end,
+    Encoder, Record, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
+    UnfinishedEnd, WalIdentity, segment_end,
 };
 
 use crate::files::{Files, read_whole};
@@ -36,7 +36,7 @@ mod tests;
 pub struct Wal<F: Files> {
     files: Arc<F>,
     dir: PathBuf,
-    identity: LogIdentity,
+    identity: WalIdentity,
     options: WalOptions,
     segments: SegmentFiles<F>,
     /// Segments before the current one, ascending.
@@ -103,7 +103,7 @@ impl<F: Files> Wal<F> {
     pub fn create(
         files: Arc<F>,
         dir: &Path,
-        identity: LogIdentity,
+        identity: WalIdentity,
         options: WalOptions,
     ) -> Result<Wal<F>, WalError> {
         match read_chain(
@@ -170,7 +170,7 @@ impl<F: Files> Wal<F> {
     pub fn open(
         files: Arc<F>,
         dir: &Path,
-        identity: LogIdentity,
+        identity: WalIdentity,
         checkpoint: Option<u64>,
         options: WalOptions,
     ) -> Result<(Wal<F>, WalContents), WalError> {
@@ -520,7 +520,7 @@ fn write_end<F: Files>(
 }
 
 /// The identity of the log of an interrupted creation. It had another random id, and may have had other flags.
-fn interrupted_identity(files: &impl Files, dir: &Path, identity: LogIdentity) -> LogIdentity {
+fn interrupted_identity(files: &impl Files, dir: &Path, identity: WalIdentity) -> WalIdentity {
     let found = read_whole(files, &segment_path(dir, 1)).ok();
     let header = found.and_then(|bytes| SegmentHeader::decode(&bytes).ok());
     header.map_or(identity, |header| header.identity)

@@ -4,8 +4,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use metastore_core::storage::wal::{
-    self, ChainError, LogIdentity, RecordRef, Replay, Replayed, SegmentContents, SegmentHeader,
-    UnfinishedEnd,
+    self, ChainError, RecordRef, Replay, Replayed, SegmentContents, SegmentHeader, UnfinishedEnd,
+    WalIdentity,
 };
 
 use crate::files::Files;
@@ -73,7 +73,7 @@ pub struct TornSegment {
 pub fn read_chain(
     files: &impl Files,
     dir: &Path,
-    identity: LogIdentity,
+    identity: WalIdentity,
     checkpoint: Option<u64>,
 ) -> Result<Option<SegmentChain>, WalError> {
     let segments = list_segments(files, dir).map_err(WalError::io("list", dir))?;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use metastore_core::storage::wal::LogIdentity;
+use metastore_core::storage::wal::WalIdentity;
 use metastore_disk::files::Files;
 use metastore_disk::wal_file::{Wal, WalOptions};
 
@@ -28,10 +28,10 @@ struct DiskState {
 impl ScheduledFiles {
     /// A new log with segments of this size. The directory has to exist, and stays empty.
     pub(crate) fn create_log(self: &Arc<Self>, dir: &Path, segment_bytes: u64) -> Wal<Self> {
-        let identity = LogIdentity {
+        let identity = WalIdentity {
             cluster_id: 1,
             member_id: 1,
-            log_id: 1,
+            wal_id: 1,
         };
         let options = WalOptions {
             segment_bytes,

@@ -77,7 +77,7 @@ impl<F: Files> Drop for SegmentThread<F> {
 
 #[cfg(test)]
 mod tests {
-    use metastore_core::storage::wal::{LogIdentity, Record};
+    use metastore_core::storage::wal::{Record, WalIdentity};
     use metastore_disk::files::RealFiles;
     use metastore_disk::wal_file::{Wal, WalOptions};
 
@@ -86,10 +86,10 @@ mod tests {
     #[test]
     fn a_log_gets_its_segments_from_the_thread_and_gives_them_back() {
         let (dir, files) = (tempfile::tempdir().unwrap(), Arc::new(RealFiles));
-        let identity = LogIdentity {
+        let identity = WalIdentity {
             cluster_id: 7,
             member_id: 9,
-            log_id: 11,
+            wal_id: 11,
         };
         let options = WalOptions {
             segment_bytes: 2048,

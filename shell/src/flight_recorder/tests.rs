@@ -33,7 +33,7 @@ fn config() -> MemberConfig {
         request_timeout: second,
         snapshot_entries: 100,
         catch_up_entries: 50,
-        checkpoint_log_bytes: 1 << 20,
+        checkpoint_wal_bytes: 1 << 20,
         checkpoint_entries: None,
         lease_record_interval: None,
         auto_compaction: Default::default(),

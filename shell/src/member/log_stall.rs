@@ -6,11 +6,11 @@ use crate::metrics;
 
 /// Logs and counts what has changed between two views.
 pub(super) fn report(before: &Published, now: &Published) {
-    if before.log_stalled_for == now.log_stalled_for {
+    if before.wal_stalled_for == now.wal_stalled_for {
         return;
     }
-    metrics::LOG_STALL_SECONDS.set(now.log_stalled_for.unwrap_or_default().as_secs_f64());
-    match (before.log_stalled_for, now.log_stalled_for) {
+    metrics::LOG_STALL_SECONDS.set(now.wal_stalled_for.unwrap_or_default().as_secs_f64());
+    match (before.wal_stalled_for, now.wal_stalled_for) {
         (None, Some(waited)) => {
             metrics::LOG_STALLS.inc();
             tracing::warn!(

@@ -51,7 +51,7 @@ impl MemoryBudget {
                 memory_quota_bytes: self.state_bytes.unwrap_or_default(),
                 ..attributes
             }),
-            checkpoint_log_bytes: settings.checkpoint_log_bytes.min(self.log_bytes),
+            checkpoint_wal_bytes: settings.checkpoint_wal_bytes.min(self.log_bytes),
             limits: MemberLimits {
                 log_bytes_held_max: settings.limits.log_bytes_held_max.min(held),
                 ..settings.limits

@@ -62,7 +62,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
         request_timeout: request_timeout(config),
         snapshot_entries: config.snapshot_count,
         catch_up_entries: config.snapshot_catchup_entries,
-        checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,
+        checkpoint_wal_bytes: CHECKPOINT_LOG_BYTES,
         checkpoint_entries: (config.snapshot_count != DEFAULT_SNAPSHOT_COUNT)
             .then_some(config.snapshot_count),
         lease_record_interval: Some(LEASE_RECORD_INTERVAL),

@@ -242,7 +242,7 @@ impl Cluster {
             request_timeout: Duration::from_secs(3),
             snapshot_entries: self.world.snapshot_entries,
             catch_up_entries: self.world.catch_up_entries,
-            checkpoint_log_bytes: self.world.checkpoint_log_bytes,
+            checkpoint_wal_bytes: self.world.checkpoint_wal_bytes,
             checkpoint_entries: self.world.checkpoint_entries(),
             auto_compaction: AutoCompaction::Off,
             learners_max: 1,

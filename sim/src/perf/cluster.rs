@@ -433,7 +433,7 @@ fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
         request_timeout: Duration::from_secs(7),
         snapshot_entries: 10_000,
         catch_up_entries: 5000,
-        checkpoint_log_bytes: 256 << 20,
+        checkpoint_wal_bytes: 256 << 20,
         checkpoint_entries: None,
         auto_compaction: AutoCompaction::Off,
         learners_max: 1,

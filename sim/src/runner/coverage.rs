@@ -119,7 +119,7 @@ pub(crate) fn ended(
         | Ending::NoSpace
         | Ending::Lost => {}
     }
-    let is_stalled = process.published.borrow().log_stalled_for.is_some();
+    let is_stalled = process.published.borrow().wal_stalled_for.is_some();
     let is_refused = matches!(ending, Ending::Refused(RequestError::NotLeader { .. }));
     some.saw_if(is_stalled && is_refused, RefusedWhileStalled);
     let change = matches!(pending.op, Op::Change(_));
@@ -170,9 +170,9 @@ pub(crate) fn publishes(cluster: &Cluster, process: &Process, published: &Publis
     cluster.sometimes.saw_if(alone, LeaderAlone);
     let some = &cluster.sometimes;
     some.saw_if(alone && has_promotion_due(process), AloneWithPromotionDue);
-    if published.log_stalled_for.is_some() {
+    if published.wal_stalled_for.is_some() {
         process.last_stalled.set(Some(now()));
-        some.saw_if(before.log_stalled_for.is_none(), LogStalled);
+        some.saw_if(before.wal_stalled_for.is_none(), WalStalled);
     }
     let (compacted, last) = process.replay_end.get();
     if published.view.compact_revision() > compacted && published.applied <= last {
@@ -280,7 +280,7 @@ pub(crate) fn sends(cluster: &Rc<Cluster>, route: Route, message: &PeerMessage) 
         }
         MessageKind::Transfer => {
             let process = cluster.process(route.0);
-            let stalled = process.filter(|it| it.published.borrow().log_stalled_for.is_some());
+            let stalled = process.filter(|it| it.published.borrow().wal_stalled_for.is_some());
             // Each voter is told.
             let term = stalled.map(|it| it.last_led_term.get());
             let is_new =

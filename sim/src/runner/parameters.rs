@@ -94,7 +94,7 @@ pub(crate) const ALL: [Parameter; 53] = [
     number!(down_ms_max, Some(1)),
     number!(pause_ms_max, None),
     number!(segment_bytes, None),
-    number!(checkpoint_log_bytes, None),
+    number!(checkpoint_wal_bytes, None),
     number!(snapshot_entries, None),
     number!(catch_up_entries, None),
     number!(lease_storm_size, Some(0)),

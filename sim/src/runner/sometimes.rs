@@ -41,7 +41,7 @@ situations! {
     LostFilesRefused = "a member refused a log with truncated, lost or swapped files",
     DamageNeverRead = "damaged data was removed before it was read",
     DamagedNodeReplaced = "a node with a damaged disk was replaced",
-    LogStalled = "a write of the log waited for half an election timeout",
+    WalStalled = "a write of the log waited for half an election timeout",
     HandedOverStalled = "a leader handed over while its log was stalled",
     RefusedWhileStalled = "a member with a stalled log refused a request",
     ForcedNewCluster = "a new cluster was forced on a copy of a disk",

@@ -97,7 +97,7 @@ pub(crate) struct World {
     /// Size of a log segment.
     pub(crate) segment_bytes: usize,
     /// Bytes of log after which a checkpoint is written.
-    pub(crate) checkpoint_log_bytes: u64,
+    pub(crate) checkpoint_wal_bytes: u64,
     /// Entries between snapshots in memory.
     pub(crate) snapshot_entries: u64,
     /// Entries that are kept in memory behind a snapshot.
@@ -259,7 +259,7 @@ impl World {
             duplicate_permille: [0, 5, 50][rng.index(3)],
             silent_loss: rng.permille(300) || options.silent_loss,
             segment_bytes: [2048, 8192, 65_536][rng.index(3)],
-            checkpoint_log_bytes: [4096, 16_384, 131_072][rng.index(3)],
+            checkpoint_wal_bytes: [4096, 16_384, 131_072][rng.index(3)],
             snapshot_entries: [20, 100, 1000][rng.index(3)],
             catch_up_entries: [5, 50][rng.index(2)],
             election_ms: ELECTION_MS,
@@ -493,7 +493,7 @@ impl fmt::Display for World {
             self.connections,
             self.disk_restarts,
             self.segment_bytes,
-            self.checkpoint_log_bytes,
+            self.checkpoint_wal_bytes,
             self.snapshot_entries,
             self.catch_up_entries,
             self.size_seed,
@@ -539,7 +539,7 @@ mod tests {
             members key_clients transfer_clients lease_clients membership_clients lock_clients watch_resume_clients sticky_read_clients auth_clients watch_clients quota_bytes
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
-            loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_log_bytes snapshot_entries
+            loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients
             other_quota_permille older_release_permille tenant_clients measures_costs corrupt_members wiped_members auto_promote_learners;
             beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max

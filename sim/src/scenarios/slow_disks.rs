@@ -51,6 +51,6 @@ pub(super) const SCENARIOS: &[Scenario] = &[
             // By chance each member may once be much slower than the others.
             world.handovers_max = Some(world.members);
         },
-        coverage: |cluster| cluster.sometimes.count(Situation::LogStalled),
+        coverage: |cluster| cluster.sometimes.count(Situation::WalStalled),
     },
 ];

@@ -28,7 +28,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
             world.down_ms_max = 500;
             world.message_ms_max = 5;
             world.segment_bytes = 2048;
-            world.checkpoint_log_bytes = 4096;
+            world.checkpoint_wal_bytes = 4096;
             world.snapshot_entries = 20;
             world.catch_up_entries = 5;
             world.members = 3;
@@ -166,7 +166,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
             world.key_clients = 4;
             world.pause_ms_max = 20;
             world.quota_bytes = Some(40_000);
-            world.checkpoint_log_bytes = 131_072;
+            world.checkpoint_wal_bytes = 131_072;
             world.crash_permille = 5;
             world.down_ms_max = 500;
         },
@@ -228,7 +228,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
             world.crash_permille = 15;
             world.start_crash_permille = 300;
             world.down_ms_max = 500;
-            world.checkpoint_log_bytes = 4096;
+            world.checkpoint_wal_bytes = 4096;
             world.segment_bytes = 2048;
             world.snapshot_entries = 20;
             world.catch_up_entries = 5;
@@ -274,7 +274,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
             world.compaction_back_max = 0;
             world.crash_permille = 15;
             world.down_ms_max = 20;
-            world.checkpoint_log_bytes = 4096;
+            world.checkpoint_wal_bytes = 4096;
         },
         coverage: compacted_deletions_and_crashes,
     },

@@ -8,12 +8,12 @@ use super::record::RecordRef;
 use super::recover::{
     Corruption, CorruptionKind, Expected, Proof, SegmentContents, TornTail, decode_segment,
 };
-use super::segment::{LogIdentity, SegmentHeader};
+use super::segment::{SegmentHeader, WalIdentity};
 
 /// Reads the segments of a log, oldest first.
 #[derive(Debug)]
 pub struct Chain {
-    identity: LogIdentity,
+    identity: WalIdentity,
     previous: Option<Previous>,
     unfinished: Option<UnfinishedEnd>,
 }
@@ -60,7 +60,7 @@ pub enum ChainError {
 
 impl Chain {
     /// A chain before its first segment.
-    pub fn new(identity: LogIdentity) -> Chain {
+    pub fn new(identity: WalIdentity) -> Chain {
         Chain {
             identity,
             previous: None,

@@ -4,14 +4,14 @@ use std::fmt;
 
 use super::batch::{ALIGNMENT, BatchAt, BatchView, batch_at, find_header};
 use super::record::{RecordError, RecordRef};
-use super::segment::{FORMAT_VERSION, LogIdentity, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::segment::{FORMAT_VERSION, SEGMENT_HEADER_BYTES, SegmentHeader, WalIdentity};
 use super::{MIXED_UP, REPLACE};
 
 /// What is known about a segment before reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expected {
     /// The log that the segment must belong to.
-    pub identity: LogIdentity,
+    pub identity: WalIdentity,
     /// The segment number.
     pub segment: u64,
     /// The sequence of its first batch. `None` if unknown.
@@ -76,7 +76,7 @@ pub enum CorruptionKind {
         found: u64,
     },
     /// The segment belongs to another log of this member. The data of the member was created again before or since.
-    WrongLog,
+    WrongWal,
     /// The previous segment names another one as the next. So this segment is from a diverged copy of the log.
     WrongBranch,
     /// The file is shorter than it was.
@@ -210,8 +210,8 @@ fn checked_header(bytes: &[u8], expected: Expected) -> Result<SegmentHeader, Cor
             found: header.identity.member_id,
         });
     }
-    if header.identity.log_id != expected.identity.log_id {
-        return Err(CorruptionKind::WrongLog);
+    if header.identity.wal_id != expected.identity.wal_id {
+        return Err(CorruptionKind::WrongWal);
     }
     if header.segment != expected.segment {
         return Err(CorruptionKind::WrongSegment {
@@ -303,7 +303,7 @@ impl fmt::Display for CorruptionKind {
             CorruptionKind::WrongMember { found } => {
                 write!(f, "the segment belongs to member {found:x}; {MIXED_UP}")
             }
-            CorruptionKind::WrongLog => {
+            CorruptionKind::WrongWal => {
                 write!(
                     f,
                     "the segment belongs to another log of this member, whose data was made anew before or since; {MIXED_UP}"

@@ -4,20 +4,20 @@ use super::recover::CorruptionKind;
 
 /// Identifies a log. Segments of other logs are rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LogIdentity {
+pub struct WalIdentity {
     /// The cluster id.
     pub cluster_id: u64,
     /// The member id.
     pub member_id: u64,
     /// A random number, chosen when the log is created. It differs if the data of a member is created again with the
     /// same ids.
-    pub log_id: u32,
+    pub wal_id: u32,
 }
 
-impl LogIdentity {
+impl WalIdentity {
     /// The id of the data directory that has this log. It is never 0.
     pub fn directory_id(&self) -> u64 {
-        1 << 32 | u64::from(self.log_id)
+        1 << 32 | u64::from(self.wal_id)
     }
 }
 
@@ -26,7 +26,7 @@ impl LogIdentity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentHeader {
     /// The log of this segment.
-    pub identity: LogIdentity,
+    pub identity: WalIdentity,
     /// The number of the segment in the chain, from 1.
     pub segment: u64,
     /// The sequence number of the first batch in this segment.
@@ -41,7 +41,7 @@ impl SegmentHeader {
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
         bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        bytes[12..16].copy_from_slice(&self.identity.log_id.to_le_bytes());
+        bytes[12..16].copy_from_slice(&self.identity.wal_id.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.identity.cluster_id.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.identity.member_id.to_le_bytes());
         bytes[32..40].copy_from_slice(&self.segment.to_le_bytes());
@@ -70,10 +70,10 @@ impl SegmentHeader {
             return Err(CorruptionKind::OtherVersion { version });
         }
         Ok(SegmentHeader {
-            identity: LogIdentity {
+            identity: WalIdentity {
                 cluster_id: u64_at(bytes, 16),
                 member_id: u64_at(bytes, 24),
-                log_id: u32_at(bytes, 12),
+                wal_id: u32_at(bytes, 12),
             },
             segment: u64_at(bytes, 32),
             first_batch: u64_at(bytes, 40),

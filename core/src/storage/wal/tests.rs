@@ -2,10 +2,10 @@ use proptest::prelude::*;
 
 use super::*;
 
-const IDENTITY: LogIdentity = LogIdentity {
+const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 0xc1,
     member_id: 0x3e,
-    log_id: 0x106,
+    wal_id: 0x106,
 };
 const HEADER: SegmentHeader = SegmentHeader {
     identity: IDENTITY,
@@ -79,7 +79,7 @@ fn any_record() -> impl Strategy<Value = Record> {
 }
 
 /// Records with small indexes, so that consecutive ones are frequent.
-fn any_log() -> impl Strategy<Value = Vec<Record>> {
+fn any_wal() -> impl Strategy<Value = Vec<Record>> {
     let record = prop_oneof![
         6 => (0u64..6).prop_map(|index| entry(index, b"x")),
         2 => (0u64..6).prop_map(|index| Record::TruncateFrom { index }),
@@ -203,7 +203,7 @@ proptest! {
     }
 
     #[test]
-    fn replayed_entries_are_contiguous_from_the_checkpoint(batch in any_log(), checkpoint in prop::option::of(0u64..6)) {
+    fn replayed_entries_are_contiguous_from_the_checkpoint(batch in any_wal(), checkpoint in prop::option::of(0u64..6)) {
         if let Ok(replayed) = replay(checkpoint, &batch) {
             let indexes = indexes(&replayed);
             prop_assert!(indexes.windows(2).all(|pair| pair[0] + 1 == pair[1]));
@@ -277,7 +277,7 @@ fn a_payload_that_looks_like_a_batch_does_not_make_a_torn_tail_damage() {
 fn a_segment_of_another_member_cluster_position_or_version_is_rejected() {
     let (bytes, _) = segment_with(&three_batches());
     let of = |cluster_id, member_id| Expected {
-        identity: LogIdentity {
+        identity: WalIdentity {
             cluster_id,
             member_id,
             ..IDENTITY
@@ -292,19 +292,19 @@ fn a_segment_of_another_member_cluster_position_or_version_is_rejected() {
         error_of(&bytes, of(0xc1, 0x3f)),
         CorruptionKind::WrongMember { found: 0x3e }
     );
-    let other_log = LogIdentity {
-        log_id: 0x107,
+    let other_wal = WalIdentity {
+        wal_id: 0x107,
         ..IDENTITY
     };
     assert_eq!(
         error_of(
             &bytes,
             Expected {
-                identity: other_log,
+                identity: other_wal,
                 ..LAST
             }
         ),
-        CorruptionKind::WrongLog
+        CorruptionKind::WrongWal
     );
     assert_eq!(
         error_of(&bytes, Expected { segment: 4, ..LAST }),

@@ -8,10 +8,10 @@ use crate::files::RealFiles;
 use crate::files::faulty::{Fault, FaultyFiles};
 use crate::segment_files::list_segments;
 
-const IDENTITY: LogIdentity = LogIdentity {
+const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 7,
     member_id: 9,
-    log_id: 11,
+    wal_id: 11,
 };
 const SMALL: WalOptions = WalOptions {
     segment_bytes: 2048,
@@ -266,7 +266,7 @@ fn a_log_is_not_created_over_one_with_contents() {
     drop(wal);
     let again = Wal::create(Arc::new(RealFiles), dir.path(), IDENTITY, SMALL);
     assert!(matches!(again, Err(WalError::AlreadyThere { .. })));
-    let other_identity = LogIdentity {
+    let other_identity = WalIdentity {
         cluster_id: 8,
         ..IDENTITY
     };

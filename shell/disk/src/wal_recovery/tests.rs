@@ -12,10 +12,10 @@ use super::*;
 use crate::files::RealFiles;
 use crate::wal_file::{Wal, WalOptions};
 
-const IDENTITY: LogIdentity = LogIdentity {
+const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 7,
     member_id: 9,
-    log_id: 11,
+    wal_id: 11,
 };
 const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 2048,
@@ -33,7 +33,7 @@ fn write(wal: &mut Wal<RealFiles>, entries: std::ops::Range<u64>) {
 }
 
 /// A log of five segments with 24 entries.
-fn log(identity: LogIdentity) -> TempDir {
+fn log(identity: WalIdentity) -> TempDir {
     let dir = TempDir::new().unwrap();
     let mut wal = Wal::create(Arc::new(RealFiles), dir.path(), identity, OPTIONS).unwrap();
     write(&mut wal, 0..24);
@@ -115,8 +115,8 @@ fn branch_of(whole: &Path) -> TempDir {
 #[test]
 fn a_missing_or_renamed_file_is_an_error() {
     let whole = log(IDENTITY);
-    let anew = log(LogIdentity {
-        log_id: 12,
+    let anew = log(WalIdentity {
+        wal_id: 12,
         ..IDENTITY
     });
     let branch = branch_of(whole.path());

@@ -2,7 +2,7 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use metastore_core::storage::wal::LogIdentity;
+use metastore_core::storage::wal::WalIdentity;
 use metastore_disk::files::RealFiles;
 use metastore_disk::files::faulty::{Fault, FaultyFiles};
 use metastore_disk::wal_file::WalOptions;
@@ -10,10 +10,10 @@ use tempfile::TempDir;
 
 use super::*;
 
-const IDENTITY: LogIdentity = LogIdentity {
+const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 7,
     member_id: 9,
-    log_id: 11,
+    wal_id: 11,
 };
 const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 1 << 16,

@@ -85,7 +85,7 @@ pub(super) fn of_this(context: &Context) -> MemberStatus {
         watchers: metrics::WATCHERS.get().unsigned_abs(),
         slow_watchers: metrics::SLOW_WATCHERS.get().unsigned_abs(),
         is_draining: context.admin.clients.drain().is_some(),
-        is_disk_stalled: published.log_stalled_for.is_some(),
+        is_disk_stalled: published.wal_stalled_for.is_some(),
         is_corrupt: context
             .alarms()
             .iter()

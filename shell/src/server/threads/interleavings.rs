@@ -67,7 +67,7 @@ fn settings() -> MemberConfig {
         request_timeout: LONG,
         snapshot_entries: 100,
         catch_up_entries: 50,
-        checkpoint_log_bytes: 1 << 30,
+        checkpoint_wal_bytes: 1 << 30,
         checkpoint_entries: Some(1),
         lease_record_interval: None,
         auto_compaction: AutoCompaction::Off,

@@ -158,7 +158,7 @@ fn settings(seed: u64) -> MemberConfig {
         request_timeout: Duration::from_secs(7),
         snapshot_entries: 100,
         catch_up_entries: 50,
-        checkpoint_log_bytes: 20_000,
+        checkpoint_wal_bytes: 20_000,
         checkpoint_entries: None,
         auto_compaction: AutoCompaction::Off,
         learners_max: 1,

@@ -3,10 +3,10 @@
 use super::super::{Record, Replay, SEGMENT_HEADER_BYTES};
 use super::*;
 
-const IDENTITY: LogIdentity = LogIdentity {
+const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 1,
     member_id: 2,
-    log_id: 3,
+    wal_id: 3,
 };
 const FILE_BYTES: usize = 700;
 
@@ -211,7 +211,7 @@ fn a_segment_of_another_log_is_rejected() {
         (|it| it.identity.cluster_id = 9, "belongs to cluster 9"),
         (|it| it.identity.member_id = 9, "belongs to member 9"),
         (
-            |it| it.identity.log_id = 9,
+            |it| it.identity.wal_id = 9,
             "belongs to another log of this member",
         ),
         (|it| it.nonce = 9, "is from another copy of the log"),

@@ -24,7 +24,7 @@ const PAUSE_TIMEOUTS: u32 = 60;
 const PAUSE_WAIT_TIMEOUTS: u32 = 2;
 
 /// The writes that wait for a sync.
-pub(super) struct LogStall {
+pub(super) struct WalStall {
     election_timeout: Duration,
     request_timeout: Duration,
     /// Oldest first.
@@ -46,7 +46,7 @@ struct UnsyncedWrite {
     committed_after: Option<Duration>,
 }
 
-impl LogStall {
+impl WalStall {
     pub(super) fn new(config: &MemberConfig) -> Self {
         Self {
             election_timeout: config.election_timeout,
@@ -137,7 +137,7 @@ impl LogStall {
         self.handed_over_at = Some(now);
     }
 
-    /// When [`LogStall::stalled_for`] changes.
+    /// When [`WalStall::stalled_for`] changes.
     pub(super) fn deadline(&self, now: Duration) -> Option<Duration> {
         let began = self.writes.front()?.began;
         Some(began + self.stalled_for(now).unwrap_or_default() + self.step())
@@ -162,13 +162,13 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    fn write_entry(stall: &mut LogStall, at: u64, index: u64) {
+    fn write_entry(stall: &mut WalStall, at: u64, index: u64) {
         let payload = Vec::new();
         stall.handle_write(ms(at), index, &[Record::Entry { index, payload }]);
     }
 
     /// The first millisecond at which a leader hands over, if the others commit its write after so many.
-    fn hands_over_after(stall: &mut LogStall, began: u64, others: Option<u64>) -> Option<u64> {
+    fn hands_over_after(stall: &mut WalStall, began: u64, others: Option<u64>) -> Option<u64> {
         write_entry(stall, began, 1);
         let found = (0..20_000).find(|waited| {
             let committed = others.is_some_and(|others| *waited >= others);
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_leader_hands_over_only_if_a_quorum_without_it_is_much_faster() {
-        let stall = &mut LogStall::new(&MemberConfig::usual(1));
+        let stall = &mut WalStall::new(&MemberConfig::usual(1));
         assert_eq!(hands_over_after(stall, 0, Some(2)), Some(500));
         assert_eq!(hands_over_after(stall, 0, Some(250)), Some(1000));
         assert_eq!(hands_over_after(stall, 0, Some(600)), Some(2400));
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn for_a_minute_after_a_handover_a_leader_waits_longer() {
-        let stall = &mut LogStall::new(&MemberConfig::usual(1));
+        let stall = &mut WalStall::new(&MemberConfig::usual(1));
         stall.handle_handover(ms(0));
         assert_eq!(hands_over_after(stall, 50_000, Some(2)), Some(2000));
         assert_eq!(hands_over_after(stall, 60_000, Some(2)), Some(500));
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_stall_counts_from_the_oldest_unsynced_write() {
-        let stall = &mut LogStall::new(&MemberConfig::usual(1));
+        let stall = &mut WalStall::new(&MemberConfig::usual(1));
         assert_eq!(stall.deadline(ms(0)), None);
         write_entry(stall, 100, 1);
         stall.handle_write(ms(400), 2, &[Record::Vote(Vec::new())]);
