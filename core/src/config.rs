@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::command::MemberAttributes;
 use crate::failpoint::Failpoints;
-use crate::storage::snapshot;
+use crate::storage::checkpoint;
 
 /// The configuration of a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct MemberConfig {
     pub catch_up_entries: u64,
     /// The minimum number of WAL bytes between two checkpoints. Half the size of the last checkpoint is used if that is
     /// more.
-    pub checkpoint_log_bytes: u64,
+    pub checkpoint_wal_bytes: u64,
     /// The number of entries after which a checkpoint is written regardless of size. `None` disables this trigger.
     pub checkpoint_entries: Option<u64>,
     /// How often the remaining time of a lease is recorded in the log, for a new leader to resume from. With `None`, a
@@ -50,6 +50,8 @@ pub struct MemberConfig {
     pub auto_compaction: AutoCompaction,
     /// The maximum number of learners.
     pub learners_max: usize,
+    /// Whether this member, while it leads, promotes the learners that have caught up.
+    pub auto_promote_learners: bool,
     /// Whether changes of the membership that endanger the quorum are rejected.
     pub strict_reconfiguration: bool,
     /// The interval of corruption checks. None for no checks.
@@ -97,11 +99,12 @@ impl MemberConfig {
             request_timeout: Duration::from_secs(7),
             snapshot_entries: 100,
             catch_up_entries: 50,
-            checkpoint_log_bytes: 1 << 30,
+            checkpoint_wal_bytes: 1 << 30,
             checkpoint_entries: None,
             lease_record_interval: Some(Duration::from_secs(60)),
             auto_compaction: AutoCompaction::Off,
             learners_max: 1,
+            auto_promote_learners: false,
             strict_reconfiguration: true,
             comparison_interval: Some(Duration::from_secs(5)),
             limits: MemberLimits::default(),
@@ -138,7 +141,7 @@ pub struct MemberLimits {
     pub append_bytes: usize,
     /// The size in bytes at which forwarded proposals, or responses to lease requests, are split into another message.
     pub message_bytes: usize,
-    /// The size of a snapshot chunk in bytes, at most [`snapshot::PAYLOAD_BYTES`].
+    /// The size of a snapshot chunk in bytes, at most [`checkpoint::PAYLOAD_BYTES`].
     pub chunk_bytes: usize,
     /// The number of changes that background compaction examines in one slice.
     pub compaction_changes: usize,
@@ -171,7 +174,7 @@ impl Default for MemberLimits {
             read_bytes: 1 << 20,
             append_bytes: 2 << 20,
             message_bytes: 1 << 20,
-            chunk_bytes: snapshot::PAYLOAD_BYTES,
+            chunk_bytes: checkpoint::PAYLOAD_BYTES,
             compaction_changes: 256,
             apply_work: 1 << 18,
             apply_pause: Duration::from_micros(100),

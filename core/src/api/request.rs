@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::command::Command;
 use crate::api::lease::LeaseRequestKind;
+use crate::api::lock::LockRequest;
 use crate::api::membership::MembershipChange;
 
 /// A request that the published view alone cannot answer.
@@ -11,9 +12,8 @@ use crate::api::membership::MembershipChange;
 pub enum ClientRequest {
     /// Proposes a command.
     Propose(Command),
-    /// Proposes a command for a client that must learn the result. If the result is unknown at the deadline, the client
-    /// keeps waiting until it is known or can no longer be determined.
-    ProposeWithoutTimeout(Command),
+    /// Begins a Lock or Campaign call.
+    Lock(Box<LockRequest>),
     /// A request to the lessor.
     Lease(LeaseRequestKind),
     /// Waits for a read index, in preparation for a linearizable read.

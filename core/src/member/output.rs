@@ -96,4 +96,8 @@ pub enum Output {
     /// This member had deferred to its leader and declared itself corrupt, but a majority agrees with its state. It
     /// serves requests again.
     CorruptionCleared,
+    /// This leader has promoted the learner with this id without a request.
+    LearnerPromoted(u64),
+    /// An attempt to delete the key of an abandoned Lock or Campaign call has failed with this error.
+    LockKeyCleanupFailed(RequestError),
 }

@@ -3,9 +3,7 @@
 //! A forwarded entry carries the id of the member and its proposal number, so that member finds the response in its own
 //! state machine. Responses never cross the network, and a later read on the same member sees the write. The leader
 //! reports only an error or the index of the entry. From that index, a member that receives a snapshot instead of the
-//! entry learns that it will never see the response.
-//!
-//! The proposals of a step are forwarded together. Without a leader, a proposal waits for one until its deadline.
+//! entry learns that it will never see the response. Without a leader, a proposal waits until its deadline.
 //!
 //! # A proposal is never applied twice
 //!
@@ -92,25 +90,27 @@ impl Proposals {
 
     // Requests.
 
-    /// Queues a local client's command. With `awaits_result`, the client waits past the deadline for the result.
+    /// Queues the command of a client of this member, unless too many proposals are pending. With `awaits_result` the
+    /// proposal stays beyond its deadline until the result is known.
     pub(super) fn handle_request(
         &mut self,
-        cx: &mut Context,
-        token: u64,
+        cx: &Context,
+        proposer: Proposer,
         command: Command,
         awaits_result: bool,
-    ) {
+    ) -> Result<(), RequestError> {
         if self.pending.len() >= cx.config.limits.proposals_max {
-            return cx.respond(token, Err(RequestError::TooManyRequests));
+            return Err(RequestError::TooManyRequests);
         }
         let number = self.pending.add(PendingProposal {
-            proposer: Proposer::Client(token),
+            proposer,
             deadline: cx.request_deadline(),
             command,
             state: ProposalState::Queued,
             awaits_result,
         });
         self.queue.push_back(number);
+        Ok(())
     }
 
     /// Proposes a command on this member's own behalf. The caller limits how many of these are pending.
@@ -278,7 +278,7 @@ impl Proposals {
             return false;
         };
         let is_repeated = match proposal.proposer {
-            Proposer::Client(_) | Proposer::Attributes => !is_expired,
+            Proposer::Client(_) | Proposer::Attributes | Proposer::LockKeys(_) => !is_expired,
             Proposer::Remote { .. } => includes_remote,
             Proposer::Lessor(_) | Proposer::AutoCompaction => false,
         };
@@ -418,9 +418,7 @@ impl Proposals {
                     result,
                 });
             }
-            Proposer::Lessor(_) | Proposer::AutoCompaction | Proposer::Attributes => {
-                self.internal_results.push(finished)
-            }
+            _ => self.internal_results.push(finished),
         }
     }
 

@@ -50,7 +50,7 @@ pub struct Peer {
     pub urls: Vec<String>,
     /// Whether the member was added as a voter. It starts as a raft learner, so that it does not count towards the
     /// quorum before it is running, and the leader promotes it once it has caught up.
-    pub auto_promote: bool,
+    pub added_as_voter: bool,
 }
 
 /// The position of an entry: the term of its leader, and its index.

@@ -56,7 +56,7 @@ pub struct Published {
     pub rejection: Option<RequestError>,
     /// How long a WAL write has been waiting for its fsync, rounded down to a multiple of half an election timeout.
     /// `None` if no write has waited that long.
-    pub log_stalled_for: Option<Duration>,
+    pub wal_stalled_for: Option<Duration>,
     /// The members that this member communicates with, sorted by id. These are the members in the log's latest
     /// membership, committed or not, plus those learned from peers that the log does not list yet.
     pub members: Arc<[MemberInfo]>,
@@ -123,7 +123,7 @@ impl Published {
             leader: None,
             reads_need_no_quorum: false,
             rejection: None,
-            log_stalled_for: None,
+            wal_stalled_for: None,
             members: Arc::new([]),
             committed_members: Arc::new([]),
             compactions: Arc::new([]),

@@ -87,7 +87,7 @@ pub use recover::{
     Corruption, CorruptionKind, Expected, Proof, SegmentContents, TornTail, decode_segment,
 };
 pub use replay::{Replay, ReplayError, Replayed};
-pub use segment::{FORMAT_VERSION, LogIdentity, SEGMENT_HEADER_BYTES, SegmentHeader};
+pub use segment::{FORMAT_VERSION, SEGMENT_HEADER_BYTES, SegmentHeader, WalIdentity};
 
 const REPLACE: &str = "remove this member from the cluster and add it again with an empty data directory, or, if it \
                        is the only member, restore its data directory from a backup";

@@ -13,9 +13,10 @@ use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::wal_file::WalOptions;
 
 use super::connections::ConnectionOptions;
+use crate::admission::RequestLimits;
 use crate::cluster::bootstrap::Bootstrap;
 use crate::config::{AutoCompaction, Config, Url};
-use crate::grpc::{MESSAGE_OVERHEAD_BYTES, RequestLimits};
+use crate::dispatch::MESSAGE_OVERHEAD_BYTES;
 use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
 use crate::overload::{Budgets, LoadLimits};
@@ -62,7 +63,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
         request_timeout: request_timeout(config),
         snapshot_entries: config.snapshot_count,
         catch_up_entries: config.snapshot_catchup_entries,
-        checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,
+        checkpoint_wal_bytes: CHECKPOINT_LOG_BYTES,
         checkpoint_entries: (config.snapshot_count != DEFAULT_SNAPSHOT_COUNT)
             .then_some(config.snapshot_count),
         lease_record_interval: Some(LEASE_RECORD_INTERVAL),
@@ -71,6 +72,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
             other => other,
         },
         learners_max: config.max_learners as usize,
+        auto_promote_learners: config.auto_promote_learners,
         strict_reconfiguration: config.strict_reconfig_check,
         comparison_interval: Some(COMPARISON_INTERVAL),
         limits: MemberLimits::default(),
@@ -111,7 +113,8 @@ pub(super) fn local_member(
     }
 }
 
-/// A start reads one segment at a time into memory, so a segment is no larger than the budget of the log.
+/// A start reads one WAL segment at a time into memory, so a segment is no larger than the memory budget of the raft
+/// log.
 pub(super) fn wal_options(config: &Config, memory: MemoryBudget) -> WalOptions {
     WalOptions {
         segment_bytes: memory.log_bytes,
@@ -190,7 +193,7 @@ fn watch_settings(config: &Config) -> metastore_core::watch::HubConfig {
     )
 }
 
-/// The number of connection threads: half of the processors, since connections take about as much processor time as
+/// The number of connection threads. It is half of the CPUs, because connections take about as much CPU time as
 /// everything behind them.
 pub(super) fn connection_threads() -> usize {
     thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 16))

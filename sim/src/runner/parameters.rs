@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 52] = [
+pub(crate) const ALL: [Parameter; 53] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -38,6 +38,7 @@ pub(crate) const ALL: [Parameter; 52] = [
         source: |value| format!("Duration::from_millis({})", grouped(value)),
     },
     number!(membership_clients, Some(0)),
+    number!(auto_promote_learners, Some(0)),
     number!(watch_clients, Some(0)),
     number!(lock_clients, Some(0)),
     number!(sticky_read_clients, Some(0)),
@@ -93,7 +94,7 @@ pub(crate) const ALL: [Parameter; 52] = [
     number!(down_ms_max, Some(1)),
     number!(pause_ms_max, None),
     number!(segment_bytes, None),
-    number!(checkpoint_log_bytes, None),
+    number!(checkpoint_wal_bytes, None),
     number!(snapshot_entries, None),
     number!(catch_up_entries, None),
     number!(lease_storm_size, Some(0)),

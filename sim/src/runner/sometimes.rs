@@ -41,7 +41,7 @@ situations! {
     LostFilesRefused = "a member refused a log with truncated, lost or swapped files",
     DamageNeverRead = "damaged data was removed before it was read",
     DamagedNodeReplaced = "a node with a damaged disk was replaced",
-    LogStalled = "a write of the log waited for half an election timeout",
+    WalStalled = "a write of the log waited for half an election timeout",
     HandedOverStalled = "a leader handed over while its log was stalled",
     RefusedWhileStalled = "a member with a stalled log refused a request",
     ForcedNewCluster = "a new cluster was forced on a copy of a disk",
@@ -86,6 +86,10 @@ situations! {
     RenewedTooLate = "a renewal came too late",
     LeasedKeysDeleted = "a range with keys of a lease was deleted",
     AttachedTooLate = "a key was to be attached to a missing lease",
+    // Locks.
+    LockCallAbandoned = "a client left a lock call before its response",
+    LockKeyRewritten = "a lock call found the key of an earlier one and wrote it again",
+    LockCleanupFailed = "an attempt to delete an abandoned lock key failed",
     // Watchers.
     ResumedAcrossCompaction = "a watcher resumed across a compaction",
     OvertakenByCompaction = "a watcher was cancelled because its start was compacted",
@@ -113,6 +117,7 @@ situations! {
     RemovedRestarted = "a removed member was restarted and told",
     NonMemberSent = "a non-member told a member that it was removed",
     NotInSync = "a promotion was rejected because the learner lagged",
+    AutoPromoted = "a leader promoted a learner without a request",
     NodeReplaced = "a destroyed node was replaced",
     ChangeForwarded = "a membership change was forwarded to the leader",
     AddedAtOldAddress = "a member was added at the peer URL of a removed one",
@@ -131,7 +136,7 @@ situations! {
     RefusedAtApply = "an admitted write found no space when it was applied",
     RolledBack = "an upgraded member was started with the previous release again",
     UpgradedUnderFaults = "the cluster version rose in the fault phase",
-    RightMissing = "a user had only some of the rights that a request needs",
+    PermissionMissing = "a user had only some of the rights that a request needs",
     CertificateOutlivedPassword = "the password of a user with a certificate was changed",
     // The final phase.
     CostsMeasured = "the costs of a cluster were measured under one leader",
