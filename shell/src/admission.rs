@@ -20,11 +20,13 @@ pub(crate) mod timeouts;
 mod write_permit;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::HeaderMap;
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::Command;
 use metastore_core::api::error::RequestError;
+use metastore_core::api::lock::LockRequest;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::member::admission::Operation;
 use tonic::Status;
@@ -34,6 +36,7 @@ pub(crate) use self::request::{AdmittedRequest, LINEARIZABLE};
 pub(crate) use self::write_permit::txn_of;
 use crate::access_log::Entry;
 use crate::auth::ConnectionAuth;
+use crate::member::lock_call::LockCall;
 use crate::overload::{Call, ConnectionLoad, Overloaded, Pool};
 use crate::rpc::methods::{Method, Permission};
 use crate::rpc::status;
@@ -142,16 +145,26 @@ impl AdmittedRequest {
         self.end_proposal(entry, proposing.await)
     }
 
-    /// Like [`Self::propose`], but waits until the outcome is known, however long that takes.
-    pub(crate) async fn propose_without_timeout(
+    /// Like [`Self::propose`] for the transaction that begins a Lock or Campaign call. Also returns that call.
+    pub(crate) async fn propose_lock_key(
         &self,
-        command: Command,
-    ) -> Result<CommandResponse, Status> {
-        self.check(Operation::Command(&command)).await?;
-        let entry = self.context.access_log.command(&self.call, &command);
-        let member = &self.context.member;
-        let proposing = member.propose_without_timeout(&self.call, command);
-        self.end_proposal(entry, proposing.await)
+        request: LockRequest,
+    ) -> Result<(LockCall, CommandResponse), Status> {
+        let (context, call) = (&self.context, &self.call);
+        self.check(Operation::Command(&request.create)).await?;
+        let entry = context.access_log.command(call, &request.create);
+        // The member waits for the result however long that takes, but the client must get its answer in time.
+        let limit = context.limits.request_timeout + Duration::from_millis(500);
+        let locked = tokio::time::timeout(limit, context.member.lock(call, request)).await;
+        let (lock_call, response) = match locked.unwrap_or(Err(RequestError::TimedOut)) {
+            Ok(locked) => locked,
+            Err(error) => return Err(self.end_proposal(entry, Err(error)).expect_err("it failed")),
+        };
+        let created = self.end_proposal(entry, Ok(response.created))?;
+        if let Some((command, written)) = response.rewrite {
+            self.end_proposal(context.access_log.command(call, &command), Ok(written))?;
+        }
+        Ok((lock_call, created))
     }
 
     #[inline]

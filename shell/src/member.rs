@@ -5,6 +5,7 @@ pub(crate) mod compaction_hashes;
 pub(crate) mod driver;
 pub(crate) mod group_commit;
 pub(crate) mod handle;
+pub(crate) mod lock_call;
 pub(crate) mod log_queue;
 mod log_stall;
 pub(crate) mod outbound_queue;

@@ -47,8 +47,6 @@ pub(crate) struct RequestLimits {
     pub(crate) page_bytes_max: Option<u64>,
     /// The shortest TTL that a lease is granted, in seconds.
     pub(crate) lease_ttl_seconds_min: i64,
-    /// Whether this member promotes learners while it leads.
-    pub(crate) auto_promote_learners: bool,
     /// Whether membership changes that endanger the quorum are rejected.
     pub(crate) strict_reconfiguration: bool,
     /// How long a request waits for the quorum.
@@ -175,7 +173,6 @@ impl Context {
                 },
                 page_bytes_max: None,
                 lease_ttl_seconds_min: 1,
-                auto_promote_learners: false,
                 strict_reconfiguration: true,
                 request_timeout: Duration::from_secs(7),
                 election_timeout: Duration::from_secs(1),

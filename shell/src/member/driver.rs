@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use metastore_core::api::error::RequestError;
 use metastore_core::api::response::MemberInfo;
 use metastore_core::member::{Input, Member, Output};
 use metastore_core::mvcc::View;
@@ -248,6 +249,8 @@ impl Driver {
                     log_withheld_snapshot(target, differs)
                 }
                 Output::Corrupt { index, by_majority } => log_corruption(index, by_majority),
+                Output::LearnerPromoted(id) => log_promotion(id),
+                Output::LockKeyCleanupFailed(error) => log_failed_cleanup(&error),
                 Output::CorruptionCleared => tracing::warn!(
                     "a majority has the same data as this member, which serves again"
                 ),
@@ -385,6 +388,15 @@ fn log_corruption(index: u64, by_majority: bool) {
              linearizable reads. Start the other members, and keep its data directory until they agree"
         ),
     }
+}
+
+fn log_promotion(id: u64) {
+    let promoted = format!("{id:x}");
+    tracing::info!(promoted, "promoted a learner that has caught up");
+}
+
+fn log_failed_cleanup(reason: &RequestError) {
+    tracing::warn!(%reason, "cannot delete the key of a lock or an election whose client left");
 }
 
 fn log_withheld_snapshot(target: u64, differs: u64) {

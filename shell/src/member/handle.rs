@@ -6,6 +6,7 @@ use arc_swap::{ArcSwap, Guard};
 use metastore_core::api::command::Command;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
+use metastore_core::api::lock::{LockCallEnd, LockRequest, LockResponse};
 use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::{ClientResponse, CommandResponse, MemberInfo};
@@ -15,6 +16,7 @@ use metastore_core::state::published::Published;
 use metastore_core::storage::directories::Directories;
 use tokio::sync::oneshot;
 
+use super::lock_call::LockCall;
 use super::pending_calls::{MemberResponse, PendingCall, Token};
 use super::queue::{CallQueue, QueueError};
 use crate::metrics::{self, PendingProposal, Wait};
@@ -25,6 +27,8 @@ use crate::sync::mpsc::Sender;
 pub(crate) enum MemberCall {
     /// A request of a client. Its response carries the token.
     Request(Token, ClientRequest),
+    /// The Lock or Campaign call with this id has ended.
+    LockCallEnded(u64, LockCallEnd),
     /// Transfer leadership to any member that can take it, because this process is about to end; then send `()`.
     StepDown(Sender<()>),
     /// Send the whole state. A published view lacks the leases.
@@ -69,12 +73,12 @@ pub(crate) enum MemberCall {
 
 impl MemberCall {
     /// Whether the call wakes the member thread during an fsync of the WAL. A proposal has to wait for the fsync
-    /// anyway.
+    /// anyway, and the end of a lock call must not overtake the request that began it.
     pub(crate) fn is_urgent(&self) -> bool {
-        use ClientRequest::{Propose, ProposeWithoutTimeout};
+        use ClientRequest::{Lock, Propose};
         !matches!(
             self,
-            Self::Request(_, Propose(_) | ProposeWithoutTimeout(_))
+            Self::Request(_, Propose(_) | Lock(_)) | Self::LockCallEnded(..)
         )
     }
 }
@@ -100,32 +104,31 @@ impl MemberHandle {
         call: Option<&Arc<Call>>,
         command: Command,
     ) -> Result<CommandResponse, RequestError> {
-        self.apply(call, ClientRequest::Propose(command)).await
-    }
-
-    /// See [`ClientRequest::ProposeWithoutTimeout`].
-    pub(crate) async fn propose_without_timeout(
-        &self,
-        call: &Arc<Call>,
-        command: Command,
-    ) -> Result<CommandResponse, RequestError> {
-        self.apply(Some(call), ClientRequest::ProposeWithoutTimeout(command))
-            .await
-    }
-
-    async fn apply(
-        &self,
-        call: Option<&Arc<Call>>,
-        proposal: ClientRequest,
-    ) -> Result<CommandResponse, RequestError> {
-        use RequestError::{Auth, Corrupt, Kv, Lease};
         let mut pending = PendingProposal::begin();
-        let result = self.request(call, proposal)?.await;
-        pending.is_applied = matches!(result, Ok(_) | Err(Kv(_) | Lease(_) | Auth(_) | Corrupt));
+        let result = self.request(call, ClientRequest::Propose(command))?.await;
+        pending.is_applied = is_applied(&result);
         drop(pending);
         match result? {
             ClientResponse::Applied(response) => Ok(response),
             other => unreachable!("not the response to a proposal: {other:?}"),
+        }
+    }
+
+    /// Begins a Lock or Campaign call and returns when its key is written. Dropping the future abandons the call.
+    pub(crate) async fn lock(
+        &self,
+        call: &Arc<Call>,
+        request: LockRequest,
+    ) -> Result<(LockCall, LockResponse), RequestError> {
+        let (id, mut pending) = (request.call, PendingProposal::begin());
+        let response = self.request(Some(call), ClientRequest::Lock(Box::new(request)))?;
+        let (queue, end) = (self.queue.clone(), LockCallEnd::Abandoned);
+        let lock_call = LockCall { queue, id, end };
+        let result = response.await;
+        pending.is_applied = is_applied(&result);
+        match result? {
+            ClientResponse::Lock(response) => Ok((lock_call, *response)),
+            other => unreachable!("not the response to a lock request: {other:?}"),
         }
     }
 
@@ -214,4 +217,10 @@ impl MemberHandle {
             }
         }
     }
+}
+
+/// Whether a proposal with this result counts as applied in the metrics.
+fn is_applied(result: &MemberResponse) -> bool {
+    use RequestError::{Auth, Corrupt, Kv, Lease};
+    matches!(result, Ok(_) | Err(Kv(_) | Lease(_) | Auth(_) | Corrupt))
 }

@@ -136,7 +136,6 @@ pub(super) fn request_limits(config: &Config) -> RequestLimits {
             config.heartbeat_interval,
             config.election_timeout,
         ),
-        auto_promote_learners: config.auto_promote_learners,
         strict_reconfiguration: config.strict_reconfig_check,
         request_timeout: request_timeout(config),
         election_timeout: config.election_timeout,
@@ -281,7 +280,7 @@ mod tests {
         let attributes = settings.attributes.expect("attributes");
         assert_eq!(attributes.backend_quota_bytes, 12_345);
         assert_eq!(limits.election_timeout, time(250));
-        assert!(limits.auto_promote_learners);
+        assert!(settings.auto_promote_learners);
 
         let connections = connection_options(&config, MemoryBudget::unlimited(), None);
         assert_eq!(connections.streams_max, 9);

@@ -7,7 +7,6 @@ use std::time::Duration;
 use metastore_core::watch::HubConfig;
 
 use crate::admin::{peer_queries, space};
-use crate::cluster::auto_promote;
 use crate::config::Console;
 use crate::dispatch::Dispatcher;
 use crate::member::pending_calls::{self, ResponseQueue};
@@ -53,8 +52,5 @@ pub(super) fn spawn_once(dispatcher: &Dispatcher, queries: AdminQueue) {
     }
     if let Some(views) = &dispatcher.compacted_views {
         tokio::spawn(pages::expire_compacted_views(member(), views.clone()));
-    }
-    if context.limits.auto_promote_learners {
-        tokio::spawn(auto_promote::run(member(), context.ids.member_id));
     }
 }

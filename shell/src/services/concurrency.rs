@@ -1,6 +1,5 @@
 //! The Lock and Election services, and the queue of keys that both are built on.
 
 pub(crate) mod election;
-mod key_cleanup;
 mod keys;
 pub(crate) mod lock;

@@ -27,6 +27,7 @@ impl CallBatch {
         let inputs = &mut self.inputs;
         match call {
             MemberCall::Request(token, request) => inputs.request(token.raw(), request),
+            MemberCall::LockCallEnded(call, end) => inputs.push(Input::LockCallEnded { call, end }),
             MemberCall::StepDown(done) => {
                 self.stepping_down = Some(done);
                 inputs.request(STEP_DOWN_TOKEN, ClientRequest::StepDown);

@@ -5,11 +5,10 @@ use std::future::poll_fn;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use metastore_core::api::command::Request as ReplicatedRequest;
-use metastore_core::api::error::RequestError;
 use metastore_core::api::key::{KeyRange, prefix_end};
+use metastore_core::api::lock::{LockCallEnd, LockRequest};
 use metastore_core::api::response::CommandResponse;
 use metastore_core::auth::Access;
 use metastore_core::mvcc::work::Work;
@@ -17,22 +16,21 @@ use metastore_core::state::concurrency::{self, QueuePosition};
 use metastore_core::state::published::Published;
 use metastore_core::watch::Content;
 use metastore_proto::etcdserverpb::{ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest};
-use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::key_cleanup::KeyCall;
 use crate::admission::{AdmittedRequest, blocking_read};
+use crate::member::lock_call::{self, LockCall};
 use crate::rpc::status;
 use crate::services::lease::{self, LeaseService};
 use crate::services::renewals::Renewals;
 use crate::services::watch_streams::WatchStream;
 
-/// A key that a handler holds for its client. If the handler is dropped because the client left, the key is deleted,
-/// unless another client uses it.
+/// A key that a handler holds for its client. If the handler is dropped because the client left, the member deletes
+/// the key, unless another client uses it.
 pub(super) struct HeldKey {
     request: AdmittedRequest,
     inner: concurrency::LockKey,
-    call: KeyCall,
+    call: LockCall,
 }
 
 /// A key and the header of the transaction that created or found it.
@@ -53,9 +51,6 @@ pub(super) enum Ownership {
 /// The TTL of a lease that the server grants because the client gave none.
 const DEFAULT_TTL_SECONDS: i64 = 60;
 
-/// Added to the request timeout, after which the member's own error should have come.
-const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
-
 impl HeldKey {
     /// Creates a key under a name with a lease, which the server grants if it is 0. If the lease has a key under the
     /// name, that key is used, and gets the value if there is one.
@@ -71,52 +66,23 @@ impl HeldKey {
             0 => grant_lease(request, renewals, name).await?,
             lease => lease,
         };
-        // The task goes on if the client leaves, so that it is known which key has to be deleted.
-        let (client, created) = oneshot::channel();
-        let (request, name) = (request.clone(), name.to_vec());
-        let timeout = request.context.limits.request_timeout + TIMEOUT_MARGIN;
-        tokio::spawn(async move {
-            let created = Self::create_for(&client, request, &name, lease, value).await;
-            // If the client has left, this drops the key.
-            drop(client.send(created));
-        });
-        match tokio::time::timeout(timeout, created).await {
-            Ok(created) => created.unwrap_or_else(|_| Err(status::server_stopped())),
-            Err(_) => Err(status::from_request_error(&RequestError::TimedOut)),
-        }
-    }
-
-    async fn create_for(
-        client: &oneshot::Sender<Result<CreatedKey, Status>>,
-        request: AdmittedRequest,
-        name: &[u8],
-        lease: i64,
-        value: Option<Vec<u8>>,
-    ) -> Result<CreatedKey, Status> {
-        let call = KeyCall::new(&request, concurrency::key(name, lease));
-        loop {
-            let txn = concurrency::create_key(name, lease, value.clone().unwrap_or_default());
-            let response = execute_without_timeout(&request, txn).await?;
-            let header = response.header.unwrap_or_default();
-            let (key, found) =
-                concurrency::LockKey::from_response(name, lease, header.revision, response);
-            match found {
-                None => call.created(key.revision),
-                // The key belongs to another call. The value of a client that has left must not replace a later one.
-                Some(_) if client.is_closed() => return Err(status::deadline_exceeded()),
-                Some(_) => match rewrite(&request, &key, value.clone()).await? {
-                    Some(written) => call.rewritten(written),
-                    // The key was deleted before it was written again.
-                    None => continue,
-                },
-            }
-            let key = HeldKey {
-                request,
-                inner: key,
-                call,
-            };
-            return Ok(CreatedKey { key, header });
-        }
+        let create = concurrency::create_key(name, lease, value.clone().unwrap_or_default());
+        let lock = LockRequest {
+            call: lock_call::next_id(),
+            name: name.to_vec(),
+            lease,
+            value,
+            create: request.command(ReplicatedRequest::Txn(create)),
+        };
+        let (call, response) = request.propose_lock_key(lock).await?;
+        let response = txn_response(request, response)?;
+        let key = HeldKey {
+            request: request.clone(),
+            inner: concurrency::LockKey::from_response(name, lease, &response),
+            call,
+        };
+        let header = response.header.unwrap_or_default();
+        Ok(CreatedKey { key, header })
     }
 
     /// Waits until the key is the oldest under its name. The client has to keep the lease alive meanwhile.
@@ -128,13 +94,13 @@ impl HeldKey {
             match position {
                 QueuePosition::Lost => return Ok(Ownership::KeyDeleted),
                 QueuePosition::Owner => {
-                    self.call.owner(self.revision);
+                    self.call.end = LockCallEnd::Acquired;
                     let header = waited.then(|| self.request.context.header(revision));
                     return Ok(Ownership::Acquired(header));
                 }
                 QueuePosition::WaitingFor(before) => {
                     waited = true;
-                    self.call.waiting(self.revision);
+                    self.call.end = LockCallEnd::AbandonedWhileWaiting;
                     let watches = self.inner.watches(&before, revision + 1);
                     wait_for_delete(&self.request, &watches).await?;
                 }
@@ -217,22 +183,6 @@ async fn wait_for_delete(
     .await
 }
 
-/// Writes an existing key again, with another value if there is one. Returns the revision; `None` if the key is
-/// deleted.
-async fn rewrite(
-    request: &AdmittedRequest,
-    key: &concurrency::LockKey,
-    value: Option<Vec<u8>>,
-) -> Result<Option<i64>, Status> {
-    let txn = match value {
-        Some(value) => concurrency::update_value(&key.key, key.revision, key.lease, value),
-        None => concurrency::touch_key(&key.key, key.revision),
-    };
-    let response = execute_without_timeout(request, txn).await?;
-    let revision = response.header.unwrap_or_default().revision;
-    Ok(response.succeeded.then_some(revision))
-}
-
 /// Deletes the key if this revision created it.
 pub(super) async fn delete_key(
     request: &AdmittedRequest,
@@ -258,15 +208,6 @@ pub(super) async fn update_value(
 async fn execute(request: &AdmittedRequest, txn: TxnRequest) -> Result<TxnResponse, Status> {
     let command = request.command(ReplicatedRequest::Txn(txn));
     txn_response(request, request.propose(command).await?)
-}
-
-/// Like [`execute`], but waits until the outcome is known, however long that takes.
-async fn execute_without_timeout(
-    request: &AdmittedRequest,
-    txn: TxnRequest,
-) -> Result<TxnResponse, Status> {
-    let command = request.command(ReplicatedRequest::Txn(txn));
-    txn_response(request, request.propose_without_timeout(command).await?)
 }
 
 fn txn_response(
