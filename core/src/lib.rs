@@ -1,7 +1,7 @@
-//! The core of MetaStore: a pure, deterministic state machine. Inputs and the time go in, outputs and the next deadline
-//! come out. There is no clock, thread, socket, file or random number in here that is not an argument.
+//! The core of MetaStore: a pure, deterministic state machine. It takes inputs and the current time, and returns
+//! outputs and its next deadline. It has no clock, threads, IO or source of randomness of its own.
 //!
-//! The layers, from the lowest to the highest. A layer imports lower ones only.
+//! The modules form layers, listed here from lowest to highest. A layer imports only lower ones.
 //!
 //! | layer | what it holds |
 //! |---|---|
@@ -13,13 +13,13 @@
 //! | [`config`] | the configuration of a member |
 //! | [`raft`] | raft, by openraft |
 //! | [`peers`] | the messages of a connection between members, as bytes |
-//! | [`backend`] | etcd's snapshots as bytes |
+//! | [`etcd_snapshot`] | etcd's snapshots as bytes |
 //! | [`backup`] | which backups a member writes and deletes, and which a restore reads |
 //! | [`watch`] | which watcher receives which event |
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
 //! | [`flight_recorder`] | a member's inputs as bytes, and their replay |
 //!
-//! [`failpoint`] and [`sizes`] lie below all: there the simulator injects faults and lowers constants.
+//! Every layer may use [`failpoint`] and [`sizes`], through which the simulator injects faults and lowers constants.
 
 #![forbid(unsafe_code)]
 
@@ -28,9 +28,9 @@ compile_error!("injected faults are for simulations; no release build of the ser
 
 pub mod api;
 pub mod auth;
-pub mod backend;
 pub mod backup;
 pub mod config;
+pub mod etcd_snapshot;
 pub mod failpoint;
 pub mod flight_recorder;
 pub mod member;

@@ -12,11 +12,11 @@ use crate::api::membership::MembershipChange;
 /// All members as openraft stores them.
 pub(crate) type MembershipConfig = Membership<u64, Peer>;
 
-/// The members that clients see as learners. A voter that is still catching up is not among them.
+/// The members that clients see as learners. This excludes voters that are still catching up.
 pub(crate) fn learners(membership: &MembershipConfig) -> impl Iterator<Item = u64> {
     let votes = |id| membership.voter_ids().any(|voter| voter == id);
     let nodes = membership.nodes();
-    nodes.filter_map(move |(id, peer)| (!peer.auto_promote && !votes(*id)).then_some(*id))
+    nodes.filter_map(move |(id, peer)| (!peer.added_as_voter && !votes(*id)).then_some(*id))
 }
 
 /// A membership change for openraft.
@@ -33,7 +33,7 @@ impl MembershipStep {
             } => {
                 let peer = Peer {
                     urls: peer_urls,
-                    auto_promote: !learner,
+                    added_as_voter: !learner,
                 };
                 ChangeMembers::AddNodes(BTreeMap::from([(id, peer)]))
             }
@@ -47,9 +47,9 @@ impl MembershipStep {
             MembershipChange::Update { id, peer_urls } => {
                 let peer = Peer {
                     urls: peer_urls,
-                    auto_promote: membership
+                    added_as_voter: membership
                         .get_node(&id)
-                        .is_some_and(|peer| peer.auto_promote),
+                        .is_some_and(|peer| peer.added_as_voter),
                 };
                 ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]))
             }
@@ -57,13 +57,14 @@ impl MembershipStep {
         })
     }
 
-    /// Leaves a joint membership that an earlier leader did not leave. None if the membership is not joint.
+    /// The step that completes a joint configuration left behind by an earlier leader. `None` if the membership is not
+    /// joint.
     pub(crate) fn unfinished(membership: &MembershipConfig) -> Option<Self> {
         let joint = membership.get_joint_config().len() > 1;
         joint.then(|| Self(ChangeMembers::AddVoterIds(BTreeSet::new())))
     }
 
-    /// Makes the change. If voters are added or removed, it goes through a joint membership.
+    /// Performs the change. Adding or removing a voter goes through a joint configuration.
     pub(crate) async fn run(self, raft: Raft) -> Result<(), RequestError> {
         match raft.change_membership(self.0, false).await {
             Ok(_) => Ok(()),
@@ -77,17 +78,17 @@ impl MembershipStep {
     }
 }
 
-/// Whether the leader has to complete this membership.
+/// Whether the leader has work left on this membership: it is joint, or a joining voter awaits promotion.
 pub(crate) fn is_unfinished(membership: &MembershipConfig) -> bool {
     MembershipStep::unfinished(membership).is_some() || joining_voters(membership).next().is_some()
 }
 
 /// The learners that become voters when they have caught up.
 pub(crate) fn joining_voters(membership: &MembershipConfig) -> impl Iterator<Item = u64> {
-    let auto_promote = |id: &u64| {
+    let added_as_voter = |id: &u64| {
         membership
             .get_node(id)
-            .is_some_and(|peer| peer.auto_promote)
+            .is_some_and(|peer| peer.added_as_voter)
     };
-    membership.learner_ids().filter(auto_promote)
+    membership.learner_ids().filter(added_as_voter)
 }

@@ -63,7 +63,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
         request_timeout: request_timeout(config),
         snapshot_entries: config.snapshot_count,
         catch_up_entries: config.snapshot_catchup_entries,
-        checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,
+        checkpoint_wal_bytes: CHECKPOINT_LOG_BYTES,
         checkpoint_entries: (config.snapshot_count != DEFAULT_SNAPSHOT_COUNT)
             .then_some(config.snapshot_count),
         lease_record_interval: Some(LEASE_RECORD_INTERVAL),
@@ -72,6 +72,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
             other => other,
         },
         learners_max: config.max_learners as usize,
+        auto_promote_learners: config.auto_promote_learners,
         strict_reconfiguration: config.strict_reconfig_check,
         comparison_interval: Some(COMPARISON_INTERVAL),
         limits: MemberLimits::default(),
@@ -135,7 +136,6 @@ pub(super) fn request_limits(config: &Config) -> RequestLimits {
             config.heartbeat_interval,
             config.election_timeout,
         ),
-        auto_promote_learners: config.auto_promote_learners,
         strict_reconfiguration: config.strict_reconfig_check,
         request_timeout: request_timeout(config),
         election_timeout: config.election_timeout,
@@ -280,7 +280,7 @@ mod tests {
         let attributes = settings.attributes.expect("attributes");
         assert_eq!(attributes.backend_quota_bytes, 12_345);
         assert_eq!(limits.election_timeout, time(250));
-        assert!(limits.auto_promote_learners);
+        assert!(settings.auto_promote_learners);
 
         let connections = connection_options(&config, MemoryBudget::unlimited(), None);
         assert_eq!(connections.streams_max, 9);

@@ -3,10 +3,10 @@
 use super::super::{Record, Replay, SEGMENT_HEADER_BYTES};
 use super::*;
 
-const IDENTITY: LogIdentity = LogIdentity {
+const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 1,
     member_id: 2,
-    log_id: 3,
+    wal_id: 3,
 };
 const FILE_BYTES: usize = 700;
 
@@ -142,7 +142,7 @@ fn a_cut_file_or_one_with_a_hole_is_reported_with_its_offset() {
         (
             "an older file has a hole",
             |log| log[1].1[300..400].fill(0),
-            "segment 5: offset 216: batch 9 was acknowledged (a later batch stands at offset",
+            "segment 5: offset 216: batch 9 was acknowledged (a later batch exists at offset",
         ),
         (
             "an older file has data after its end",
@@ -158,7 +158,7 @@ fn missing_and_misnamed_files_are_rejected() {
         (
             "the oldest segment is missing",
             |log| drop(log.remove(0)),
-            "segment 5: the segments before this one had entries up to 3 and are gone, but there is no usable checkpoint",
+            "segment 5: the earlier segments, with entries up to 3, are missing, and there is no usable checkpoint",
         ),
         (
             "a segment in the middle is missing",
@@ -181,7 +181,7 @@ fn missing_and_misnamed_files_are_rejected() {
                 let (front, back) = log.split_at_mut(3);
                 std::mem::swap(&mut front[1].1, &mut back[0].1);
             },
-            "segment 5: offset 0: the file holds segment 7 under the name of another",
+            "segment 5: offset 0: the file contains segment 7, which does not match its name",
         ),
         (
             "the newest file has the next name",
@@ -191,7 +191,7 @@ fn missing_and_misnamed_files_are_rejected() {
         (
             "the newest file is duplicated",
             |log| log.push((8, log[3].1.clone())),
-            "segment 8: offset 0: the file holds segment 7 under the name of another",
+            "segment 8: offset 0: the file contains segment 7, which does not match its name",
         ),
     ]);
 }
@@ -211,7 +211,7 @@ fn a_segment_of_another_log_is_rejected() {
         (|it| it.identity.cluster_id = 9, "belongs to cluster 9"),
         (|it| it.identity.member_id = 9, "belongs to member 9"),
         (
-            |it| it.identity.log_id = 9,
+            |it| it.identity.wal_id = 9,
             "belongs to another log of this member",
         ),
         (|it| it.nonce = 9, "is from another copy of the log"),
