@@ -17,7 +17,7 @@ use crate::workloads::schedule::Until;
 pub(crate) mod kubernetes;
 pub(crate) mod streams;
 
-/// Load for servers that speak the etcd v3 API.
+/// A load generator for servers that implement the etcd v3 API.
 #[derive(Parser)]
 #[command(version)]
 pub(crate) struct Arguments {
@@ -31,34 +31,35 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Put one key per request
     Put(Put),
-    /// Range over one key, over consecutive keys, or over given keys
+    /// Read one key, several consecutive keys, or a given key range
     Range(Range),
     /// Put several consecutive keys per transaction
     TxnPut(TxnPut),
-    /// Put and range one key per request, in a given proportion
+    /// Send a mix of single-key puts and reads
     Mixed(Mixed),
-    /// Put every key of the key space once, many per transaction
+    /// Fill the store: put every key of the key space once, in transactions
     Fill(Fill),
-    /// Put keys that many watchers watch, and check every event
+    /// Measure event delivery to many watchers, and verify every event
     Watch(streams::Watch),
-    /// Put at a fixed rate with a few watchers
+    /// Measure watch latency with a few watchers and a fixed rate of puts
     WatchLatency(streams::WatchLatency),
-    /// Create watchers, and learn what idle ones cost
+    /// Measure how fast watchers are created, and how much memory idle watchers use
     WatchCreate(streams::WatchCreate),
-    /// Put while some watchers do not read
+    /// Measure puts while some watchers have stopped reading
     SlowWatchers(streams::SlowWatchers),
     /// Grant leases
     LeaseGrant(streams::LeaseGrant),
     /// Renew leases over streams
     LeaseKeepalive(streams::LeaseKeepalive),
-    /// Put while many leases expire
+    /// Measure puts while many leases expire
     LeaseExpiry(streams::LeaseExpiry),
-    /// Contend for few keys with optimistic transactions
+    /// Run optimistic transactions that contend for a few keys
     Stm(streams::Stm),
-    /// Find the largest Kubernetes cluster that the server carries. WARNING: compacts the WHOLE store
+    /// Find the largest Kubernetes cluster that the server can sustain. WARNING: compacts the WHOLE store
     ///
-    /// Writes and deletes keys only under /metastore-bench/kubernetes/. But compaction discards the history of all keys,
-    /// and a large cluster can exceed the quota, which stops the writes of all clients. Do not use a store in production.
+    /// Do not run this against a production store. It writes and deletes keys only under /metastore-bench/kubernetes/,
+    /// but its compactions discard the history of all keys. A large cluster can also exceed the quota, which blocks
+    /// the writes of all clients.
     ///
     /// benches/RESULTS.md describes the model.
     Kubernetes(kubernetes::Kubernetes),
@@ -71,10 +72,10 @@ pub(crate) enum Command {
 pub(crate) struct LoadArgs {
     #[command(flatten)]
     keys: KeyArgs,
-    /// Requests in flight at the same time, spread over the connections
+    /// Number of concurrent requests, spread over the connections
     #[arg(long, default_value_t = 100)]
     clients: usize,
-    /// Connections
+    /// Number of connections
     #[arg(long, default_value_t = 10)]
     conns: usize,
     /// How many requests to send, if no duration is given
@@ -83,16 +84,16 @@ pub(crate) struct LoadArgs {
     /// How long to send requests, e.g. 500ms, 10s, 2m
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
-    /// Load before the measurement, not counted, e.g. 2s
+    /// How long to send load before the measurement starts, e.g. 2s
     #[arg(long, value_parser = duration, default_value = "0s")]
     warmup: Duration,
-    /// Requests per second at fixed times; latency counts from the time each was due
+    /// Send this many requests per second (open loop); latency is measured from each scheduled send time
     #[arg(long)]
     rate: Option<f64>,
-    /// Take the keys in order instead of at random
+    /// Use the keys in order instead of at random
     #[arg(long)]
     sequential_keys: bool,
-    /// Print one line of JSON
+    /// Print the result as one line of JSON
     #[arg(long)]
     pub(crate) json: bool,
     /// Exit with success even if requests failed
@@ -105,16 +106,16 @@ pub(crate) struct LoadArgs {
 struct KeyArgs {
     #[command(flatten)]
     server: ServerArgs,
-    /// Length of the keys, bytes
+    /// Key size in bytes
     #[arg(long, default_value_t = 16)]
     key_size: usize,
-    /// Length of the values, bytes
+    /// Value size in bytes
     #[arg(long, default_value_t = 256)]
     val_size: usize,
-    /// How many different keys there are
+    /// Number of distinct keys
     #[arg(long, default_value_t = 10_000)]
     key_space_size: u64,
-    /// Seed of keys and values
+    /// Random seed for keys and values
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
@@ -122,10 +123,10 @@ struct KeyArgs {
 /// How to reach the server.
 #[derive(Args)]
 struct ServerArgs {
-    /// Where the server listens
+    /// Address of the server, as host:port
     #[arg(long, default_value = "127.0.0.1:2379")]
     endpoint: String,
-    /// Process id of the server, to read its processor time and memory
+    /// Process id of the server, to report its CPU time and memory
     #[arg(long)]
     server_pid: Option<u32>,
     /// Fail if the server sends nothing for this long
@@ -143,11 +144,11 @@ pub(crate) struct Put {
 pub(crate) struct Range {
     #[command(flatten)]
     pub(crate) load: LoadArgs,
-    /// The key, or the first key of the range; without it, keys of the key space
+    /// The key to read, or the start of the range. By default, keys are picked from the key space
     key: Option<String>,
-    /// First key after the range
+    /// The end of the range (exclusive)
     range_end: Option<String>,
-    /// Without a given key: how many consecutive keys one range covers
+    /// Number of consecutive keys per range, if no key is given
     #[arg(long, default_value_t = 1, conflicts_with = "key")]
     range_keys: u64,
     #[command(flatten)]
@@ -156,13 +157,13 @@ pub(crate) struct Range {
 
 #[derive(Args)]
 struct ReadArgs {
-    /// Serializable read: read the state of the member without asking the leader
+    /// Use serializable reads, which the member answers without contacting the leader
     #[arg(long)]
     serializable: bool,
     /// Return only the number of keys
     #[arg(long)]
     count_only: bool,
-    /// Most keys to return, 0 for all
+    /// Maximum number of keys to return; 0 means no limit
     #[arg(long, default_value_t = 0)]
     limit: u32,
 }
@@ -183,7 +184,7 @@ pub(crate) struct TxnPut {
 pub(crate) struct Mixed {
     #[command(flatten)]
     pub(crate) load: LoadArgs,
-    /// Share of reads among the requests, 0 to 1
+    /// Fraction of the requests that are reads, from 0 to 1
     #[arg(long, default_value_t = 0.5)]
     reads: f64,
     #[command(flatten)]
@@ -197,7 +198,7 @@ pub(crate) struct Fill {
     /// Puts per transaction
     #[arg(long, default_value_t = 100)]
     txn_ops: u64,
-    /// Transactions in flight
+    /// Number of concurrent transactions
     #[arg(long, default_value_t = 16)]
     clients: usize,
 }
@@ -211,25 +212,25 @@ pub(crate) struct Compare {
     /// The MetaStore server binary
     #[arg(long)]
     pub(crate) metastore: Option<PathBuf>,
-    /// Measure this server alone
+    /// Measure only this server
     #[arg(long, value_enum)]
     pub(crate) only: Option<Side>,
-    /// Rounds: how often each server is measured with each workload
+    /// How many times each server is measured with each workload
     #[arg(long, default_value_t = 5)]
     pub(crate) rounds: usize,
-    /// Which rows to measure
+    /// Which group of workloads to run
     #[arg(long, value_enum, default_value_t = SuiteName::Kv)]
     pub(crate) suite: SuiteName,
-    /// Short and few rounds, 100,000 keys instead of a million
+    /// Run fewer and shorter rounds, with 100,000 keys instead of a million
     #[arg(long)]
     pub(crate) quick: bool,
-    /// Only rows whose name contains this
+    /// Run only the workloads (table rows) whose name contains this text
     #[arg(long)]
     pub(crate) row: Option<String>,
-    /// Keys in the large store, and keys that a member of a cluster misses before it catches up
+    /// Number of keys in the large store, and number of keys that a member misses in the catch-up test
     #[arg(long)]
     pub(crate) keys: Option<u64>,
-    /// How often the leader of a cluster is killed, and how often it is moved: 100 times, with --quick 10
+    /// Number of leader kills, and of leader transfers, in the cluster suite. The default is 100, or 10 with --quick
     #[arg(long)]
     pub(crate) trials: Option<usize>,
     /// Additional argument for etcd, may be repeated
@@ -238,7 +239,7 @@ pub(crate) struct Compare {
     /// Additional argument for MetaStore, may be repeated
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) metastore_arg: Vec<String>,
-    /// Parent of the data directories; its disk is measured too
+    /// Where to create the data directories. The disk that holds them is measured too
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
     #[command(flatten)]
@@ -254,19 +255,19 @@ pub(crate) enum Side {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SuiteName {
-    /// Puts, ranges, transactions, memory and start
+    /// Puts, ranges, transactions, memory use and startup time
     Kv,
     /// Watchers: delivery, latency, creation, memory, slow readers
     Watch,
     /// Leases: grants, renewals, expiry
     Lease,
-    /// Transactions that contend for few keys
+    /// Transactions that contend for a few keys
     Stm,
-    /// Watch, lease and stm
+    /// The watch, lease and stm suites together
     Streams,
     /// Clusters of three members: puts, reads, failover, transfer, catch-up, memory
     Cluster,
-    /// The largest Kubernetes cluster: one search per server, whatever --rounds, --quick and --row say
+    /// The largest Kubernetes cluster: one search per server; ignores --rounds, --quick and --row
     Kubernetes,
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-/// Simulates clusters. Without a command, runs one seed or many.
+/// Simulates MetaStore clusters under random faults. Without a subcommand, runs one seed or many.
 #[derive(Debug, Parser)]
 #[command(
     bin_name = "cargo x sim",
@@ -36,27 +36,27 @@ pub(crate) fn main() -> ExitCode {
 struct CommandLine {
     #[command(subcommand)]
     task: Option<Task>,
-    /// The seed to run. By default a fresh one, which is printed first
+    /// The seed to run. By default, a random seed is picked and printed
     #[arg(conflicts_with_all = ["limit", "from", "meet_all"])]
     seed: Option<u64>,
     #[command(flatten)]
     output: Output,
-    /// Report a failure without shrinking it for its story
+    /// Report a failure without shrinking it or printing its story
     #[arg(long)]
     brief: bool,
-    /// Run N seeds, each in a process of its own, until one fails
+    /// Run N seeds on all cores, and stop at the first failure
     #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u64).range(1..))]
     seeds: Option<u64>,
     /// Run seeds for N minutes
     #[arg(long, group = "limit", value_name = "N", value_parser = value_parser!(u32).range(1..))]
     minutes: Option<u32>,
-    /// Run seeds until this time of the day
+    /// Run seeds until this local time of day
     #[arg(long, group = "limit", value_name = "HH:MM", value_parser = limit_until)]
     until: Option<Limit>,
-    /// The first of many seeds
+    /// The seed to start from with --seeds, --minutes or --until
     #[arg(long, requires = "limit", value_name = "SEED")]
     from: Option<u64>,
-    /// Fail if a situation never occurred in many seeds
+    /// Fail if any of the counted situations occurred in none of the seeds
     #[arg(long, requires = "limit")]
     meet_all: bool,
     #[command(flatten)]
@@ -65,9 +65,9 @@ struct CommandLine {
 
 #[derive(Debug, PartialEq, Eq, Subcommand)]
 enum Task {
-    /// Run a seed twice in two processes, and compare the traces byte for byte
+    /// Check determinism: run a seed in two processes, and compare the traces byte for byte
     Meta(OneSeed),
-    /// Shrink a failing seed, and print the rest as a scenario
+    /// Shrink a failing seed, and print the smallest failing world as a scenario
     Shrink(OneSeed),
     /// Run 300 seeds with their situations, and all mutants
     Pr,
@@ -78,7 +78,7 @@ enum Task {
         #[arg(default_value_t = 1)]
         seed: u64,
     },
-    /// Run the worlds in which a bug was found once
+    /// Run a regression scenario, which recreates the conditions of a known bug
     Scenario {
         /// The name of a scenario, or `all`
         #[arg(value_parser = scenario_name)]
@@ -95,7 +95,7 @@ struct Output {
     /// Print every event
     #[arg(long, value_parser = ["full"])]
     log: Option<String>,
-    /// Tell the story of a failure in this very world, which is not shrunk
+    /// Print the story of a failure without shrinking the world first
     #[arg(long, conflicts_with = "log")]
     story: bool,
 }

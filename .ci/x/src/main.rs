@@ -34,7 +34,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// One thing `cargo x` can be asked to do.
+/// A subcommand of `cargo x`.
 struct Verb {
     name: &'static str,
     arguments: &'static str,
@@ -42,7 +42,7 @@ struct Verb {
     act: fn(&[String]) -> Outcome,
 }
 
-/// The verbs, one a line, as they are shown to somebody who asked for none of them.
+/// Returns the usage text, with one line per verb.
 fn list() -> String {
     let mut text = String::from("usage: cargo x <verb>\n\n");
     for verb in VERBS {
@@ -68,29 +68,29 @@ const fn verb(
 
 #[rustfmt::skip]
 const VERBS: &[Verb] = &[
-    verb("check", "", "seconds: format, lints of the workspace, unit tests of the core", verbs::check),
-    verb("test", "[filter…]", "minutes: every unit and real-socket test of the product", verbs::test),
-    verb("fix", "", "the only verb that edits files: format, and lints that can mend themselves", verbs::fix),
-    verb("verify", "", "read-only gate: check, test, docs, deny, tidy", verbs::verify),
-    verb("nightly", "", "hours: the long rounds of simulator, real processes and fuzz targets", verbs::nightly),
-    verb("bench", "[name]", "criterion benches, all or one", verbs::bench),
-    verb("cluster", "[--dev] [flag…]", "three members on this machine until Ctrl-C, their data under target/cluster", cluster::cluster),
-    verb("compare", "[option…]", "etcd and MetaStore side by side under the load generator, release builds", verbs::compare),
-    verb("clients", "[name]", "minutes: the suites of real clients against this server, all or one", clients::clients),
-    verb("sim", "[test|argument…]", "the simulator or its own tests, in its own workspace and target directory", verbs::sim),
-    verb("mutants", "[--seeds N] [--every N] [name…]", "minutes: faults in a copy of the code, and which of them the simulator finds", mutants::mutants),
-    verb("fuzz", "NAME|core|all [time]", "one fuzz target, those of the core, or all, on all processors: so many seconds, or --minutes N each", fuzz::fuzz),
-    verb("fmt", "", "is everything formatted?", verbs::fmt),
-    verb("lint", "", "clippy over every workspace that is there, warnings are errors", verbs::lint),
-    verb("docs", "", "do the docs build without a warning?", verbs::docs),
-    verb("deny", "[--advisories]", "licences, bans and sources of dependencies; advisories need a network", verbs::deny),
-    verb("tidy", "", "the rules of the house, and the tests of those rules", verbs::tidy),
-    verb("etcd", "", "build etcd and its tools under target/, for tests that compare; print their paths", verbs::etcd),
-    verb("s3", "", "build an S3 server under target/, for the test of backups", verbs::s3),
-    verb("h2spec", "", "build the conformance tests of HTTP/2 under target/", verbs::h2spec),
-    verb("prometheus", "", "put a Prometheus under target/, for the test of the metrics", verbs::prometheus),
-    verb("package", "[--dev] [kind…]", "archive, deb, image and wheel with a static binary, under target/dist", verbs::package),
-    verb("tools", "", "install the pinned cargo tools under target/", verbs::tools),
+    verb("check", "", "check formatting, run clippy and the core's unit tests (seconds)", verbs::check),
+    verb("test", "[filter…]", "run the product's unit and integration tests (minutes)", verbs::test),
+    verb("fix", "", "format the code and apply clippy's fixes; no other verb edits source files", verbs::fix),
+    verb("verify", "", "run check, test, docs, deny and tidy", verbs::verify),
+    verb("nightly", "", "run the long simulator, real-process and fuzz tests (hours)", verbs::nightly),
+    verb("bench", "[name]", "run all criterion benchmarks, or the named one", verbs::bench),
+    verb("cluster", "[--dev] [flag…]", "run a local three-member cluster until Ctrl-C, with its data in target/cluster", cluster::cluster),
+    verb("compare", "[option…]", "benchmark release builds of etcd and MetaStore side by side", verbs::compare),
+    verb("clients", "[name]", "run the test suites of all real clients, or the named one, against MetaStore (minutes)", clients::clients),
+    verb("sim", "[test|argument…]", "run the simulator or its tests; see `cargo x sim --help`", verbs::sim),
+    verb("mutants", "[--seeds N] [--every N] [name…]", "patch bugs into a copy of the code and report which ones the simulator finds (minutes)", mutants::mutants),
+    verb("fuzz", "NAME|core|all [time]", "run one fuzz target, the core's, or all; the time per target is SECONDS or --minutes N", fuzz::fuzz),
+    verb("fmt", "", "check that the code is formatted", verbs::fmt),
+    verb("lint", "", "run clippy on all workspaces, with warnings as errors", verbs::lint),
+    verb("docs", "", "build the Rust documentation, with warnings as errors", verbs::docs),
+    verb("deny", "[--advisories]", "check the licences, bans and sources of dependencies; --advisories needs network access", verbs::deny),
+    verb("tidy", "", "check the project's conventions, and run the tests of `cargo x` itself", verbs::tidy),
+    verb("etcd", "", "build etcd, etcdctl and etcdutl in target/ for the comparison tests, and print their paths", verbs::etcd),
+    verb("s3", "", "build an S3 server in target/ for the backup tests", verbs::s3),
+    verb("h2spec", "", "build the HTTP/2 conformance suite in target/", verbs::h2spec),
+    verb("prometheus", "", "install Prometheus in target/ for the metrics tests", verbs::prometheus),
+    verb("package", "[--dev] [kind…]", "package a static binary in target/dist; the kinds are archive, deb, image and wheel", verbs::package),
+    verb("tools", "", "install the pinned versions of cargo-deny and cargo-fuzz in target/", verbs::tools),
 ];
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The command that plays a Kubernetes cluster, and the options that it shares with the comparison.
+//! The `kubernetes` subcommand, which emulates a Kubernetes cluster, and the options that it shares with `compare`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ use crate::workloads::kubernetes::{self, Plan};
 /// Options of the command.
 #[derive(Args)]
 pub(crate) struct Kubernetes {
-    /// Where the members listen, separated by commas; assigned to the API servers in turn
+    /// Comma-separated addresses of the members, assigned to the API servers round-robin
     #[arg(long, default_value = "127.0.0.1:2379", value_delimiter = ',', value_parser = resolve)]
     endpoint: Vec<SocketAddr>,
-    /// Process ids of the members, separated by commas, to read their processor time and memory
+    /// Comma-separated process ids of the members, to report their CPU time and memory
     #[arg(long, value_delimiter = ',')]
     server_pid: Vec<u32>,
-    /// Print one line of JSON
+    /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -32,31 +32,31 @@ pub(crate) struct Kubernetes {
 #[derive(Args)]
 #[command(next_help_heading = "Kubernetes workload")]
 pub(crate) struct ClusterArgs {
-    /// Play this size only, instead of a search
+    /// Test only this number of nodes instead of searching for the largest
     #[arg(long, value_parser = value_parser!(u32).range(1..=NODES_MAX), conflicts_with_all = ["nodes_start", "nodes_max"])]
     nodes: Option<u32>,
-    /// The first size of the search
+    /// Number of nodes at which the search starts
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u32).range(1..=NODES_MAX))]
     nodes_start: u32,
-    /// The largest size of the search; a node with 30 pods stores 114 kB
+    /// Largest number of nodes to try; a node with 30 pods stores 114 kB
     #[arg(long, default_value_t = 8000, value_parser = value_parser!(u32).range(1..=NODES_MAX))]
     nodes_max: u32,
     /// Pods per node
     #[arg(long, default_value_t = 30, value_parser = value_parser!(u32).range(..=500))]
     pods_per_node: u32,
-    /// After this time a pod is replaced, with 8 writes and 5 events
+    /// How long a pod lives; replacing it causes 8 writes and 5 events
     #[arg(long, default_value = "10m", value_parser = positive_duration)]
     pod_lifetime: Duration,
-    /// API servers; each lists and watches every resource
+    /// Number of API servers; each lists and watches every resource
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(1..))]
     api_servers: u8,
-    /// A size passes if the p99 of every kind of operation is below this
+    /// A cluster size passes if the p99 latency of every kind of operation is below this
     #[arg(long, default_value = "50ms", value_parser = positive_duration)]
     p99_max: Duration,
-    /// How long to measure each size
+    /// How long to measure each cluster size
     #[arg(long, default_value = "10s", value_parser = positive_duration)]
     duration: Duration,
-    /// Load before each measurement, not counted
+    /// How long to send load before each measurement starts
     #[arg(long, default_value = "2s", value_parser = duration)]
     warmup: Duration,
     /// Never compact. The store keeps its history, and grows with every trial

@@ -18,25 +18,25 @@ use crate::workloads::{stm, watch};
 pub(crate) struct RunArgs {
     #[command(flatten)]
     server: ServerArgs,
-    /// Length of the keys, bytes
+    /// Key size in bytes
     #[arg(long, default_value_t = 16)]
     key_size: usize,
-    /// Length of the values, bytes, at least 8
+    /// Value size in bytes, at least 8
     #[arg(long, default_value_t = 256)]
     val_size: usize,
-    /// Seed of keys and values
+    /// Random seed for keys and values
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// How long to measure, e.g. 500ms, 10s, 2m
     #[arg(long, value_parser = duration, default_value = "10s")]
     duration: Duration,
-    /// Operations to do, instead of a duration
+    /// Stop after this many operations instead of after a duration
     #[arg(long)]
     total: Option<u64>,
-    /// Load before the measurement, not counted, e.g. 2s
+    /// How long to send load before the measurement starts, e.g. 2s
     #[arg(long, value_parser = duration, default_value = "0s")]
     warmup: Duration,
-    /// Print one line of JSON
+    /// Print the result as one line of JSON
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -44,19 +44,19 @@ pub(crate) struct RunArgs {
 /// How watchers and puts are distributed over streams, connections and keys.
 #[derive(Args)]
 struct WatchArgs {
-    /// Watch streams
+    /// Number of watch streams
     #[arg(long, default_value_t = 10)]
     streams: usize,
-    /// Connections of the watch streams
+    /// Number of connections for the watch streams
     #[arg(long, default_value_t = 10)]
     conns: usize,
-    /// Connections of the puts
+    /// Number of connections for the puts
     #[arg(long, default_value_t = 1)]
     put_conns: usize,
-    /// Consecutive keys per watcher of a range
+    /// Number of consecutive keys that each range watcher covers
     #[arg(long, default_value_t = 10)]
     range_keys: u64,
-    /// Share of the watchers that watch a range instead of one key, 0 to 1
+    /// Fraction of the watchers that watch a range instead of one key, from 0 to 1
     #[arg(long, default_value_t = 0.0)]
     ranges: f64,
 }
@@ -67,16 +67,16 @@ pub(crate) struct Watch {
     pub(crate) run: RunArgs,
     #[command(flatten)]
     watch_args: WatchArgs,
-    /// Watchers
+    /// Number of watchers
     #[arg(long, default_value_t = 1000)]
     watchers: usize,
-    /// Keys, assigned to the watchers in turn
+    /// Number of keys, assigned to the watchers round-robin
     #[arg(long, default_value_t = 1)]
     keys: u64,
-    /// Puts that some watcher has not received yet
+    /// Maximum number of puts whose events have not yet reached all watchers
     #[arg(long, default_value_t = 10)]
     in_flight: usize,
-    /// Puts per second at fixed times; without it, as many as the server delivers
+    /// Puts per second (open loop). By default, puts are sent as fast as the server delivers their events
     #[arg(long)]
     rate: Option<f64>,
 }
@@ -87,13 +87,13 @@ pub(crate) struct WatchLatency {
     pub(crate) run: RunArgs,
     #[command(flatten)]
     watch_args: WatchArgs,
-    /// Watchers
+    /// Number of watchers
     #[arg(long, default_value_t = 10)]
     watchers: usize,
-    /// Keys, assigned to the watchers in turn
+    /// Number of keys, assigned to the watchers round-robin
     #[arg(long, default_value_t = 1)]
     keys: u64,
-    /// Puts per second at fixed times
+    /// Puts per second (open loop)
     #[arg(long, default_value_t = 1000.0)]
     rate: f64,
 }
@@ -104,13 +104,13 @@ pub(crate) struct WatchCreate {
     pub(crate) run: RunArgs,
     #[command(flatten)]
     watch_args: WatchArgs,
-    /// Watchers, each with its own key
+    /// Number of watchers, each with its own key
     #[arg(long, default_value_t = 100_000)]
     watchers: usize,
     /// Create requests in flight per stream
     #[arg(long, default_value_t = 100)]
     creating: usize,
-    /// Keep the watchers, read the server's memory, and put 1,000 keys/s for the duration to check that they work
+    /// Also measure the memory of the idle watchers, and put 1,000 keys/s for --duration to check that they work
     #[arg(long)]
     idle: bool,
 }
@@ -121,16 +121,16 @@ pub(crate) struct SlowWatchers {
     pub(crate) run: RunArgs,
     #[command(flatten)]
     watch_args: WatchArgs,
-    /// Watchers that always read
+    /// Number of watchers that keep reading
     #[arg(long, default_value_t = 500)]
     watchers: usize,
-    /// Watchers that do not read during the puts
+    /// Number of watchers that stop reading during the puts
     #[arg(long, default_value_t = 500)]
     slow: usize,
-    /// Keys, assigned to the watchers in turn
+    /// Number of keys, assigned to the watchers round-robin
     #[arg(long, default_value_t = 100)]
     keys: u64,
-    /// Puts per second at fixed times
+    /// Puts per second (open loop)
     #[arg(long, default_value_t = 5000.0)]
     rate: f64,
 }
@@ -139,7 +139,7 @@ pub(crate) struct SlowWatchers {
 pub(crate) struct LeaseGrant {
     #[command(flatten)]
     pub(crate) load: LoadArgs,
-    /// Time to live, seconds
+    /// Lease TTL in seconds
     #[arg(long, default_value_t = 3600)]
     ttl: u32,
 }
@@ -148,19 +148,19 @@ pub(crate) struct LeaseGrant {
 pub(crate) struct LeaseKeepalive {
     #[command(flatten)]
     pub(crate) run: RunArgs,
-    /// Streams, each with one renewal in flight
+    /// Number of streams, each with one renewal in flight
     #[arg(long, default_value_t = 100)]
     clients: usize,
-    /// Connections
+    /// Number of connections
     #[arg(long, default_value_t = 10)]
     conns: usize,
     /// Leases per stream
     #[arg(long, default_value_t = 10)]
     leases: usize,
-    /// Time to live, seconds
+    /// Lease TTL in seconds
     #[arg(long, default_value_t = 3600)]
     ttl: u32,
-    /// Renewals per second at fixed times
+    /// Renewals per second (open loop)
     #[arg(long)]
     rate: Option<f64>,
 }
@@ -169,16 +169,16 @@ pub(crate) struct LeaseKeepalive {
 pub(crate) struct LeaseExpiry {
     #[command(flatten)]
     pub(crate) run: RunArgs,
-    /// Leases, each with one key
+    /// Number of leases, each with one key
     #[arg(long, default_value_t = 100_000)]
     leases: usize,
-    /// Connections
+    /// Number of connections
     #[arg(long, default_value_t = 10)]
     conns: usize,
-    /// Time to live, seconds; must be longer than the grants take
+    /// Lease TTL in seconds; must be longer than it takes to grant all leases
     #[arg(long, default_value_t = 60)]
     ttl: u32,
-    /// Puts per second at fixed times
+    /// Puts per second (open loop)
     #[arg(long, default_value_t = 1000.0)]
     rate: f64,
 }
@@ -187,16 +187,16 @@ pub(crate) struct LeaseExpiry {
 pub(crate) struct Stm {
     #[command(flatten)]
     pub(crate) run: RunArgs,
-    /// Clients, each with one transaction in flight
+    /// Number of clients, each with one transaction in flight
     #[arg(long, default_value_t = 100)]
     clients: usize,
-    /// Connections
+    /// Number of connections
     #[arg(long, default_value_t = 10)]
     conns: usize,
-    /// Keys in total
+    /// Total number of keys
     #[arg(long, default_value_t = 100)]
     keys: u64,
-    /// Keys that a transaction reads and writes
+    /// Number of keys that each transaction reads and writes
     #[arg(long, default_value_t = 2)]
     keys_per_txn: usize,
 }
@@ -308,7 +308,7 @@ impl LeaseKeepalive {
 }
 
 impl LeaseExpiry {
-    /// Here the duration is how long the puts continue after the last lease has expired.
+    /// Runs the workload. For this command, `--duration` is how long the puts continue after the last lease has expired.
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
         expiry::run(&expiry::Plan {
             target: self.run.server.target()?,

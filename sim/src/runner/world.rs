@@ -144,35 +144,35 @@ pub(crate) struct World {
     pub(crate) counts: bool,
 }
 
-/// What the command line sets instead of the seed.
+/// Command-line options that override parts of the world that the seed generates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
-    /// An injected fault. `--inject list` names them.
+    /// Inject a fault that the checkers must find. `--inject list` prints the names.
     #[arg(long = "inject", value_name = "NAME", value_parser = injected_fault)]
     pub(crate) injected_fault: Option<InjectedFault>,
-    /// Messages are lost silently.
+    /// Lose messages without breaking the connection, so that the sender is not told.
     #[arg(long)]
     pub(crate) silent_loss: bool,
-    /// The membership never changes.
+    /// Keep the membership fixed.
     #[arg(long)]
     pub(crate) fixed: bool,
     /// The number of initial members.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) members: Option<u64>,
-    /// Scheduled faults to leave out.
+    /// Skip the scheduled faults with these numbers.
     #[arg(long, value_name = "N,…", value_delimiter = ',', action = clap::ArgAction::Set)]
     pub(crate) without: Vec<u64>,
-    /// Parameters with their values.
+    /// Override parameters of the world.
     #[arg(long, value_name = "NAME=N,…", value_delimiter = ',', action = clap::ArgAction::Set)]
     #[arg(value_parser = parameters::parse)]
     pub(crate) set: Vec<(&'static str, u64)>,
-    /// Hours of virtual time, in as many rounds as that takes. By default one round.
+    /// Repeat the fault and recovery phases for N hours of virtual time. By default they run once.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=HOURS_MAX))]
     pub(crate) hours: Option<u64>,
-    /// Draw only what worlds had when most scenarios were found: no rarer faults, and nothing omitted.
+    /// Generates the simpler worlds in which most scenarios were found, without the rarer faults and without omissions.
     #[arg(skip)]
     pub(crate) plain: bool,
-    /// Print how often each situation occurred. This changes nothing in the run, so replays do not need it.
+    /// Print how often each situation occurred. This does not affect the run.
     #[arg(long)]
     pub(crate) counts: bool,
 }
