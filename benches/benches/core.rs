@@ -1,11 +1,14 @@
-//! Benches of the multi-version store alone: time per operation, and memory per key.
+//! Benchmarks of the MVCC store in isolation: time per operation, and memory per key.
 //!
-//! `cargo x bench core` measures times. `cargo x bench core -- memory <sequential|random>` stores a million keys of 16
-//! + 256 bytes in its own process and prints their memory.
+//! `cargo x bench core` measures the times. `cargo x bench core -- memory <sequential|random>` stores a million 16-byte
+//! keys with 256-byte values in a separate process, and prints the memory that they use.
 //!
-//! Expected memory of a key that was put once, in block sizes of mimalloc: 320 bytes for the record (8 reference count,
-//! 32 header, 16 key, 256 value, 8 unused); 20 to 30 for its share of a leaf; 6 for its share of the map of leaves; 18
-//! for its event and its share of the log's map. Together 364 to 374 bytes.
+//! A key that was put once should take 364 to 374 bytes, counted in mimalloc's block sizes:
+//!
+//! - 320 for the record: 8 for the reference count, 32 for the header, 16 for the key, 256 for the value, and 8 unused
+//! - 20 to 30 for its share of a leaf
+//! - 6 for its share of the map of leaves
+//! - 18 for its event and its share of the event log's map
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::hint::black_box;

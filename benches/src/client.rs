@@ -1,4 +1,5 @@
-//! A gRPC client that costs little processor time: one thread, prepared requests, responses read only as far as needed.
+//! A gRPC client that uses little CPU time. It runs on one thread, sends pre-encoded requests, and parses only as much
+//! of each response as it needs.
 
 #[cfg(test)]
 pub(crate) mod fake_server;

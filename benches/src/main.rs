@@ -1,7 +1,7 @@
-//! `metastore-bench` puts load on servers that speak the etcd v3 API, and compares etcd with MetaStore.
+//! `metastore-bench` generates load for servers that implement the etcd v3 API, and compares etcd with MetaStore.
 //!
-//! The load generator uses one thread and requests that are encoded once. So it needs only a small part of the
-//! processor time that the server needs for the same requests.
+//! The load generator uses one thread and pre-encoded requests, so it needs only a small fraction of the CPU time that
+//! the server spends on the same requests.
 
 mod arguments;
 mod client;

@@ -1,4 +1,4 @@
-//! What a run measures.
+//! The results of a run: counts, latencies, CPU time and memory.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! The requests for a server, and their schedule.
+//! The workloads, which define the requests to send and when to send them.
 
 pub(crate) mod driver;
 pub(crate) mod kubernetes;

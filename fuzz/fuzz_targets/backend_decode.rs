@@ -1,4 +1,5 @@
-//! A database in etcd's format with any damage. Only its meta pages have checksums, so the damage reaches every check.
+//! Decodes a database in etcd's format with arbitrary damage. Only its meta pages have checksums, so the damage reaches
+//! every check of the decoder.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! Decodes arbitrary bytes as raft values. There is no panic and no huge allocation. Decoded values round-trip.
+//! Decodes arbitrary bytes as raft values. Decoding must not panic or exceed libFuzzer's memory limit, and decoded
+//! values must round-trip.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! Decodes arbitrary bytes as peer messages. There is no panic and no huge allocation. Decoded messages round-trip.
+//! Decodes arbitrary bytes as peer messages. Decoding must not panic or exceed libFuzzer's memory limit, and decoded
+//! messages must round-trip.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Decodes snapshots. There is no panic, damage is rejected, and an intact snapshot restores its state.
+//! Decodes snapshots. Decoding must not panic, damage must be rejected, and an intact snapshot must restore its state.
 
 #![no_main]
 

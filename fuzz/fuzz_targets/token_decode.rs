@@ -1,4 +1,4 @@
-//! Any bytes as the metadata of a call, as a simple token, and as a JWT.
+//! Parses arbitrary bytes as the metadata of a call, as a simple token, and as a JWT.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Runs arbitrary transactions. There is no panic, and a rejected transaction changes nothing.
+//! Runs arbitrary transactions. Nothing may panic, and a rejected transaction must change nothing.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Decodes log segments. There is no panic. Damage loses at most the last write, or is an error.
+//! Decodes WAL segments. Decoding must not panic, and damage must either cause an error or lose at most the last write.
 
 #![no_main]
 

@@ -1,7 +1,9 @@
-//! Watchers move between two hubs during writes and compactions. One hub gets its views late. Some watchers share a
-//! stream. As in the server, a stream is read only when it is ready. Each session must keep the watch guarantees. Over
-//! all sessions, a watcher must receive each event once, unless it was reported as compacted. On a hub that gets every
-//! view, a compaction must not cancel a synced watcher.
+//! Moves watchers between two hubs during writes and compactions. One hub receives its views late, and some watchers
+//! share a stream. As in the server, a stream is read only when it is ready.
+//!
+//! Each session must meet the watch guarantees. Across all its sessions, a watcher must receive each event exactly
+//! once, unless the event was reported as compacted. On a hub that receives every view, a compaction must not cancel a
+//! synced watcher.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! Puts, deletes, reads, compactions and reloads. Each takes few bytes, so that one input has many.
+//! Runs puts, deletes, reads, compactions and reloads against the store and the model. Each operation takes only a few
+//! bytes of input, so one input holds many.
 
 use arbitrary::Arbitrary;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
@@ -11,7 +12,7 @@ use crate::{End, Key, around, value};
 pub enum Op {
     /// A put.
     Put { key: Key, value: u8 },
-    /// A put of neighbouring keys, each by itself.
+    /// Puts neighbouring keys, each in its own revision.
     Fill { first: Key, keys: u8, value: u8 },
     /// Repeated puts of one key.
     Again { key: Key, times: u8 },

@@ -1,4 +1,4 @@
-//! The operations in fuzz inputs. They are typed and use few keys, so that they often affect each other.
+//! The operations that fuzz inputs are decoded into. They are typed and use few keys, so that they often interact.
 
 #![forbid(unsafe_code)]
 
@@ -61,7 +61,8 @@ impl Domain {
     }
 }
 
-/// A revision relative to the newest: up to two after it, or any before it. Three numbers mean 0, -1 and 1.
+/// Maps `number` to a revision near `newest`: up to two after it, or any before it. Three values of `number` are
+/// reserved for the revisions 0, -1 and 1.
 pub fn around(newest: i64, number: u8) -> i64 {
     match number {
         0 => 0,

@@ -1,7 +1,7 @@
-//! The written seeds. A test proves that each reaches the situation in its name.
+//! The hand-written seeds. A test verifies that each seed reaches the situation in its name.
 //!
-//! Each is kept as `corpus/TARGET/seed-NAME`. Its test reads and runs it. After a change of the input types,
-//! `WRITE_SEEDS=1` writes the files again.
+//! Each seed is stored as `corpus/TARGET/seed-NAME`, and its test reads and runs that file. After changing the input
+//! types, run the tests with `WRITE_SEEDS=1` to regenerate the files.
 
 mod apply_vs_model;
 mod encode;

@@ -1,4 +1,4 @@
-//! Decodes chains of segments: arbitrary bytes, and logs that were written and then damaged.
+//! Decodes chains of WAL segments, which are either arbitrary bytes or were written correctly and then damaged.
 
 mod damage;
 pub mod log;

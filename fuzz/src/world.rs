@@ -50,7 +50,7 @@ impl World {
         Domain::many(self.model.revision())
     }
 
-    /// Whether there are enough revisions. The rest of the input is skipped.
+    /// Whether the store has reached the maximum number of revisions, after which the rest of the input is skipped.
     pub fn is_full(&self) -> bool {
         self.model.revision() >= REVISIONS_MAX
     }
@@ -315,11 +315,11 @@ impl World {
 /// How a key changes more than once in a transaction.
 #[derive(arbitrary::Arbitrary, Debug, Clone, Copy)]
 pub enum ChangeOrder {
-    /// It is gone afterwards.
+    /// The key is put and then deleted.
     PutAndDelete,
-    /// It is new afterwards.
+    /// The key is deleted and then created again.
     DeleteAndPut,
-    /// It is created in between, and is gone afterwards.
+    /// The key is deleted, created again and deleted again.
     DeletePutDelete,
 }
 

@@ -1,7 +1,7 @@
-//! Members are restarted one after the other while clients write. Every write succeeds at its second attempt at the
-//! latest.
+//! Restarts the members one at a time while clients write. Every write must succeed by its second attempt.
 //!
-//! With an earlier release in `METASTORE_TEST_PREVIOUS` the members start as that, and the restart is an upgrade.
+//! If `METASTORE_TEST_PREVIOUS` names the binary of an earlier release, the members start on that release, so the
+//! restart is an upgrade.
 
 use std::{
     net::SocketAddr,

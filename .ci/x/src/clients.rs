@@ -1,4 +1,4 @@
-//! The suites of real clients, run against a server of ours, and what may fail in them.
+//! Runs the test suites of real clients against MetaStore, and compares the results with the expected failures.
 
 mod auth;
 mod crate_suite;
@@ -18,7 +18,7 @@ use std::time::Instant;
 use crate::command::{Child, Failure, Outcome, at_root};
 use results::{Ended, Expectations};
 
-/// `cargo x clients`, with the name of one suite or without.
+/// Implements `cargo x clients`, which runs the named suite or all of them.
 pub(crate) fn clients(arguments: &[String]) -> Outcome {
     // Its build takes minutes and needs no server, so `.ci/run` begins it early.
     if arguments == ["kubernetes", "--build"] {

@@ -1,4 +1,4 @@
-//! Runs one child process: prints it first, and hands its exit code on.
+//! Runs child processes. It prints each command before running it, and propagates its exit code.
 
 use std::fmt;
 use std::fs::File;
@@ -6,10 +6,10 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 
-/// What a verb came to: nothing to add, or why it stopped.
+/// The result of a verb.
 pub(crate) type Outcome = Result<(), Failure>;
 
-/// Why a verb stopped, and the exit code that says so to the caller.
+/// The reason why a verb failed, and the exit code to report.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
@@ -17,7 +17,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// A failure found here rather than by a child: exit code 1.
+    /// Creates a failure with exit code 1, for errors that do not come from a child process.
     pub(crate) fn new(reason: impl Into<String>) -> Self {
         Self {
             code: 1,
@@ -32,7 +32,7 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The folder that holds the workspace. The verbs run there, wherever they were called from.
+/// The root of the workspace. Verbs run there, regardless of the current directory.
 pub(crate) fn root() -> &'static Path {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors()
@@ -40,7 +40,7 @@ pub(crate) fn root() -> &'static Path {
         .expect("the package x is two folders below the root")
 }
 
-/// A child process in the making.
+/// A builder for a child process.
 pub(crate) struct Child {
     program: String,
     arguments: Vec<String>,
@@ -49,7 +49,7 @@ pub(crate) struct Child {
 }
 
 impl Child {
-    /// A call of `program`, with the arguments in `words` (separated by blanks).
+    /// Prepares a call of `program`. `words` holds the arguments, separated by whitespace.
     pub(crate) fn new(program: impl Into<String>, words: &str) -> Self {
         Self {
             program: program.into(),
@@ -86,14 +86,14 @@ impl Child {
         self
     }
 
-    /// Runs the child to its end, its output going where ours goes.
+    /// Runs the child to completion, with inherited stdout and stderr.
     pub(crate) fn run(self) -> Outcome {
         eprintln!("+ {self}");
         let status = self.command().status();
         self.check(status)
     }
 
-    /// Runs the child to its end, its output going to a file of its own.
+    /// Runs the child to completion, with its output redirected to the file `path`.
     pub(crate) fn run_into(self, path: &Path) -> Outcome {
         eprintln!("+ {self} > {}", path.display());
         let log = File::create(path).and_then(|log| Ok((log.try_clone()?, log)));
@@ -103,7 +103,7 @@ impl Child {
         self.check(status)
     }
 
-    /// Runs the child and answers what it printed, without the blanks at both ends.
+    /// Runs the child and returns its trimmed output.
     pub(crate) fn output(self) -> Result<String, Failure> {
         eprintln!("+ {self}");
         let output = self.command().stderr(Stdio::inherit()).output();
@@ -116,7 +116,7 @@ impl Child {
         }
     }
 
-    /// Whether the child can be started and ends well. Prints nothing.
+    /// Whether the child can be started and exits successfully. Prints nothing.
     pub(crate) fn succeeds(&self) -> bool {
         let status = self
             .command()
@@ -168,7 +168,7 @@ impl fmt::Display for Child {
     }
 }
 
-/// Where `path`, given from the root, is.
+/// Resolves `path` relative to the root of the workspace.
 pub(crate) fn at_root(path: &str) -> PathBuf {
     root().join(path)
 }

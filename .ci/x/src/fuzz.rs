@@ -1,4 +1,4 @@
-//! Fuzz targets: one with its output shown, or all of them, as many at a time as there are processors.
+//! Implements `cargo x fuzz`. It runs one target with its output shown, or many targets in parallel, one per CPU core.
 
 use std::path::Path;
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! The developer's loop: `cargo x <verb>`. This file is the list of verbs and nothing else.
+//! The developer commands, run as `cargo x <verb>`. This file only lists the verbs and dispatches to them.
 
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,8 @@
-//! Mutation testing of the simulator: which faults in the core and the disk code does it find, when, and by which checker?
+//! Mutation testing for the simulator. It reports which bugs in the core and the disk code the simulator finds, with
+//! which seed and by which checker.
 //!
-//! The patches of `sim/mutants` go into a copy of the tree, each behind a switch, so there is one build.
+//! The patches in `sim/mutants` are applied to a copy of the tree, each behind a runtime switch, so one build is
+//! enough.
 
 mod patch;
 
@@ -34,13 +36,14 @@ const LIMITS: &str = "ulimit -t 15; ulimit -v 4000000; ulimit -c 0";
 
 /// What came of a mutant.
 enum Verdict {
-    /// In this seed, by this checker.
+    /// The mutant was found with this seed, by this checker.
     Found(u64, String),
-    /// Though so many seeds reached its code.
+    /// The mutant was missed, although this many seeds reached its code.
     Missed(usize),
 }
 
-/// `[--seeds N] [--every N] [name…]` or `--build`. Fails if a mutant is missed and its patch does not say why.
+/// Implements `cargo x mutants`, which takes `[--seeds N] [--every N] [name…]` or `--build`. Fails if a mutant is
+/// missed and its patch does not say why.
 pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     let mut names = arguments;
     let seeds = take_number(&mut names, "--seeds")?.unwrap_or(SEEDS);

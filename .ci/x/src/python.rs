@@ -1,18 +1,18 @@
-//! A Python with pinned packages of its own, in a folder under `target/`.
+//! A Python environment with pinned packages, in a folder under `target/`.
 
 use std::path::{Path, PathBuf};
 
 use crate::command::{Child, Failure, Outcome};
 
-/// An environment of its own; where Python comes without the module for that, a plain folder that
-/// the Python of the machine is told to look into.
+/// A virtual environment. If Python lacks the `venv` module, it is a plain folder that is added to the search path of
+/// the system's Python.
 pub(crate) struct Python {
     folder: PathBuf,
 }
 
 impl Python {
-    /// The environment in `folder` with exactly what the file of requirements says, made anew
-    /// when it was made from something else.
+    /// Returns the environment in `folder` with the packages in the `requirements` file. The environment is recreated
+    /// if it was built from different requirements.
     pub(crate) fn with(folder: &Path, requirements: &Path) -> Result<Self, Failure> {
         let broken = |path: &Path, error| Failure::new(format!("{}: {error}", path.display()));
         let wanted =
@@ -61,7 +61,7 @@ impl Python {
             .run()
     }
 
-    /// A call of this Python. `modules` is a folder to look for modules in besides.
+    /// Prepares a call of this Python. `modules` is an additional folder to search for modules.
     pub(crate) fn child(&self, modules: Option<&Path>) -> Child {
         let own = self.own_program();
         let plain = own.is_none().then_some(self.folder.as_path());

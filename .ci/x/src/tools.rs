@@ -1,4 +1,4 @@
-//! The pinned programs the loop needs besides Rust itself, installed under `target/` on first use.
+//! Installs pinned versions of the tools that development needs, under `target/` and on first use.
 
 use std::path::{Path, PathBuf};
 
@@ -23,7 +23,7 @@ pub(crate) const CARGO_FUZZ: Tool = Tool {
 };
 
 impl Tool {
-    /// The path of the tool, installed now if it is not there in the pinned version.
+    /// Returns the path of the tool, and installs it first if the pinned version is missing.
     pub(crate) fn path(&self) -> Result<PathBuf, Failure> {
         let path = at_root(TOOLS).join("bin").join(self.name);
         let receipt = at_root(TOOLS).join(format!("{}.version", self.name));
@@ -49,14 +49,14 @@ impl Tool {
     }
 }
 
-/// etcd's own programs in the version that is compared with.
+/// The paths of etcd's binaries, in the version that the tests compare with.
 pub(crate) struct Etcd {
     pub(crate) etcd: PathBuf,
     pub(crate) etcdctl: PathBuf,
     pub(crate) etcdutl: PathBuf,
 }
 
-/// The programs of etcd, built now from their Go modules if they are not there in the pinned version.
+/// Returns etcd's binaries, and builds them from their Go modules first if the pinned version is missing.
 pub(crate) fn etcd() -> Result<Etcd, Failure> {
     let folder = at_root(ETCD);
     let programs = Etcd {

@@ -1,4 +1,4 @@
-//! What each verb does, as the children it runs one after the other.
+//! The implementations of the verbs, most of which run a sequence of child processes.
 
 use crate::command::{Child, Failure, Outcome, at_root};
 use crate::tools;
@@ -10,7 +10,8 @@ pub(crate) fn check(arguments: &[String]) -> Outcome {
     Child::cargo("test --package metastore-core --package metastore-model --lib").run()
 }
 
-/// The tests of the product. Those of this package are the rules of the house: `tidy` runs them.
+/// Runs the tests of the product. The tests of this package check the project's conventions, and are run by `tidy`
+/// instead.
 pub(crate) fn test(arguments: &[String]) -> Outcome {
     Child::cargo("test --workspace --exclude x --no-fail-fast")
         .arguments(arguments)
@@ -37,7 +38,7 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
     Ok(())
 }
 
-/// The long rounds of what `.ci/run` does briefly. Each draws fresh seeds and prints them.
+/// Runs longer versions of the randomized tests in `.ci/run`. Each picks random seeds and prints them.
 pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     none(arguments)?;
     sim(&words("--seeds 10000"))?;
@@ -127,8 +128,8 @@ pub(crate) fn docs(arguments: &[String]) -> Outcome {
         .run()
 }
 
-/// The advisory database is fetched from a git server, which not every machine that builds can
-/// reach: it is asked only on request.
+/// Runs cargo-deny. Advisories are checked only on request, because their database is on a git server that not every
+/// build machine can reach.
 pub(crate) fn deny(arguments: &[String]) -> Outcome {
     let checks = match arguments {
         [] => "bans licenses sources",
@@ -170,7 +171,7 @@ pub(crate) fn tools(arguments: &[String]) -> Outcome {
     Ok(())
 }
 
-/// The one on the PATH, or else that of conda-forge.
+/// Links the Prometheus on the `PATH` into `target/`, or installs it from conda-forge if there is none.
 pub(crate) fn prometheus(arguments: &[String]) -> Outcome {
     none(arguments)?;
     let script = r#"to=$PWD/target/prometheus

@@ -1,11 +1,11 @@
-//! A minimal HTTP/2 client connection for gRPC calls. It works on byte buffers, without sockets and clocks.
+//! A minimal HTTP/2 client connection for gRPC calls. It works on byte buffers, without sockets or clocks.
 //!
-//! Why not the `h2` crate: with it the load generator needs 13 to 18 µs of processor time per put instead of 2, and 6 to
-//! 8 µs per range of one key instead of 2. That is up to half of what the server needs, on the same processors. Measured
-//! with 100 clients on 10 connections in three alternating rounds.
+//! The `h2` crate is too slow for a load generator that shares its CPUs with the server. With it, a put costs 13 to 18
+//! µs of CPU time instead of 2, and a single-key range 6 to 8 µs instead of 2. That is up to half of what the server
+//! itself needs. These figures were measured with 100 clients on 10 connections, in three alternating rounds.
 //!
-//! This module does only what a load generator needs: header blocks are prepared once per method, and of a response only
-//! the status and the length are read, unless the caller needs its messages.
+//! This module does only what a load generator needs. Header blocks are prepared once per method, and only the status
+//! and the length of a response are read, unless the caller needs its messages.
 
 pub(crate) mod frame;
 pub(crate) mod hpack;

@@ -1,4 +1,4 @@
-//! The sockets of a run: connects, writes requests, reads responses.
+//! The sockets of a run. The pool opens the connections, writes requests and reads responses.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,4 @@
-//! Requests: encoding, and prepared requests in which only the keys change.
+//! Encodes requests. A prepared request is encoded once, and only its keys change between uses.
 
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::watch_request::RequestUnion;
@@ -90,7 +90,7 @@ impl PreparedRequest {
         })
     }
 
-    /// The same as `Batch/BatchPut`.
+    /// Like [`txn_put`](Self::txn_put), but uses `Batch/BatchPut`.
     pub(crate) fn batch_put(
         authority: &str,
         key_bytes: usize,

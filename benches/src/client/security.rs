@@ -1,4 +1,4 @@
-//! TLS and the token, which are the same for all connections of the process.
+//! The TLS settings and the auth token, which all connections of the process share.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -24,7 +24,7 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// Call it before the first connection.
+    /// Applies the settings to the whole process. Call it before opening the first connection.
     pub(crate) fn install(self) -> io::Result<()> {
         if let Some(token) = self.token {
             if token.len() >= 127 {
@@ -54,11 +54,11 @@ pub(crate) fn token() -> Option<&'static str> {
     TOKEN.get().map(String::as_str)
 }
 
-/// What is between HTTP/2 and a socket that does not block: TLS, or nothing.
+/// The optional TLS layer between HTTP/2 and a non-blocking socket.
 pub(crate) struct Encryption(Option<Box<ClientConnection>>);
 
 impl Encryption {
-    /// Shakes hands, while the socket still blocks.
+    /// Performs the TLS handshake. The socket must still be in blocking mode.
     pub(crate) fn begin(socket: &mut TcpStream) -> io::Result<Self> {
         let Some(config) = TLS.get() else {
             return Ok(Self(None));
@@ -69,7 +69,8 @@ impl Encryption {
         Ok(Self(Some(Box::new(tls))))
     }
 
-    /// Leaves no complete record behind, which epoll could not report. The buffer has room for many records.
+    /// Reads and decrypts data. It leaves no complete TLS record buffered, because epoll could not report it. `buffer`
+    /// must have room for many records.
     pub(crate) fn read(&mut self, socket: &mut TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.0 else {
             return socket.read(buffer);
@@ -79,7 +80,7 @@ impl Encryption {
         tls.reader().read(buffer)
     }
 
-    /// Writes bytes that were taken before, or else takes some of these.
+    /// Writes out previously accepted bytes if any are pending. Otherwise it accepts some of `bytes`.
     pub(crate) fn write(&mut self, socket: &mut TcpStream, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.0 {
             None => socket.write(bytes),

@@ -1,4 +1,4 @@
-//! How a call ended: reads `grpc-status` from header blocks, and lists the failures that are counted.
+//! Determines the outcome of a call from the `grpc-status` in its header blocks, and defines the kinds of failures.
 
 use std::fmt;
 

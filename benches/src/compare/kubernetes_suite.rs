@@ -1,4 +1,4 @@
-//! The part of the comparison that finds the largest Kubernetes cluster that each server carries.
+//! The part of the comparison that finds the largest Kubernetes cluster that each server can sustain.
 
 use std::io;
 

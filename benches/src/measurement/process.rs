@@ -1,4 +1,4 @@
-//! Processor time and memory of processes, and signals to them.
+//! Reads the CPU time and memory use of processes, and sends signals to them.
 
 use std::io;
 use std::iter::Sum;

@@ -1,4 +1,5 @@
-//! Plays a Kubernetes cluster: sends what its API servers would send. `benches/RESULTS.md` describes the model.
+//! Emulates a Kubernetes cluster by sending the requests that its API servers would send. `benches/RESULTS.md`
+//! describes the model.
 
 use std::io;
 use std::net::SocketAddr;
@@ -46,7 +47,7 @@ impl Plan {
     }
 }
 
-/// Stores the objects of the cluster, lists them, and plays the cluster.
+/// Stores the cluster's objects, lists them, and then runs the load.
 pub(crate) fn run(plan: &Plan) -> io::Result<Trial> {
     let mut leases = Vec::new();
     let trial = match setup::prepare(plan) {

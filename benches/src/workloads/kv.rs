@@ -23,7 +23,7 @@ pub(crate) enum RequestKind {
     Range { keys: u64, options: RangeOptions },
     /// Each request is a transaction that puts `operations` consecutive keys.
     TxnPut { operations: u64 },
-    /// The same as a batch.
+    /// Like `TxnPut`, but each request is a `BatchPut`.
     BatchPut { operations: u64 },
     /// Puts and ranges of one key. `reads` is the share of ranges, 0 to 1.
     Mixed { reads: f64, options: RangeOptions },

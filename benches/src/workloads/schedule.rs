@@ -1,4 +1,4 @@
-//! When requests are due: as soon as a client is free, or at fixed times.
+//! Decides when requests are due: as soon as a client is free (closed loop), or at fixed times (open loop).
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Software transactional memory, as etcd's clients have it: read keys, then write them if none was modified since.
-//! After a conflict the transaction starts again.
+//! Software transactional memory, as in etcd's clients. A transaction reads some keys, then writes them if none has
+//! been modified since. It is retried after a conflict.
 
 use std::collections::VecDeque;
 use std::io;

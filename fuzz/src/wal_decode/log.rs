@@ -1,4 +1,4 @@
-//! Writes a log in batches and segments, and tracks what it must contain.
+//! Writes a WAL in batches and segments, and tracks what it must contain.
 
 use std::collections::BTreeMap;
 

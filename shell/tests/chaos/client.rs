@@ -1,4 +1,4 @@
-//! A client: its connection to a member, and its part of the history.
+//! A client of the chaos test. It keeps a connection to one member, and records its calls in the history.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The state of a run.
+//! The state that all tasks of a chaos run share.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! The workloads of the clients, the same as in the simulator.
+//! The client workloads, which mirror those of the simulator.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Damaged log files: an unfinished last write is cut off, any other damage is a start error.
+//! Tests damaged WAL files. An unfinished last write is truncated, and any other damage prevents the start.
 
 use std::{
     fs::{self, OpenOptions},

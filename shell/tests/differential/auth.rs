@@ -1,8 +1,8 @@
-//! With auth: several callers send the same requests to both servers, while users and roles change.
+//! Compares the servers with auth enabled. Several callers send the same requests to both while users and roles change.
 //!
-//! Left out is what differs on purpose, each with a test of its own in `integration/security`: a grant that changes
-//! nothing, a JWT after its user's password has changed, a denied keep-alive, an empty nested transaction,
-//! and a watch with an old JWT.
+//! Intentional differences are excluded, and each has its own test in `integration/security`: a grant that changes
+//! nothing, a JWT after its user's password has changed, a denied keep-alive, an empty nested transaction, and a watch
+//! with an old JWT.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,15 +1,14 @@
-//! When the responses of two servers to one request count as equal.
+//! Defines when the responses of two servers to the same request count as equal.
 //!
-//! Everything in a response is compared, after steps that remove only what no client may rely on:
+//! Responses are compared in full, after normalizing the parts that no client may rely on:
 //!
-//! - The ids of cluster and member and the raft term belong to a cluster; only whether they are set is compared. The
-//!   revision in a header is compared like all data.
-//! - Keys that tie in a sort by something other than the key have no specified order: within such a tie both
-//!   responses are put in key order. If a limit cut the response inside a tie, which of the tied keys were returned
-//!   is unspecified, too: then their number and the attribute they tie in must agree, and everything before the tie
-//!   exactly.
-//! - The remaining seconds of a lease may differ by as much as the two countdowns may be apart. The keys of a lease
-//!   and the list of leases have no specified order. An ID that the server chose only has to be positive.
+//! - The cluster id, the member id and the raft term differ between clusters, so only their presence is compared. The
+//!   revision in a header is compared like any other data.
+//! - When a range is sorted by something other than the key, the order of tied keys is unspecified, so ties are put
+//!   into key order. If a limit cuts a response inside a tie, it is also unspecified which of the tied keys are
+//!   returned. Their number and their sort value must then agree, and everything before the tie must be identical.
+//! - The remaining TTL of a lease may differ by as much as the two countdowns can be apart. The keys of a lease and the
+//!   list of leases have no specified order. A lease ID that the server chose only has to be positive.
 
 use metastore_proto::{
     etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, range_request::SortTarget},
@@ -25,7 +24,7 @@ pub(crate) struct Difference {
 }
 
 impl Difference {
-    /// The same, with a prefix that names the subject.
+    /// Adds a prefix that says what was being compared.
     pub(crate) fn about(self, what: &str) -> Self {
         Self {
             expected: format!("of {what}\n{}", self.expected),

@@ -1,4 +1,4 @@
-//! What the comparison accepts and what it finds, on handmade responses.
+//! Tests with hand-written responses that show which differences the comparison accepts and which it reports.
 
 use metastore_proto::{
     etcdserverpb::{

@@ -1,4 +1,5 @@
-//! Random requests that collide: few keys, many of them prefixes of each other, and every option.
+//! Generates random requests that often conflict. They use few keys, many of which are prefixes of each other, and
+//! every request option.
 
 use metastore_proto::{
     etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest},

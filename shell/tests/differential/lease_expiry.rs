@@ -1,7 +1,7 @@
-//! Leases that expire: on both servers their keys are deleted, with the same events.
+//! Compares the expiry of leases. Both servers must delete the same keys and send the same events.
 //!
-//! Which of two leases expires first depends on the clock, so the deletes are compared as a set, with one revision
-//! for each lease that has keys.
+//! Which of two leases expires first depends on timing, so the deletions are compared as a set, with one revision for
+//! each lease that has keys.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Random requests about leases that never expire during a run: few IDs, so that grants collide and revokes hit
-//! leases with keys.
+//! Generates random requests for leases that never expire during a run. It uses few IDs, so that grants collide and
+//! revocations hit leases that have keys.
 
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,

@@ -1,4 +1,5 @@
-//! Watches of a long history: more revisions than a batch holds, and more bytes than a response.
+//! Compares watches over a long history, with more revisions than fit into one batch and more bytes than fit into one
+//! response.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Periodic progress notifications, every tenth of a second.
+//! Compares periodic progress notifications, at an interval of 100 ms.
 
 use std::{collections::BTreeMap, time::Duration};
 

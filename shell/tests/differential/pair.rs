@@ -1,4 +1,4 @@
-//! Two servers that get each request at the same time.
+//! The server under test (the subject) and a real etcd (the reference), which receive each request at the same time.
 
 use std::{
     path::Path,

@@ -1,4 +1,4 @@
-//! The responses of one server on one watch stream, by watcher, checked against the guarantees of a watch.
+//! Records the responses of one server on one watch stream, by watcher, and checks them against the watch guarantees.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,8 +1,8 @@
-//! When two servers have sent a watcher the same.
+//! Defines when two servers have sent a watcher equivalent responses.
 //!
-//! The grouping of events into responses and their times are not compared; the guarantees about them are checked for
-//! each server alone. Everything else is compared: the response to the create request, all events in order with all
-//! fields, and the cancellation.
+//! The timing of responses and the grouping of events into responses are not compared. The guarantees about them are
+//! checked for each server separately. Everything else is compared: the response to the create request, all events in
+//! order with all their fields, and the cancellation.
 
 use metastore_proto::mvccpb::Event;
 

@@ -1,4 +1,4 @@
-//! What the checks of watch streams accept and what they find, on handmade responses.
+//! Tests with hand-written responses that show what the checks of watch streams accept and what they report.
 
 use metastore_proto::{
     etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse},

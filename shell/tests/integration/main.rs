@@ -1,7 +1,9 @@
-//! Tests over real sockets. Each starts its own servers and talks to them as a client; they run in parallel.
+//! Integration tests over real sockets. Each test starts its own servers and talks to them as a client, and the tests
+//! run in parallel.
 //!
-//! They are one binary, which is linked once. Tests that need the whole machine have a binary of their own, since
-//! cargo runs one binary after the other: `rolling_restart`, `crash`, `chaos`, `differential` and `stalls`.
+//! They form a single binary so that they are linked only once. Tests that need the whole machine have their own
+//! binaries, because cargo runs binaries one at a time: `rolling_restart`, `crash`, `chaos`, `differential` and
+//! `stalls`.
 
 mod api;
 mod cluster;

@@ -1,4 +1,4 @@
-//! What operators and their tools use.
+//! Features for operators and their tools.
 
 mod access_log;
 mod compatibility;

@@ -1,4 +1,4 @@
-//! Snapshots out and in, backups, replays, and moves between clusters.
+//! Saving and restoring snapshots, backups, replays, and migration between clusters.
 
 mod backups;
 mod etcd_tools;

@@ -1,4 +1,4 @@
-//! The memory that a key takes in a real process, with what the allocator adds.
+//! Measures the memory per key in a real process, including allocator overhead.
 
 use super::*;
 

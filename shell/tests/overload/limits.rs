@@ -1,4 +1,4 @@
-//! Each limit with small numbers: what the client at fault gets, and that another one is served meanwhile.
+//! Tests each limit at a small setting: what the offending client receives, and that another client is still served.
 
 use std::time::{Duration, Instant};
 

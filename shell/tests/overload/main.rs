@@ -1,4 +1,4 @@
-//! Clients that send without end, ask for everything or read nothing, beside one that behaves.
+//! Runs a well-behaved client alongside clients that flood the server, request all data, or never read.
 
 #![forbid(unsafe_code)]
 

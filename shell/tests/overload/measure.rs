@@ -1,4 +1,4 @@
-//! The same clients at full size, as a measurement. `benches/RESULTS.md` has the command and the results.
+//! Runs the misbehaving clients at full scale as a benchmark. `benches/RESULTS.md` has the command and the results.
 
 use std::mem::take;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

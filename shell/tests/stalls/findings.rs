@@ -1,4 +1,4 @@
-//! The results of a phase: the latencies of its puts, and the time that the log waited for the disk.
+//! The results of one phase: the latencies of its puts, and the time that the WAL spent waiting for the disk.
 
 use std::{fmt::Write, time::Duration};
 

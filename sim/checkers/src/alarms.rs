@@ -1,4 +1,5 @@
-//! Alarms of an operator: while one is raised it stops what it should, and nothing is stopped without one.
+//! Checks alarms that an operator raised. A raised alarm must block the requests that it applies to, and no request may
+//! be blocked without an alarm.
 
 use std::time::Duration;
 
@@ -8,25 +9,27 @@ use metastore_proto::etcdserverpb::AlarmType;
 use super::Failure;
 use crate::history::{Ending, Record};
 
-/// One alarm. No other has its member and its kind.
+/// The lifetime of one alarm. No two periods have the same member and kind.
 #[derive(Debug, Clone, Copy)]
 pub struct AlarmPeriod {
-    /// The member that it is about.
+    /// The member that the alarm refers to.
     pub member: u64,
     /// NOSPACE or CORRUPT.
     pub kind: AlarmType,
-    /// When it was requested.
+    /// When the alarm was requested.
     pub requested: Duration,
-    /// From its acknowledgement to the first request to disarm it. None if it was not acknowledged.
+    /// The interval in which the alarm was certainly raised: from its acknowledgement to the first request to disarm
+    /// it. `None` if the alarm was never acknowledged.
     pub certain: Option<(Duration, Duration)>,
-    /// When it was certainly over. None if a request to raise it may still take effect.
+    /// When the alarm was certainly disarmed. `None` if a request to raise it may still take effect.
     pub over: Option<Duration>,
 }
 
-/// Checks the requests of all clients. `no_space` are the times at which a member rejected one because of an alarm.
+/// Checks the client history against the alarms. `no_space` lists the times at which a member rejected a request
+/// because of a NOSPACE alarm.
 ///
 /// # Errors
-/// If a write succeeded during a CORRUPT alarm, or one was rejected for an alarm that nobody had raised.
+/// Fails if a write succeeded during a CORRUPT alarm, or was rejected because of an alarm that nobody had raised.
 pub fn check(
     history: &[Record],
     alarms: &[AlarmPeriod],

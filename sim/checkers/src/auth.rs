@@ -1,22 +1,23 @@
-//! Auth: a user gets no response without the right at its revision, and no denial while the right holds.
+//! Checks permissions. A user must not be served at a revision at which it lacks the permission, and must not be denied
+//! while it has the permission.
 
 use std::time::Duration;
 
 use crate::Failure;
 
-/// The acknowledged end of a right.
+/// An acknowledged revocation of a permission.
 #[derive(Debug, Clone, Copy)]
 pub struct Revocation {
-    /// When it was asked for.
+    /// When the revocation was requested.
     pub begun: Duration,
-    /// When it was acknowledged.
+    /// When the revocation was acknowledged.
     pub ended: Duration,
-    /// The last revision with the right.
+    /// The last revision at which the user had the permission.
     pub revision: i64,
 }
 
 impl Revocation {
-    /// For a right that holds all the time.
+    /// The value for a permission that is never revoked.
     pub const NEVER: Self = Self {
         begun: Duration::MAX,
         ended: Duration::MAX,
@@ -24,19 +25,20 @@ impl Revocation {
     };
 }
 
-/// A request that needs the right and began after its grant, or an event of such a watcher.
+/// One use of a permission: a request that started after the permission was granted, or an event that a watcher
+/// received.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt {
-    /// When it began and ended, if it is linearizable.
+    /// The start and end times of a linearizable request. `None` for any other attempt.
     pub time: Option<(Duration, Duration)>,
-    /// The revision of the response. `None` for a denial.
+    /// The revision of the response, or `None` if the attempt was denied.
     pub revision: Option<i64>,
 }
 
-/// Checks all attempts to use one right.
+/// Checks all attempts to use one permission.
 ///
 /// # Errors
-/// The first attempt whose result contradicts the revocation.
+/// Reports the first attempt whose result contradicts the revocation.
 pub fn check(revocation: Revocation, attempts: &[Attempt]) -> Result<(), Failure> {
     attempts.iter().try_for_each(|attempt| {
         let what = match (attempt.revision, attempt.time) {

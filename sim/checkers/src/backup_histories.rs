@@ -1,7 +1,8 @@
-//! Backups stay trustworthy when a history forks or goes back, a clock is wrong, or a bucket damages files.
+//! Checks that backups stay trustworthy when a history forks or is rolled back, a clock is wrong, or the bucket damages
+//! files.
 //!
-//! The checker knows what the product cannot know: the events that led to each file, its true time, and whether it was
-//! verified.
+//! The checker has information that the product cannot have: the events that led to each file, the true time at which
+//! the file was written, and whether it was verified.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +13,18 @@ use super::Failure;
 /// The events that led to a state, oldest first. One history continues another if it begins with the same events.
 pub type Lineage = Vec<String>;
 
-/// The truth about one file.
+/// What the checker knows to be true about one backup file.
 #[derive(Clone, Debug)]
 pub struct Truth {
-    /// The history of its state.
+    /// The events that led to the state in the file.
     pub lineage: Lineage,
-    /// When it was taken, in milliseconds since 1970.
+    /// When the backup was really taken, in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    /// By how much the member's clock was ahead then. Negative if it was behind.
+    /// How far the member's clock was ahead at that time, in milliseconds. Negative if it was behind.
     pub clock_error_ms: i64,
 }
 
-/// The files in a bucket that were verified, by the path of their folder.
+/// The verified backup files in a bucket, grouped by folder. Each folder holds one series.
 #[derive(Default)]
 pub struct BackupHistories {
     folders: BTreeMap<String, BTreeMap<BackupFile, Truth>>,
@@ -39,7 +40,7 @@ fn check(holds: bool, details: impl FnOnce() -> String) -> Result<(), Failure> {
 }
 
 impl BackupHistories {
-    /// The history may have forked or gone back.
+    /// Records an event that may have forked the history or rolled it back.
     pub fn forked(&mut self) {
         self.forks += 1;
     }
@@ -48,10 +49,10 @@ impl BackupHistories {
         self.folders.get(folder).into_iter().flatten()
     }
 
-    /// A file was read back intact and marked.
+    /// Records that a file was read back intact and marked as verified.
     ///
     /// # Errors
-    /// If it does not continue the file before it, or if there are more series than the forks explain.
+    /// Fails if the file does not continue the previous one, or if there are more series than the forks explain.
     pub fn verified(
         &mut self,
         folder: &str,
@@ -78,10 +79,10 @@ impl BackupHistories {
         })
     }
 
-    /// A member with this history has deleted a file or its marker.
+    /// Records that a member with the history `by` deleted a file or its marker.
     ///
     /// # Errors
-    /// If its history does not continue the file, or if fewer than `retention` verified snapshots are left.
+    /// Fails if `by` does not continue the file's history, or if fewer than `retention` verified snapshots remain.
     pub fn deleted(
         &mut self,
         folder: &str,
@@ -106,10 +107,10 @@ impl BackupHistories {
             .count()
     }
 
-    /// A member has deleted all that it takes for expired.
+    /// Checks a folder after the member has deleted every backup that it considers expired.
     ///
     /// # Errors
-    /// If more than `retention` snapshots are left.
+    /// Fails if more than `retention` snapshots remain.
     pub fn check_retention(&self, folder: &str, retention: usize) -> Result<(), Failure> {
         let left = self.snapshots(folder);
         check(left <= retention, || {
@@ -117,10 +118,11 @@ impl BackupHistories {
         })
     }
 
-    /// A member says that it has a snapshot that is at most `age_ms` old at the true time `now_ms`.
+    /// Checks a member's belief that it has a snapshot that is at most `age_ms` old. `now_ms` is the true time, and
+    /// `by` is the member's history.
     ///
     /// # Errors
-    /// If its folder has no such verified snapshot of its history.
+    /// Fails if the folder has no such verified snapshot of that history.
     pub fn check_age(
         &self,
         folder: &str,
@@ -138,10 +140,11 @@ impl BackupHistories {
         })
     }
 
-    /// Restores from the whole bucket, and from each series by its name.
+    /// Checks which files a restore to `point` selects, both from the whole bucket and from each series by name.
     ///
     /// # Errors
-    /// If a restore guesses between histories, asks although there was no fork, or selects the wrong files.
+    /// Fails if a restore guesses between histories, asks the operator to choose although there was no fork, or selects
+    /// the wrong files.
     pub fn check_restores(&self, catalog: &Catalog, point: RecoveryPoint) -> Result<(), Failure> {
         let lineages = || {
             self.folders

@@ -1,4 +1,4 @@
-//! A restore gives the state that the backup was taken of: keys with their history, leases, users and roles.
+//! Checks that a restore reproduces the state that was backed up: keys with their history, leases, users and roles.
 
 use metastore_core::state::StateView;
 use metastore_proto::etcdserverpb::RangeRequest;
@@ -9,19 +9,19 @@ use crate::model::{OPEN, RangeResult};
 
 /// The result of a restore.
 pub struct Restored {
-    /// What a member starts with.
+    /// The state with which a restored member starts.
     pub state: StateView,
-    /// What the id of the new cluster is made of.
+    /// The fingerprint from which the id of the new cluster is derived.
     pub fingerprint: String,
-    /// The number of leases that only keys named, as the operator is told.
+    /// The number of leases that keys referred to but the backup lacked, as reported to the operator.
     pub missing_leases: usize,
 }
 
-/// Two restores have the same fingerprint exactly if they have the same state. Otherwise members with different data
-/// would form one cluster, or members with the same data would not.
+/// Checks that two restores have the same fingerprint exactly when they have the same state. Otherwise, members with
+/// different data could form one cluster, or members with the same data could not.
 ///
 /// # Errors
-/// If that is not so.
+/// Fails if only the fingerprints or only the states are equal.
 pub fn check_fingerprints(one: &Restored, other: &Restored) -> Result<(), Failure> {
     let [ours, theirs] = [&one.state, &other.state].map(|it| {
         let revisions = (it.kv.revision(), it.kv.compact_revision());
@@ -37,10 +37,11 @@ pub fn check_fingerprints(one: &Restored, other: &Restored) -> Result<(), Failur
     Err(Failure::new("backups", details))
 }
 
-/// A restore of a backup without its leases creates those that have keys, and says how many.
+/// Checks the restore of a backup of `taken` that omitted the leases. The restore must create the leases that have
+/// keys, and report their number.
 ///
 /// # Errors
-/// If it has others, or another number.
+/// Fails if the restore has different leases or reports a different number.
 pub fn check_missing_leases(restored: &Restored, taken: &StateView) -> Result<(), Failure> {
     let with_keys = taken.leases.iter().filter(|(_, it)| !it.keys.is_empty());
     let expected: Vec<i64> = with_keys.map(|(id, _)| id).collect();
@@ -55,10 +56,11 @@ pub fn check_missing_leases(restored: &Restored, taken: &StateView) -> Result<()
     Err(Failure::new("backups", details))
 }
 
-/// Compares a restored state with the state of the member, and its keys at each revision with the revision history.
+/// Compares a restored state with the state that was backed up (`taken`), and its keys at recent revisions with the
+/// revision history.
 ///
 /// # Errors
-/// If anything differs.
+/// Fails at the first difference.
 pub fn check(
     restored: &StateView,
     taken: &StateView,

@@ -1,11 +1,12 @@
-//! The bank workload: transfers between accounts never change the total, so it is the same at every revision.
+//! The bank workload and its checker. Transfers between accounts never change the total, so the total must be the same
+//! at every revision.
 
 use metastore_proto::mvccpb::KeyValue;
 
 use super::Failure;
 use crate::model::{Keys, Op, at_or_after};
 
-/// The prefix of accounts. It sorts before the keys that others delete in ranges.
+/// The key prefix of the accounts. It sorts before the keys that other clients delete with range requests.
 pub const PREFIX: &[u8] = b"a/";
 /// The number of accounts.
 pub const ACCOUNTS: u64 = 4;
@@ -17,13 +18,13 @@ pub fn account(number: u64) -> Vec<u8> {
     format!("a/{number}").into_bytes()
 }
 
-/// The balance of an account. None if the value is no number.
+/// Parses the balance from an account's value. Returns `None` if the value does not start with a number.
 pub fn balance(value: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(value).ok()?;
     text.split(' ').next()?.parse().ok()
 }
 
-/// Creates all accounts in one transaction, unless they exist.
+/// Returns a transaction that creates all accounts unless they already exist.
 pub fn opening(client: u64) -> Op {
     let accounts = || (0..ACCOUNTS).map(account);
     Op::Txn {
@@ -40,8 +41,8 @@ pub fn opening(client: u64) -> Op {
     }
 }
 
-/// Moves an amount between two accounts in one transaction, which fails if either has changed since it was read. `mark`
-/// makes the values unique.
+/// Returns a transaction that moves `amount` between two accounts, and fails if either has changed since it was read.
+/// `mark` is appended to the values to make them unique.
 pub fn order(from: &KeyValue, to: &KeyValue, amount: i64, mark: &[u8]) -> Op {
     let value = |account: &KeyValue, change: i64| {
         let balance = balance(&account.value).unwrap_or(0) + change;
@@ -58,7 +59,7 @@ pub fn order(from: &KeyValue, to: &KeyValue, amount: i64, mark: &[u8]) -> Op {
     }
 }
 
-/// Checks the total of all accounts after a revision. Before they are created there is nothing to check.
+/// Checks the total of all accounts at a revision. The check passes if the accounts do not exist yet.
 pub fn check_total(keys: &Keys, revision: i64) -> Result<(), Failure> {
     let accounts = at_or_after(keys, PREFIX).take_while(|(key, _)| key.starts_with(PREFIX));
     let (mut sum, mut count) = (0, 0);

@@ -1,4 +1,5 @@
-//! Bounded queues: the log in memory, requests in flight, stream buffers, and timeouts without end.
+//! Checks that a member's resource use is bounded: the in-memory raft log, the requests in flight, the buffers of watch
+//! streams, and the rate of timer wake-ups.
 
 use std::time::Duration;
 
@@ -9,11 +10,11 @@ use super::Failure;
 pub struct Load {
     /// Bytes of log entries in memory.
     pub log_bytes: usize,
-    /// Requests without a response.
+    /// The number of requests that are waiting for a response.
     pub pending: usize,
 }
 
-/// The largest load that is allowed.
+/// The maximum [`Load`] that a member may have.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
     log_bytes_max: usize,
@@ -21,7 +22,8 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// For a member that keeps this many entries in memory, and this many clients with one request each.
+    /// Computes the bounds from the member's log settings and the number of clients, each of which has at most one
+    /// request in flight.
     pub fn new(snapshot_entries: u64, catch_up_entries: u64, clients: u64) -> Self {
         // The log is compacted some time after it is due, and in batches.
         let entries = 4 * (snapshot_entries + catch_up_entries) + 2 * PURGE_ENTRIES;
@@ -32,7 +34,7 @@ impl Bounds {
         }
     }
 
-    /// Checks the load of a member.
+    /// Checks that `load` is within the bounds.
     pub fn hold(&self, load: Load) -> Result<(), Failure> {
         if load.log_bytes <= self.log_bytes_max && load.pending <= self.pending_max {
             return Ok(());
@@ -41,8 +43,8 @@ impl Bounds {
     }
 }
 
-/// How often a member was woken by a timeout alone within a second. A timeout that is always due at once keeps a whole
-/// core busy.
+/// Counts how often a member is woken within one second by a timeout without any input. A timeout that is always due
+/// immediately would keep a CPU core busy.
 #[derive(Debug, Default)]
 pub struct TimerWakeups {
     since: Duration,
@@ -50,10 +52,10 @@ pub struct TimerWakeups {
 }
 
 impl TimerWakeups {
-    /// The member was woken at a time. `alone` says that there was no input.
+    /// Records that the member was woken at the time `at`. `alone` is true if there was no input.
     ///
     /// # Errors
-    /// If timeouts alone wake it all the time.
+    /// Fails if timeouts wake the member in a busy loop.
     pub fn record(&mut self, at: Duration, alone: bool) -> Result<(), Failure> {
         if alone && at < self.since + Duration::from_secs(1) {
             self.count += 1;
@@ -70,7 +72,8 @@ impl TimerWakeups {
     }
 }
 
-/// The buffer of a watch stream holds at most its limit and one response, however slowly the client reads.
+/// Checks that a watch stream that buffers `bytes` exceeds its limit of `kept` bytes by at most one response, however
+/// slowly the client reads.
 pub fn check_stream_buffer(bytes: usize, kept: usize) -> Result<(), Failure> {
     match bytes > kept + RESPONSE_BYTES_MAX {
         true => {
@@ -81,10 +84,11 @@ pub fn check_stream_buffer(bytes: usize, kept: usize) -> Result<(), Failure> {
     }
 }
 
-/// A collection with a limit holds at most one element more, which it drops at once.
+/// Checks a bounded collection that held `excess` elements more than its limit. One extra element is allowed, because a
+/// collection inserts before it evicts.
 ///
 /// # Errors
-/// If it was further above its limit.
+/// Fails if `excess` is greater than one.
 pub fn check_collection(name: &str, excess: usize) -> Result<(), Failure> {
     match excess > 1 {
         true => {

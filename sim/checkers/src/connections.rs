@@ -1,4 +1,5 @@
-//! A connection between members delivers its messages in order and without gaps, or returns them to their sender.
+//! Checks that a connection between members delivers its messages in order and without gaps, or returns them to the
+//! sender.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use super::Failure;
 /// Messages are remembered for so many later ones, since they may arrive twice.
 const ENDED_MAX: usize = 1 << 14;
 
-/// The messages of one queue, over all its connections. Each is known by a hash of its bytes.
+/// Tracks the messages of one send queue across all its connections. A message is identified by a hash of its bytes.
 #[derive(Default)]
 pub struct MessageOrder {
     /// Neither received nor returned, with the time when they were queued.
@@ -17,15 +18,15 @@ pub struct MessageOrder {
 }
 
 impl MessageOrder {
-    /// The queue has accepted a message.
+    /// Records that the queue accepted a message.
     pub fn queued(&mut self, message: u64, now: Duration) {
         self.open.push_back((message, now));
     }
 
-    /// A message has arrived. Returns whether it had before, or was returned.
+    /// Records that a message arrived. Returns `true` if it had already arrived or had been returned to its sender.
     ///
     /// # Errors
-    /// If it was never sent, or an earlier one is missing.
+    /// Fails if the message was never sent, or if an earlier one is missing.
     pub fn received(&mut self, message: u64) -> Result<bool, Failure> {
         if self.open.pop_front_if(|it| it.0 == message).is_some() {
             self.end(message);
@@ -37,10 +38,10 @@ impl MessageOrder {
         }
     }
 
-    /// These messages were returned, since they were queued `before` a time.
+    /// Records that `messages` were returned to the sender because they were queued earlier than `before`.
     ///
     /// # Errors
-    /// If they are not exactly the open messages of that age, and some that have arrived.
+    /// Fails if an undelivered message of that age was not returned, or if a newer undelivered message was.
     pub fn returned(&mut self, messages: &[u64], before: Duration) -> Result<(), Failure> {
         while let Some((message, _)) = self.open.pop_front_if(|it| it.1 < before) {
             if !messages.contains(&message) {
@@ -54,10 +55,10 @@ impl MessageOrder {
         }
     }
 
-    /// The connection stands, and nothing is on its way.
+    /// Checks a connection that is established and has nothing in transit.
     ///
     /// # Errors
-    /// If a message has not arrived.
+    /// Fails if a queued message has not arrived.
     pub fn check_idle(&self) -> Result<(), Failure> {
         match self.open.front() {
             Some((_, since)) => wrong(&format!(

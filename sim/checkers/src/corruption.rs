@@ -1,6 +1,7 @@
-//! The corruption check names the member whose state differs, and no other.
+//! Checks that the corruption check identifies the member whose state differs, and no other.
 //!
-//! Without a majority nobody knows who is right. Then a follower gives way to its leader, but only after several checks.
+//! Without a majority, no member can tell which state is correct. A follower that disagrees with its leader then
+//! declares itself corrupt, but only after several checks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,41 +13,41 @@ use crate::Failure;
 pub struct Divergence {
     /// The member.
     pub member: u64,
-    /// All states were equal until this time.
+    /// The time until which all members had the same state.
     pub since: Duration,
-    /// Whether a majority of the voters is healthy and connected all the time.
+    /// Whether a majority of the voters stays healthy and connected throughout.
     pub has_majority: bool,
-    /// The time between two checks.
+    /// The interval between two corruption checks.
     pub interval: Duration,
 }
 
-/// A member declares itself corrupt.
+/// A member's declaration that it is corrupt.
 #[derive(Debug, Clone, Copy)]
 pub struct Report {
     /// The member.
     pub member: u64,
-    /// Its leader.
+    /// The leader that the member knows.
     pub leader: Option<u64>,
-    /// Whether a majority has another state. Otherwise it gives way to its leader.
+    /// Whether the member found that a majority has a different state. If not, it only disagrees with its leader.
     pub by_majority: bool,
-    /// When.
+    /// The time of the declaration.
     pub at: Duration,
 }
 
-/// The members that take themselves for corrupt.
+/// Tracks the members that consider themselves corrupt.
 #[derive(Debug, Default)]
 pub struct Reports {
-    /// What really is the case. None while all states are equal.
+    /// The corruption that was really injected. `None` while all states are equal.
     pub divergence: Option<Divergence>,
     /// Whether a majority has confirmed it, by member.
     by_majority: BTreeMap<u64, bool>,
 }
 
 impl Reports {
-    /// Takes a report.
+    /// Records and checks a report.
     ///
     /// # Errors
-    /// If it is wrong, or premature.
+    /// Fails if the report is wrong or premature.
     pub fn add(&mut self, report: Report) -> Result<(), Failure> {
         let Report { member, leader, .. } = report;
         self.by_majority.insert(member, report.by_majority);
@@ -68,10 +69,10 @@ impl Reports {
         wrong(format!("m{member} declares itself corrupt, and {why}"))
     }
 
-    /// A member serves again.
+    /// Records that a member withdrew its report and serves clients again.
     ///
     /// # Errors
-    /// If its state differs.
+    /// Fails if that member is the corrupt one.
     pub fn clear(&mut self, member: u64) -> Result<(), Failure> {
         self.by_majority.remove(&member);
         match self.divergence {
@@ -82,17 +83,17 @@ impl Reports {
         }
     }
 
-    /// Whether this member takes itself for corrupt.
+    /// Whether this member considers itself corrupt.
     pub fn has(&self, member: u64) -> bool {
         self.by_majority.contains_key(&member)
     }
 
-    /// Whether any member does.
+    /// Whether any member considers itself corrupt.
     pub fn has_any(&self) -> bool {
         !self.by_majority.is_empty()
     }
 
-    /// Whether a majority has told this member.
+    /// Whether a majority has confirmed that this member is corrupt.
     pub fn is_confirmed(&self, member: u64) -> bool {
         self.by_majority.get(&member) == Some(&true)
     }

@@ -1,4 +1,4 @@
-//! Every request to a running member gets a response, or an error at its deadline.
+//! Checks that every request to a running member gets a response, or an error at its deadline.
 
 use std::time::Duration;
 
@@ -7,16 +7,17 @@ use crate::Failure;
 /// A request without a response.
 #[derive(Debug, Clone, Copy)]
 pub struct Unanswered {
-    /// Whether the member's process was paused meanwhile.
+    /// Whether the member's process was paused while the request was pending.
     pub paused: bool,
-    /// Whether the process that received it still runs.
+    /// Whether the process that received the request is still running.
     pub alive: bool,
 }
 
-/// Checks a request that has had no response within `timeout`, which is longer than any request may take.
+/// Checks a request that got no response within `timeout`, which is longer than any request may take. `what` describes
+/// the request in the failure message.
 ///
 /// # Errors
-/// If its process runs and was not paused meanwhile.
+/// Fails if the process is still running and was never paused while the request was pending.
 pub fn check(request: Unanswered, what: &str, timeout: Duration) -> Result<(), Failure> {
     if !request.alive || request.paused {
         return Ok(());

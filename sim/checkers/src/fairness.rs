@@ -1,11 +1,12 @@
-//! Fairness: while many leases expire at once, or watchers read slowly, no client waits long.
+//! Checks that no client waits long while many leases expire at once or while watchers read slowly.
 
 use std::time::Duration;
 
 use super::Failure;
 use crate::history::Record;
 
-/// Checks the requests of a period without faults: no response may have taken longer than `longest`.
+/// Checks that no request that started between `from` and `to` took longer than `longest`. The period must be free of
+/// faults.
 pub fn check(
     history: &[Record],
     (from, to): (Duration, Duration),

@@ -12,29 +12,29 @@ use metastore_proto::etcdserverpb::{RangeResponse, TxnResponse};
 
 use crate::model::Op;
 
-/// One request of one client. Event numbers give the order.
+/// One request of one client. Requests are ordered by the event numbers in their [`Moment`]s.
 #[derive(Debug, Clone)]
 pub struct Record {
     /// The client.
     pub client: u64,
     /// The request.
     pub op: Op,
-    /// When it was sent.
+    /// When the request was sent.
     pub begun: Moment,
-    /// When it ended, and how. None while it is in flight. If it never ends, its outcome is unknown.
+    /// When and how the request completed. `None` while it is in flight. If it stays `None`, the outcome is unknown.
     pub ended: Option<(Moment, Ending)>,
 }
 
-/// The number of an event in the order of all events, and its time.
+/// An event's position in the total order of events, and its time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment {
-    /// Unique and ascending.
+    /// The event number, which is unique and increasing.
     pub ordinal: u64,
-    /// Since the start of the run, in virtual or real time.
+    /// The virtual or real time since the start of the run.
     pub time: Duration,
 }
 
-/// How a request ended for its client.
+/// The outcome of a request, as its client sees it.
 #[derive(Debug, Clone)]
 pub enum Ending {
     /// The response to a write.
@@ -43,12 +43,12 @@ pub enum Ending {
     Read(Result<RangeResponse, KvError>),
     /// The response to a read-only transaction.
     ReadTxnDone(Result<TxnResponse, KvError>),
-    /// The response to a renewal: the remaining seconds, 0 if the lease is gone.
+    /// The response to a lease renewal. The TTL is 0 if the lease no longer exists.
     Renewed {
         /// The seconds in the response.
         ttl_seconds: i64,
     },
-    /// The status of a lease. None if there is no such lease.
+    /// The status of a lease, or `None` if the lease does not exist.
     TimeToLive(Option<LeaseStatus>),
     /// The leases that the member knows.
     Leases {
@@ -59,20 +59,20 @@ pub enum Ending {
     },
     /// The membership was changed. These are the members after the change.
     Changed(Arc<[MemberInfo]>),
-    /// The members.
+    /// The response to a request for the member list.
     Listed(Arc<[MemberInfo]>),
     /// Leadership was transferred.
     Transferred,
-    /// Rejected by admission or at apply, because the store has no space.
+    /// The request was rejected for lack of space, either at admission or when it was applied.
     NoSpace,
-    /// Rejected with this error.
+    /// The request was rejected with this error.
     Refused(RequestError),
-    /// The process ended. The outcome is unknown.
+    /// The member's process exited before it responded, so the outcome is unknown.
     Lost,
 }
 
 impl Ending {
-    /// The revision in the response. None without one.
+    /// The revision in the response header, if there is one.
     pub fn revision(&self) -> Option<i64> {
         let header = match self {
             Ending::Wrote(CommandResponse::Put(response)) => &response.header,

@@ -1,4 +1,4 @@
-//! Election safety: a term has at most one leader, whichever member is asked.
+//! Checks election safety: each term has at most one leader, whichever member is asked.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ impl Leaders {
         self.0 = newest.into_iter().collect();
     }
 
-    /// Compares the leader that member `id` names with the one that was named for the term before.
+    /// Checks that the leader published by member `id` is the one that was published earlier for the same term.
     pub fn observe(&mut self, id: u64, published: &Published) -> Result<(), Failure> {
         let Some(leader) = published.leader else {
             return Ok(());

@@ -1,8 +1,8 @@
-//! Leases: none expires early or late, all its keys are deleted in one revision, no key is attached to it afterwards,
-//! and every response about it is true.
+//! Checks leases. A lease must not expire early or late, all its keys must be deleted in one revision, no key may be
+//! attached to it afterwards, and every response about it must be correct.
 //!
-//! A client knows this much: an acknowledged renewal was applied after it was sent. So the lease lives at least for its
-//! TTL from then on, less the error of a fast clock.
+//! The checks rely on what a client can know: an acknowledged renewal was applied after it was sent. The lease
+//! therefore lives for at least its TTL from the time of sending, minus the drift of a fast clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,11 +22,11 @@ mod grants;
 
 use grants::{Grant, LeaseHistory, histories, reported_gone};
 
-/// By default no clock is off by more than this, in millionths. This is far more than quartz clocks are off, and little
-/// enough to tell an early expiry from a fast clock.
+/// The default maximum clock drift, in parts per million. It is far larger than the drift of quartz clocks, yet small
+/// enough to distinguish an early expiry from a fast clock.
 pub const CLOCK_RATE_PPM_MAX: u64 = 2000;
 
-/// A revision that deleted all keys of a lease although no client had revoked it.
+/// The expiry of a lease: a revision that deleted all its keys although no client had revoked it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseEnd {
     /// The lease.
@@ -37,7 +37,8 @@ pub struct LeaseEnd {
     pub shown_at: Duration,
 }
 
-/// The lease whose end these changes are: they delete all its keys, in order, and nothing else.
+/// Returns the id of the lease whose removal explains `changes`, which must delete all keys of that lease, in order,
+/// and nothing else. `before` holds the keys before the changes.
 pub fn lease_ended_by(changes: &[KeyChange], before: &Keys) -> Option<i64> {
     let (first, _) = changes.first()?;
     let id = before.get(first)?.lease;
@@ -45,11 +46,11 @@ pub fn lease_ended_by(changes: &[KeyChange], before: &Keys) -> Option<i64> {
     (id != 0 && expected == changes).then_some(id)
 }
 
-/// Checks all leases. `ends` are the revisions that no client requested. No clock is off by more than `rate_ppm`
-/// millionths.
+/// Checks all leases in the history. `ends` lists the expiries, and `rate_ppm` is the maximum clock drift in parts per
+/// million.
 ///
 /// # Errors
-/// If a check fails.
+/// Reports the first violation.
 pub fn check(
     history: &[Record],
     revision_history: &RevisionHistory,
@@ -100,12 +101,15 @@ pub fn check(
     check_no_keys_after_end(history, revision_history, &histories, ends)
 }
 
-/// Checks the recovery phase: no lease lives longer than its TTL, an election timeout and a grace period. This is
-/// counted from its last renewal, or from the start of the term in which it expired, because a new leader starts the
-/// countdown again. `terms` has the start of each term. Since `healed` there are no faults and writes are served.
+/// Checks that leases expire on time in the recovery phase: within their TTL plus an election timeout and a grace
+/// period.
+///
+/// The time counts from the last renewal or from the start of the term in which the lease expired, whichever is later,
+/// because a new leader restarts the countdown. `terms` holds the start time of each term. `healed` is the time since
+/// which there have been no faults and writes have been served.
 ///
 /// # Errors
-/// If a lease expired later.
+/// Fails if a lease expired too late.
 pub fn check_late_ends(
     history: &[Record],
     ends: &[LeaseEnd],
@@ -149,10 +153,10 @@ pub fn check_late_ends(
     Ok(())
 }
 
-/// At the end, when no client renews leases: no key has a lease.
+/// Checks that no key has a lease at the end of a run, after the clients have stopped renewing.
 ///
 /// # Errors
-/// If one has.
+/// Fails if a key is still attached to a lease.
 pub fn all_ended(keys: &Keys) -> Result<(), Failure> {
     match keys.iter().find(|(_, kv)| kv.lease != 0) {
         None => Ok(()),
@@ -166,8 +170,8 @@ pub fn all_ended(keys: &Keys) -> Result<(), Failure> {
     }
 }
 
-/// How long a lease with this TTL certainly lives after the request. The leader's clock may be fast by at most
-/// `rate_ppm` millionths.
+/// Returns how long a lease with this TTL is guaranteed to live after the request was sent, if the leader's clock is
+/// fast by at most `rate_ppm` parts per million.
 pub fn min_lifetime(ttl_seconds: i64, rate_ppm: u64) -> Duration {
     let ttl = seconds(ttl_seconds);
     ttl - ttl.mul_f64(rate_ppm as f64 / 1e6)

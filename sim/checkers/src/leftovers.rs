@@ -1,7 +1,7 @@
-//! Leftovers: a membership change takes with it all that members keep about members.
+//! Checks that members discard all state about a member once it is removed.
 //!
-//! Ids are never used again, so what is kept about a removed member does no harm at once. But it grows with every removal,
-//! and it can make a member wait for one that never answers.
+//! Member ids are never reused, so leftover state does no immediate harm. But it grows with every removal, and it can
+//! make a member wait for a peer that will never answer.
 
 use metastore_core::api::response::MemberInfo;
 use metastore_core::member::Kept;
@@ -9,10 +9,10 @@ use metastore_core::member::Kept;
 use crate::Failure;
 use crate::memberships::{Configuration, Memberships, Step};
 
-/// A member that has applied the entry of a removal no longer lists the removed member.
+/// Checks the member list of a member whose applied index is `applied`.
 ///
 /// # Errors
-/// If it does.
+/// Fails if the list contains a member whose removal has been applied.
 pub fn check_listed(
     memberships: &Memberships,
     applied: u64,
@@ -33,11 +33,12 @@ pub fn check_listed(
     }
 }
 
-/// Checks a member of a cluster at rest, which has applied the newest membership. It lists exactly those members, with
-/// their URLs and roles, and keeps nothing about any other. If it leads, it replicates to exactly those.
+/// Checks a member of a quiescent cluster that has applied the newest membership. The member must list exactly those
+/// members, with their URLs and roles, and keep no state about any other. A leader must replicate to exactly those
+/// members.
 ///
 /// # Errors
-/// If something is left or missing.
+/// Fails if anything is left over or missing.
 pub fn check_at_rest(
     newest: &Configuration,
     listed: &[MemberInfo],

@@ -1,7 +1,7 @@
-//! The checkers: each checks one property from outside.
+//! Checkers that observe a cluster from outside. Each verifies one property.
 //!
-//! Some check every view that a member publishes, at once. The others read the history of the clients at the end. They
-//! do not know whether a cluster is simulated or real.
+//! Some checkers examine every view as soon as a member publishes it. The others examine the client history at the end
+//! of a run. None of them knows whether the cluster is simulated or real.
 
 #![forbid(unsafe_code)]
 
@@ -54,12 +54,12 @@ use state_hashes::StateHashes;
 pub struct Failure {
     /// The name of the checker.
     pub checker: &'static str,
-    /// What was seen. May have several lines.
+    /// A description of what the checker saw. It may have several lines.
     pub details: String,
 }
 
 impl Failure {
-    /// A failure of this checker.
+    /// Creates a failure of the named checker.
     pub fn new(checker: &'static str, details: impl Into<String>) -> Self {
         Self {
             checker,
@@ -71,20 +71,21 @@ impl Failure {
 /// The checkers that see every published view.
 #[derive(Default)]
 pub struct ViewCheckers {
-    /// All revisions that any view has shown.
+    /// All revisions that any member has published.
     pub revision_history: RevisionHistory,
     /// All memberships that any member has applied.
     pub memberships: Memberships,
-    /// The last entry that any member has published as applied.
+    /// Checks that applied entries are durable on a quorum.
     pub quorums: Quorums,
-    /// Hashes of the states, by entry.
+    /// The state hashes, by applied index.
     pub states: StateHashes,
     leaders: Leaders,
     space: Space,
 }
 
 impl ViewCheckers {
-    /// Forgets earlier rounds. All members have the newest state, and no request is in flight.
+    /// Discards the data of earlier rounds. Call it only when all members have the newest state and no request is in
+    /// flight.
     pub fn forget(&mut self) {
         self.revision_history.forget();
         self.memberships.forget();
@@ -92,8 +93,9 @@ impl ViewCheckers {
         self.leaders.forget();
     }
 
-    /// Compares what member `id` publishes at a time with what it and the others published before. `acknowledged` is
-    /// the newest revision in any response to a client.
+    /// Checks the view that member `id` publishes at the time `now` against everything that was published before.
+    /// `shown` is the previous publication of the same process, and is updated. `acknowledged` is the newest revision
+    /// in any response to a client.
     pub fn observe(
         &mut self,
         id: u64,

@@ -1,8 +1,8 @@
-//! Linearizability and correct responses: every response is compared with the revision history.
+//! Checks linearizability and the contents of responses by comparing every response with the revision history.
 //!
-//! The history has the order of all writes, so this needs no search. A response names its revision. That must not be
-//! older than the revisions of requests that had ended when the request began, and the response must be what the model
-//! says at that revision.
+//! The history gives the order of all writes, so no search is needed. Each response carries a revision, which must not
+//! be older than that of any request that completed before this request started. The response must also match the model
+//! at that revision.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ mod unknown_writes;
 
 use compactions::Compactions;
 
-/// Checks the whole client history. Returns the revisions that can only be the end of a lease that no client revoked.
+/// Checks the whole client history. Returns the revisions that only the expiry of a lease can explain.
 pub fn check_history(
     history: &[Record],
     revision_history: &RevisionHistory,
@@ -84,7 +84,7 @@ pub fn check_history(
 pub(crate) struct Floors(BTreeMap<u64, i64>);
 
 impl Floors {
-    /// Everything before the history has the revision `base`.
+    /// Builds the floors of a history that starts at the revision `base`.
     pub(crate) fn of(history: &[Record], base: i64) -> Self {
         let mut ends = BTreeMap::new();
         for (ended, ending) in history.iter().filter_map(|record| record.ended.as_ref()) {

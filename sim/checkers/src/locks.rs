@@ -1,9 +1,9 @@
-//! Locks and elections: a lock never has two owners at once, owners follow each other in the order of their keys'
-//! create revisions, and their writes carry that revision as a fencing token.
+//! Checks locks and elections. A lock never has two owners at once, clients acquire it in the order of their keys'
+//! create revisions, and an owner's writes carry that revision as a fencing token.
 //!
-//! An owner knows this much: it was told that its key is the oldest, and its lease lives for its TTL from the request
-//! for the grant or for the last acknowledged renewal. It owns the lock as long as both hold, whatever has happened to
-//! its key.
+//! Ownership is defined by what a client knows. It was told that its key is the oldest, and its lease lives for one TTL
+//! after it sent the grant or the last acknowledged renewal. The client owns the lock for as long as both hold,
+//! regardless of what has happened to its key.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -22,13 +22,13 @@ use crate::model::{Key, Keys, Op, at_or_after};
 /// The prefix of lock keys and of lock names.
 pub const PREFIX: &[u8] = b"c/";
 
-/// Where owners write.
+/// The prefix of the keys that lock owners write.
 pub const MARKS: &[u8] = b"c/mark/";
 
-/// What a member said about the position of a key in the queue.
+/// The position of a key in a lock's queue, as a member reported it.
 #[derive(Debug, Clone)]
 pub struct PositionReport {
-    /// The client of the key.
+    /// The client that created the key.
     pub client: u64,
     /// The key.
     pub claim: LockKey,
@@ -38,26 +38,27 @@ pub struct PositionReport {
     pub position: QueuePosition,
 }
 
-/// The time for which a client considered itself the owner of a lock.
+/// A period during which a client considered itself the owner of a lock.
 #[derive(Debug, Clone)]
 pub struct Ownership {
     /// The client.
     pub client: u64,
-    /// Its key.
+    /// The client's key in the lock's queue.
     pub claim: LockKey,
-    /// When it learned that it is the owner.
+    /// When the client learned that it owned the lock.
     pub since: Moment,
-    /// When it released the lock or learned that it had lost it. None if it did neither.
+    /// When the client released the lock or learned that it had lost it. `None` if neither happened.
     pub until: Option<Duration>,
 }
 
-/// The value of an owner's write: the create revision of its key, and a unique word.
+/// Returns the value that an owner writes: the create revision of its key as a fencing token, followed by the unique
+/// text `own`.
 pub fn mark(claim: &LockKey, own: &[u8]) -> Vec<u8> {
     [claim.revision.to_string().as_bytes(), b" ", own].concat()
 }
 
-/// Checks all reported positions and all ownerships. No clock is off by more than `rate_ppm` millionths. Returns how
-/// often a lock changed hands.
+/// Checks all reported positions and all periods of ownership. `rate_ppm` is the maximum clock drift in parts per
+/// million. Returns how often a lock changed owners.
 pub fn check(
     history: &[Record],
     revision_history: &RevisionHistory,

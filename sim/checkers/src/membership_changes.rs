@@ -1,6 +1,9 @@
-//! Membership changes as clients see them: every acknowledged change was applied once before it was acknowledged, a
-//! rejected one never and for a reason, no other change was applied, and a member list is no older than what was
-//! committed before the request.
+//! Checks membership changes as clients see them:
+//!
+//! - An acknowledged change was applied exactly once, before it was acknowledged.
+//! - A rejected change was never applied, and there was a reason to reject it.
+//! - No change was applied that nobody requested.
+//! - A linearizable member list includes everything that was committed before the request.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +17,10 @@ use crate::history::{Ending, Record};
 use crate::memberships::{Committed, Memberships, Step};
 use crate::model::Op;
 
-/// Checks all changes and lists.
+/// Checks all membership changes and member lists in the history.
 ///
 /// # Errors
-/// If a check fails.
+/// Reports the first violation.
 pub fn check(history: &[Record], memberships: &Memberships) -> Result<(), Failure> {
     let mut made = BTreeSet::new();
     let mut unknown = Vec::new();

@@ -1,8 +1,8 @@
-//! Memberships: all members apply the same sequence, quorums of neighbouring memberships intersect, no id is used
-//! again, and every leader was elected by a quorum of its membership.
+//! Checks the memberships that members apply. All members apply the same sequence, the quorums of consecutive
+//! memberships intersect, no id is reused, and every leader was elected by a quorum of its membership.
 //!
-//! A membership counts as committed once any member has applied it. The leader applies it first, in a step of its own,
-//! before it begins the next one. So a look at every member after every input misses none.
+//! A membership counts as committed once any member has applied it. The leader applies it first, in a separate step,
+//! before it starts the next change. Observing every member after every input therefore misses no membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,21 +12,21 @@ use metastore_core::raft::types::{LogId, Peer, StoredMembership};
 
 use crate::Failure;
 
-/// A membership and its entry.
+/// A membership and the position of its log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Configuration {
     /// The term of the entry.
     pub term: u64,
-    /// Its index.
+    /// The index of the entry.
     pub index: u64,
-    /// The sets of voters: two in a joint configuration.
+    /// The sets of voters. A joint configuration has two.
     pub voters: Vec<BTreeSet<u64>>,
     /// All members, including learners.
     pub members: BTreeMap<u64, Peer>,
 }
 
 impl Configuration {
-    /// None if the log has no membership.
+    /// Converts openraft's membership. Returns `None` if the log has no membership yet.
     pub fn of(stored: &StoredMembership) -> Option<Self> {
         let at = (*stored.log_id())?;
         let membership = stored.membership();
@@ -105,7 +105,7 @@ pub enum Step {
         /// Its id.
         id: u64,
     },
-    /// Nothing that a client requests: a step of a joint consensus.
+    /// A step that no client requests directly, such as a phase of joint consensus.
     Internal,
 }
 
@@ -114,15 +114,15 @@ pub enum Step {
 pub struct Committed {
     /// The membership.
     pub configuration: Configuration,
-    /// The difference from the one before.
+    /// The difference from the previous membership.
     pub step: Step,
-    /// The event at which the first member had applied it.
+    /// The number of the event at which a member first applied this membership.
     pub shown: u64,
     /// The lowest term of a member that had applied it.
     term: u64,
 }
 
-/// The memberships that one process was last seen with.
+/// The memberships that one process had when it was last observed.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct SeenMembership {
     applied: Option<LogId>,
@@ -131,15 +131,15 @@ pub struct SeenMembership {
     led: Option<u64>,
 }
 
-/// The state of a member at one time.
+/// The state of one member at one moment.
 pub struct Observation<'a> {
     /// The member.
     pub id: u64,
     /// Its term.
     pub term: u64,
-    /// Whether it leads.
+    /// Whether the member considers itself the leader.
     pub leads: bool,
-    /// The last entry that it has applied.
+    /// The member's applied index.
     pub applied_index: u64,
     /// The newest membership that it has applied.
     pub applied: &'a StoredMembership,
@@ -160,12 +160,13 @@ pub struct Memberships {
 }
 
 impl SeenMembership {
-    /// The entry of the newest applied membership. 0 without one.
+    /// The log index of the newest applied membership, or 0 if there is none.
     pub fn applied(&self) -> u64 {
         self.applied.map_or(0, |at| at.index())
     }
 
-    /// Whether there is nothing new to check.
+    /// Whether nothing has changed since the last observation. `at` holds the log ids of the applied and the newest
+    /// membership.
     pub fn is_unchanged(&self, at: (Option<LogId>, Option<LogId>), term: u64, leads: bool) -> bool {
         (self.applied, self.newest) == at && (!leads || self.led == Some(term))
     }
@@ -184,7 +185,8 @@ impl Memberships {
             .map(|committed| &committed.configuration)
     }
 
-    /// Forgets all memberships but the newest, which all members have, and the votes of old terms.
+    /// Discards the votes of old terms and all memberships but the newest. All members must have applied that
+    /// membership.
     pub fn forget(&mut self) {
         if let Some((index, mut newest)) = self.committed.pop_last() {
             newest.step = Step::Internal;
@@ -197,17 +199,17 @@ impl Memberships {
         }
     }
 
-    /// A vote for a candidate is durable on a member's disk.
+    /// Records that a member's vote for a candidate is durable.
     pub fn vote(&mut self, member: u64, term: u64, candidate: u64) {
         let votes = self.votes.entry((term, candidate)).or_default();
         votes.insert(member);
     }
 
-    /// A member votes for a candidate. `applied` is the entry of the newest membership that the member had applied
-    /// before.
+    /// Checks a member's vote for a candidate. `applied` is the log index of the newest membership that the member had
+    /// applied before it voted.
     ///
     /// # Errors
-    /// If it knew that the candidate was removed.
+    /// Fails if the member knew that the candidate had been removed.
     pub fn check_vote(&self, member: u64, candidate: u64, applied: u64) -> Result<(), Failure> {
         match self.left.get(&candidate) {
             Some(left) if *left <= applied && member != candidate => {
@@ -220,10 +222,10 @@ impl Memberships {
         }
     }
 
-    /// A member reports that it was removed.
+    /// Checks a member's report that it was removed.
     ///
     /// # Errors
-    /// If nobody removed it.
+    /// Fails if no committed membership removed it.
     pub fn check_removed(&self, id: u64) -> Result<(), Failure> {
         if self.left.contains_key(&id) {
             return Ok(());
@@ -232,10 +234,10 @@ impl Memberships {
         Err(Failure::new("membership", details))
     }
 
-    /// Checks the state of a member. `holds` returns the last entry that is durable on a member's disk.
+    /// Checks the state of a member, and updates `seen`. `holds` returns the last durable log index of a given member.
     ///
     /// # Errors
-    /// If a check fails.
+    /// Reports the first violation.
     pub fn observe(
         &mut self,
         seen: &mut SeenMembership,

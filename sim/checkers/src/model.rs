@@ -1,4 +1,4 @@
-//! The requests of clients, and what each must do according to the reference model.
+//! The requests that clients send, and their expected effects according to the reference model.
 
 use std::rc::Rc;
 
@@ -17,10 +17,10 @@ pub use metastore_model::{Key, KeyChange, Keys, RangeResult, at_or_after};
 pub use range_query::RangeQuery;
 pub use read_txn::ReadTxn;
 
-/// A key and a range end, as in etcd's requests. An empty range end means the one key.
+/// A key and a range end, as in etcd's requests. An empty range end selects only the key.
 pub type Interval = (Vec<u8>, Vec<u8>);
 
-/// The range end that stands for all keys from the first on.
+/// The range end that selects all keys from the start key onwards.
 pub const OPEN: &[u8] = &[0];
 
 /// One request of a client.
@@ -42,7 +42,8 @@ pub enum Op {
         /// The range end.
         end: Vec<u8>,
     },
-    /// If all guards hold, puts some keys and deletes others. Otherwise reads the first guarded key.
+    /// A transaction. If all guards (etcd's compares) hold, it puts some keys and deletes others. Otherwise it reads
+    /// the first guarded key.
     Txn {
         /// Keys with their expected mod revisions. 0 for a key that must not exist.
         guards: Vec<(Vec<u8>, i64)>,
@@ -82,14 +83,14 @@ pub enum Op {
         /// The value.
         value: Vec<u8>,
     },
-    /// Puts a key and deletes it with all keys after it, in one transaction. The key changes twice in that revision.
+    /// Puts a key, then deletes it and all keys after it, in one transaction. The key changes twice in that revision.
     PutAndDelete {
         /// The key.
         key: Vec<u8>,
         /// The value that it has in between.
         value: Vec<u8>,
     },
-    /// Puts a key and reads from it on, in one transaction. The read sees the new value.
+    /// Puts a key, then reads a range that starts at it, in one transaction. The read sees the new value.
     PutAndRead {
         /// The key.
         key: Vec<u8>,
@@ -200,7 +201,7 @@ impl Op {
         }
     }
 
-    /// The revision to read at. 0 for the newest, and for requests that read nothing.
+    /// The revision to read at. Returns 0 for the newest revision, and for requests that read nothing.
     pub fn reads_at(&self) -> i64 {
         match self {
             Op::Read { revision, .. } | Op::ReadAndPut { revision, .. } => *revision,
@@ -251,10 +252,10 @@ impl Op {
     }
 }
 
-/// The keys after these changes.
+/// Applies the changes of `revision` to `keys`, and returns the resulting keys.
 ///
 /// # Errors
-/// If a change is impossible, because its record does not follow from the one before.
+/// Fails if a record does not follow from the previous record of its key.
 pub fn fold(keys: &Keys, changes: &[KeyChange], revision: i64) -> Result<Keys, String> {
     let mut after = keys.clone();
     for (key, change) in changes {

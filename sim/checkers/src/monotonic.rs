@@ -1,21 +1,21 @@
-//! What one process of a member publishes never goes back.
+//! Checks that the revisions, indexes and term that one process of a member publishes never decrease.
 
 use metastore_core::state::published::Published;
 
 use super::Failure;
 
-/// What one process published last.
+/// The values that one process published last.
 #[derive(Debug, Clone, Copy)]
 pub struct LastPublished {
     /// The newest revision.
     pub revision: i64,
     /// The compact revision.
     pub compact_revision: i64,
-    /// The last applied entry.
+    /// The applied index.
     pub applied: u64,
     committed: u64,
     term: u64,
-    /// Whether it published anything.
+    /// Whether the process has published anything yet.
     pub any: bool,
 }
 
@@ -34,7 +34,7 @@ impl Default for LastPublished {
 }
 
 impl LastPublished {
-    /// Takes what is published now, which must not be older than before.
+    /// Records a new publication. Fails if any value decreased, or if the applied index exceeds the commit index.
     pub fn advance(&mut self, published: &Published) -> Result<(), Failure> {
         let now = LastPublished {
             revision: published.view.revision(),

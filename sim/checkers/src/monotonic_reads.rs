@@ -1,7 +1,7 @@
-//! Monotonic reads: what a client reads from one process of a member never goes back, whatever it requests.
+//! Checks that the revisions that a client reads from one process of a member never decrease, for any kind of request.
 //!
-//! This covers read-your-writes on the same member: a member acknowledges a write only once its own state has it. The
-//! linearizability checker says whether each response is a true past state.
+//! This includes read-your-writes on the same member, because a member acknowledges a write only after it has applied
+//! it. The linearizability checker verifies that each response matches a real past state.
 
 use super::Failure;
 
@@ -14,10 +14,10 @@ pub struct MonotonicReads {
 }
 
 impl MonotonicReads {
-    /// Takes the revision of a response of one process of a member.
+    /// Records the revision of a response from one process (`incarnation`) of a member.
     ///
     /// # Errors
-    /// If the same process returned a later one to this client before.
+    /// Fails if the same process has already returned a later revision to this client.
     pub fn observe(&mut self, member: u64, incarnation: u32, revision: i64) -> Result<(), Failure> {
         if (member, incarnation) != (self.member, self.incarnation) {
             *self = Self {
@@ -40,10 +40,10 @@ impl MonotonicReads {
         }
     }
 
-    /// Takes the error of a process that a revision does not exist yet.
+    /// Checks an error which says that a revision does not exist yet.
     ///
     /// # Errors
-    /// If the same process returned that revision or a later one to this client before.
+    /// Fails if the same process has already returned that revision or a later one to this client.
     pub fn check_missing(
         &self,
         member: u64,

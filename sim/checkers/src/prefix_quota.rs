@@ -1,5 +1,5 @@
-//! Quotas of prefixes, as `docs/quotas.md` has them: they count on all members and outlast restarts, and a write is
-//! rejected exactly if it does not fit into one of them.
+//! Checks prefix quotas. They must apply on all members and survive restarts, and a write must be rejected exactly when
+//! it would exceed one of them.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use metastore_proto::metastorepb::{PrefixQuota, Quotas};
 use crate::Failure;
 use crate::space::reserve_bytes;
 
-/// What one operator has set, one change after the other. A quota of 0 bytes is none.
+/// The quotas that one operator has set, one change at a time. A quota of 0 bytes means no quota.
 #[derive(Debug, Default)]
 pub struct Settings(BTreeMap<Vec<u8>, Setting>);
 
@@ -26,7 +26,8 @@ struct Setting {
 }
 
 impl Settings {
-    /// A change has ended. If it was acknowledged, `applied` is an index at or after its entry.
+    /// Records the outcome of a change. `applied` is an index at or after the change's log entry if it was
+    /// acknowledged, and `None` if the outcome is unknown.
     pub fn changed(&mut self, quota: &PrefixQuota, applied: Option<u64>) {
         let setting = self.0.entry(quota.prefix.clone()).or_default();
         match applied {
@@ -35,10 +36,10 @@ impl Settings {
         }
     }
 
-    /// Checks the quotas of a member that has applied this index.
+    /// Checks the quotas of a member whose applied index is `applied`.
     ///
     /// # Errors
-    /// If it lacks an acknowledged change.
+    /// Fails if the member lacks an acknowledged change.
     pub fn check(&self, quotas: &Quotas, applied: u64) -> Result<(), Failure> {
         for (prefix, setting) in &self.0 {
             let Some((bytes, _)) = setting.acknowledged.filter(|(_, at)| *at <= applied) else {
@@ -57,10 +58,11 @@ impl Settings {
     }
 }
 
-/// Checks the verdict on a transaction. Its values must be small.
+/// Checks the decision to admit or reject a transaction. The transaction's values must be small.
 ///
 /// # Errors
-/// If it is admitted and does not fit, or if the rejection does not name a full prefix with its true numbers.
+/// Fails if the transaction was admitted although it does not fit, or if the rejection does not name a full prefix with
+/// the correct numbers.
 pub fn check_admission(
     (view, quotas): (&View, &Quotas),
     txn: &TxnRequest,
@@ -86,7 +88,7 @@ pub fn check_admission(
     }
 }
 
-/// The bytes under a prefix, with the history that is not compacted.
+/// The bytes stored under a prefix, including history that is not yet compacted.
 pub fn stored(view: &View, prefix: &[u8]) -> u64 {
     let histories = view.histories(KeyRange::From(prefix));
     let histories = histories.take_while(|it| it.key().starts_with(prefix));

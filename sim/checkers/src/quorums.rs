@@ -1,9 +1,9 @@
-//! Entries that a member publishes as applied are durable on a quorum.
+//! Checks that every entry that a member publishes as applied is durable on a quorum.
 
 use crate::Failure;
 use crate::memberships::Configuration;
 
-/// The last entry that any member has published as applied.
+/// Tracks the highest index that any member has published as applied.
 #[derive(Debug, Default)]
 pub struct Quorums {
     shown: u64,
@@ -15,14 +15,14 @@ impl Quorums {
         index > self.shown
     }
 
-    /// A member publishes that it has applied all entries up to `index`. `holds` returns the last entry that is durable
-    /// on a member's disk. Entries that were truncated later may count.
+    /// Checks a member's claim that it has applied all entries up to `index`. `holds` returns the last durable log
+    /// index of a given member, which may include entries that were truncated later.
     ///
-    /// Any of the memberships may be the one in force. Only the first publication of an entry is checked, because a
-    /// disk of the quorum may be lost later.
+    /// Any of `memberships` may be the one in effect. Only the first publication of an entry is checked, because one of
+    /// the quorum's disks may be lost later.
     ///
     /// # Errors
-    /// If no membership has a quorum that holds the entry.
+    /// Fails if none of the memberships has a quorum that holds the entry.
     pub fn show<'a>(
         &mut self,
         index: u64,

@@ -1,5 +1,5 @@
-//! The quota: only requests that need space are rejected because of it, only if there is one, and not before as much
-//! was written as it allows.
+//! Checks rejections for lack of space. A request may be rejected only if it needs space, the store has a quota, and
+//! clients have written enough to reach that quota.
 
 use std::time::Duration;
 
@@ -8,10 +8,11 @@ use super::revision_history::RevisionHistory;
 use crate::history::{Ending, Record};
 use crate::model::Op;
 
-/// Checks all such errors in a world whose smallest quota is this, in bytes.
+/// Checks every rejection for lack of space. `quota_bytes` is the smallest quota of any member, or `None` if there is
+/// no quota.
 ///
 /// # Errors
-/// If one has no reason.
+/// Fails if a rejection was not justified.
 pub fn check(
     history: &[Record],
     revision_history: &RevisionHistory,

@@ -1,7 +1,7 @@
-//! Linearizability of registers by search, without trust in revisions: is there an order of all operations on a key
-//! that explains what every client saw? (Wing and Gong's algorithm with Lowe's memoization.)
+//! Checks the linearizability of single keys (registers) without relying on revisions. It searches for an order of all
+//! operations on a key that explains what every client saw, using Wing and Gong's algorithm with Lowe's memoization.
 //!
-//! Only single-key operations touch these keys. A search that grows too large is given up. This cross-checks
+//! Only single-key operations touch these keys. A search that grows too large is abandoned. This checker cross-checks
 //! `linearizability.rs` and does not replace it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,21 +35,21 @@ enum Kind {
     Read(Option<usize>),
 }
 
-/// The results of the searches, each for one register.
+/// Counts the outcomes of the searches. There is one search per register.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Searched {
-    /// Registers with reads, for whose operations an order was found.
+    /// The number of registers that were read and for which a valid order was found.
     pub decided: u64,
-    /// Searches that grew too large and found nothing out.
+    /// The number of searches that were abandoned without a result because they grew too large.
     pub given_up: u64,
-    /// Searches that took only the first operations.
+    /// The number of searches that covered only the first operations.
     pub cut: u64,
 }
 
-/// Checks every register of a history that began with these keys. Returns the results of the searches.
+/// Checks every register in a history that started with `keys_at_first`. Returns the outcomes of the searches.
 ///
 /// # Errors
-/// If no order explains what the clients saw.
+/// Fails if no order explains what the clients saw.
 pub fn check(history: &[Record], keys_at_first: &Keys) -> Result<Searched, Failure> {
     let mut keys: BTreeMap<&[u8], Vec<&Record>> = BTreeMap::new();
     for record in history {

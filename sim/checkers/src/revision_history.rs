@@ -1,5 +1,5 @@
-//! The revision history: all members publish the same changes under the same revisions, without gaps, and each record
-//! follows from the one before.
+//! Records and checks the revision history. All members must publish the same changes under the same revisions, without
+//! gaps, and each record must follow from the previous record of its key.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -51,7 +51,8 @@ impl RevisionHistory {
         self.base + self.revisions.len() as i64
     }
 
-    /// The oldest revision that can be read: that of the empty store, or the last forgotten one.
+    /// The oldest revision that can be read: 1 for the empty store, or the newest revision at the last call of
+    /// [`RevisionHistory::forget`].
     pub fn base(&self) -> i64 {
         self.base
     }
@@ -61,7 +62,8 @@ impl RevisionHistory {
         self.base + 1..=self.last()
     }
 
-    /// Forgets all revisions before the newest, which all members have. No request will refer to them.
+    /// Discards all revisions before the newest. All members must have that revision, and no later request may refer to
+    /// an older one.
     pub fn forget(&mut self) {
         if let Some(newest) = self.revisions.last() {
             self.base_keys = newest.keys.clone();
@@ -72,13 +74,13 @@ impl RevisionHistory {
         self.compact_revisions = newest.into_iter().collect();
     }
 
-    /// A revision. None for that of the empty store and for unpublished ones.
+    /// Looks up a revision. Returns `None` if it is not yet published, or not after [`RevisionHistory::base`].
     pub fn revision(&self, revision: i64) -> Option<&Revision> {
         let place = usize::try_from(revision.checked_sub(self.base + 1)?).ok()?;
         self.revisions.get(place)
     }
 
-    /// The keys at a revision; none before the base.
+    /// The keys at a revision. Returns `None` if it is not yet published, or before [`RevisionHistory::base`].
     pub fn keys(&self, revision: i64) -> Option<Keys> {
         match revision == self.base {
             true => Some(self.base_keys.clone()),
@@ -91,13 +93,13 @@ impl RevisionHistory {
         self.compact_revisions.keys().copied()
     }
 
-    /// Whether a compact revision of at least `least` was published by a time.
+    /// Whether a compact revision of at least `least` was published at or before `time`.
     pub fn compacted_by(&self, least: i64, time: Duration) -> bool {
         let mut enough = self.compact_revisions.range(least..);
         enough.any(|(_, since)| *since <= time)
     }
 
-    /// Whether a compact revision of at least `least` was published before a time.
+    /// Whether a compact revision of at least `least` was published strictly before `time`.
     pub fn compacted_before(&self, least: i64, time: Duration) -> bool {
         let mut enough = self.compact_revisions.range(least..);
         enough.any(|(_, since)| *since < time)
@@ -109,10 +111,10 @@ impl RevisionHistory {
         *known = since.min(*known);
     }
 
-    /// Reads the changes that a member publishes, from a revision on.
+    /// Adds the changes in a published view, starting at the revision `from`.
     ///
     /// # Errors
-    /// If revisions are missing, and as for [`RevisionHistory::learn_revision`].
+    /// Fails if revisions are missing, or for the reasons of [`RevisionHistory::learn_revision`].
     pub fn learn(
         &mut self,
         from: i64,
@@ -173,14 +175,15 @@ impl RevisionHistory {
         Ok(())
     }
 
-    /// Adds the changes of one revision, in order. A known revision must be the same. A forgotten one is not checked.
+    /// Adds the changes of one revision. If the revision is already known, the changes must be identical. A discarded
+    /// revision is not checked.
     ///
     /// # Errors
-    /// If two histories were published, a record does not follow from the one before, or the total of the accounts
-    /// changed.
+    /// Fails if the revision was published with different changes before, if a record does not follow from the previous
+    /// one, or if the total of the bank accounts changed.
     ///
     /// # Panics
-    /// If the revision before is unknown.
+    /// Panics if the previous revision is unknown.
     pub fn learn_revision(
         &mut self,
         revision: i64,

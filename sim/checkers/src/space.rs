@@ -1,4 +1,4 @@
-//! No write takes the store, or a prefix, beyond its quota. Only overwrites may use the reserve.
+//! Checks that no write takes the store or a prefix over its quota. Only overwrites may use the reserve.
 
 use metastore_core::mvcc::Record;
 use metastore_core::state::published::Published;
@@ -11,8 +11,8 @@ use crate::Failure;
 pub(crate) struct Space(Option<Published>);
 
 impl Space {
-    /// Checks the revisions that no view had before. That is possible if each new entry has made a revision, because then
-    /// neither a limit nor the compact revision has changed between them.
+    /// Checks the revisions that are new in this view. The check runs only if every new entry created a revision,
+    /// because only then can neither a limit nor the compact revision have changed in between.
     pub(crate) fn observe(&mut self, now: &Published) -> Result<(), Failure> {
         if self.0.as_ref().is_some_and(|it| it.applied >= now.applied) {
             return Ok(());
@@ -77,7 +77,7 @@ fn check_revision(
     Err(Failure::new("space", details))
 }
 
-/// The bytes by which overwrites may exceed a quota, as `docs/quotas.md` has them.
+/// The number of bytes by which overwrites may exceed a quota of `quota` bytes.
 pub fn reserve_bytes(quota: u64) -> u64 {
     (quota / 20).max((quota / 4).min(256 << 10))
 }

@@ -1,11 +1,13 @@
-//! Equal states: at the same index all members have the same hash of the keys, and the same hash of the full replicated
-//! state, also after every restart.
+//! Checks that at the same applied index, all members have the same hash of the keys and the same hash of the full
+//! replicated state, including after restarts.
 //!
-//! A hash reads all that a view retains. So it is taken only where it can prove something new: at the first view of a
-//! process, at a new compact revision, and once in a number of entries. In between every change is compared with the
-//! revision history. The full state includes leases with their recorded remaining TTLs, members and removed members. No
-//! view has those, so the member itself is asked, and once more when its process ends: the state after the restart is
-//! compared with that.
+//! Computing a hash reads everything that a view retains, so it is done only where it can prove something new: at the
+//! first view of a process, at a new compact revision, and at regular intervals of entries. In between, every change is
+//! compared with the revision history.
+//!
+//! The full state also includes the leases with their recorded remaining TTLs, the members and the removed members.
+//! Views do not contain these, so the hash comes from the member itself. It is taken once more when a process exits, to
+//! be compared with the state after the restart.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +40,8 @@ impl StateHashes {
         *self = Self::default();
     }
 
-    /// Compares what is published now. `before` is what the same process published before.
+    /// Compares the hash of a published view with earlier hashes, if a comparison is due. `before` is the previous
+    /// publication of the same process.
     pub fn compare(
         &mut self,
         before: &LastPublished,
@@ -66,11 +69,11 @@ impl StateHashes {
         Err(Failure::new("equal-states", details))
     }
 
-    /// Compares the full state of a member that has applied this entry, if that is due. `last` is the last check of the
-    /// same process.
+    /// Compares the full state of a member at the index `applied` with earlier hashes, if a comparison is due. `last`
+    /// tracks the previous check of the same process.
     ///
     /// # Errors
-    /// If another member had a different state at this entry.
+    /// Fails if a member had a different state at this index.
     pub fn check(
         &mut self,
         last: &mut LastChecked,
@@ -88,10 +91,10 @@ impl StateHashes {
         }
     }
 
-    /// Records the full state of a member when its process ended.
+    /// Records and checks the hash of a member's full state when its process exits.
     ///
     /// # Errors
-    /// As [`StateHashes::check`].
+    /// Fails like [`StateHashes::check`].
     pub fn incarnation_ended(&mut self, applied: u64, hash: u64) -> Result<(), Failure> {
         self.compare_hash(applied, hash)
     }

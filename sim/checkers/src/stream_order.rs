@@ -1,8 +1,8 @@
-//! The order of one watch stream as a whole, across all its watchers, as its client sees it.
+//! Checks the order of responses on a watch stream across all its watchers, as the client sees it.
 //!
-//! `watches.rs` checks what each watcher received. That says nothing about where the responses of one watcher lie among those
-//! of the others, or about the answers to requests. Clients rely on both: they join fragments without a look at their watch
-//! id, and they match creations with their requests by order.
+//! `watches.rs` checks what each watcher received. It does not check how the responses of different watchers are
+//! interleaved, or how requests are answered. Clients rely on both: they join fragments without looking at the watch
+//! id, and they match create responses to their requests by order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,36 +16,38 @@ use super::watches::{Notes, is_progress};
 /// A request on a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamRequest {
-    /// What it asks for.
+    /// The kind of request.
     pub kind: RequestKind,
-    /// The number of responses that the client had received by then.
+    /// The number of responses that the client had received when it sent the request.
     pub received: usize,
-    /// The revision that the member had published then.
+    /// The revision that the member had published at that time.
     pub revision: i64,
     /// Whether the stream had nothing to send at that revision.
     pub was_idle: bool,
 }
 
-/// What a request on a stream asks for.
+/// The kinds of requests on a watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// A watcher.
+    /// Creates a watcher.
     Create {
         /// Its id. 0 lets the member choose.
         watch_id: i64,
         /// Its first revision. 0 for the next one.
         start_revision: i64,
     },
-    /// The end of the watcher with this id.
+    /// Cancels the watcher with this id.
     Cancel(i64),
-    /// The progress of the stream.
+    /// Requests a progress notification for the stream.
     Progress,
 }
 
-/// Checks one stream of a client to a member. Returns in how many stretches the events of several watchers had to be in order.
+/// Checks one watch stream. Returns the number of periods in which the events of several watchers had to arrive in
+/// order, as a measure of coverage.
 ///
 /// # Errors
-/// If fragments are apart, requests are not answered once and in order, or a client that keeps up sees revisions go back.
+/// Fails if the fragments of a response are separated, if requests are not answered exactly once and in order, or if a
+/// client that keeps up sees revisions decrease.
 pub fn check(
     (client, member): (u64, u64),
     responses: &[WatchResponse],

@@ -1,6 +1,6 @@
-//! Waste: a member spends no more space, entries and messages than its work needs.
+//! Checks that a member uses no more space, log entries and messages than its work requires.
 //!
-//! No response is wrong because of these faults. They show after weeks, as a full disk or a busy network.
+//! Such bugs never cause a wrong response. They show up after weeks, as a full disk or a busy network.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,11 @@ use crate::Failure;
 use crate::revision_history::RevisionHistory;
 use crate::watches::{Notes, is_progress};
 
-/// A compaction that is done has freed every record that no revision from it on can see.
+/// Checks that a finished compaction at the revision `compacted` has freed every record that is not visible at that
+/// revision or a later one.
 ///
 /// # Errors
-/// If one is left.
+/// Fails if such a record remains.
 pub fn check_compacted(view: &View, compacted: i64) -> Result<(), Failure> {
     for history in view.histories(KeyRange::ALL) {
         let mut records = history.iter();
@@ -38,12 +39,14 @@ pub fn check_compacted(view: &View, compacted: i64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A watcher gets periodic progress at most once in an interval, and only if it had no event in that interval.
+/// Checks that a watcher gets at most one periodic progress notification per `interval`, and none in an interval in
+/// which it had an event.
 ///
-/// A response may be read long after it was made. So this counts from the earliest time at which it can have been made.
+/// A client may read a response long after it was created, so the intervals count from the earliest time at which the
+/// response can have been created.
 ///
 /// # Errors
-/// If a notification comes too early.
+/// Fails if a notification arrives too early.
 pub fn check_progress(
     (client, member): (u64, u64),
     responses: &[WatchResponse],
@@ -73,39 +76,39 @@ pub fn check_progress(
     Ok(())
 }
 
-/// What a cluster did in a time without requests, without faults and under one leader.
+/// The activity of a cluster during a period without requests, faults or leader changes.
 #[derive(Debug, Clone)]
 pub struct IdlePeriod {
-    /// Its length on the fastest clock.
+    /// The length of the period, measured by the fastest clock.
     pub length: Duration,
     /// The leader.
     pub leader: u64,
     /// The voters.
     pub voters: Vec<u64>,
-    /// The leases, none of which expires.
+    /// The number of leases. None of them expires during the period.
     pub leases: u64,
-    /// The entries that were applied.
+    /// The number of entries that were applied.
     pub entries: u64,
-    /// The messages, by sender and receiver.
+    /// The number of messages, by sender and receiver.
     pub messages: BTreeMap<(u64, u64), u64>,
 }
 
-/// The times between the periodic tasks of a leader.
+/// The intervals of a leader's periodic tasks.
 #[derive(Debug, Clone, Copy)]
 pub struct Intervals {
-    /// Between heartbeats.
+    /// The heartbeat interval.
     pub heartbeat: Duration,
-    /// Between records of the remaining time of a lease.
+    /// The interval at which the remaining TTL of a lease is written to the log.
     pub lease_record: Duration,
-    /// Between corruption checks.
+    /// The interval between corruption checks.
     pub comparison: Duration,
 }
 
-/// An idle cluster writes only the remaining times of its leases. Beside these entries it sends only heartbeats and the
-/// hashes of voters.
+/// Checks that an idle cluster writes only the remaining TTLs of its leases. Apart from those entries, it may send only
+/// heartbeats and the state hashes of voters.
 ///
 /// # Errors
-/// If it does more.
+/// Fails if the cluster writes more entries or sends more messages.
 pub fn check_idle(idle: &IdlePeriod, intervals: Intervals) -> Result<(), Failure> {
     let (length, leases, entries) = (idle.length, idle.leases, idle.entries);
     let times = |interval: Duration| {

@@ -1,4 +1,4 @@
-//! The guarantees of etcd's watch API, for every watcher on every member.
+//! Checks the guarantees of etcd's watch API for every watcher on every member.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ pub struct WatchSession {
     pub member: u64,
     /// The request.
     pub create: WatchCreateRequest,
-    /// The revision that the member had published when it was created, if that is known.
+    /// The revision that the member had published when the watcher was created, if known.
     pub revision_at_creation: Option<i64>,
     /// All responses, in order.
     pub responses: Vec<WatchResponse>,
-    /// What the client recorded beside.
+    /// The client's additional observations.
     pub notes: Notes,
-    /// Whether the client read until quiescence, from a member that still ran.
+    /// Whether the client kept reading until the cluster was quiescent, from a member that was still running.
     pub to_the_end: bool,
 }
 
@@ -40,9 +40,9 @@ pub struct Stream {
     pub requested: Vec<RequestedWatch>,
     /// All responses, in order.
     pub responses: Vec<WatchResponse>,
-    /// What the client recorded beside.
+    /// The client's additional observations.
     pub notes: Notes,
-    /// Whether the client read until quiescence, from a member that still ran.
+    /// Whether the client kept reading until the cluster was quiescent, from a member that was still running.
     pub to_the_end: bool,
 }
 
@@ -50,13 +50,14 @@ pub struct Stream {
 pub struct RequestedWatch {
     /// The request.
     pub create: WatchCreateRequest,
-    /// The revision that the member had published then.
+    /// The revision that the member had published at the time of the request.
     pub revision_at_creation: i64,
-    /// The compact revision of the member then.
+    /// The member's compact revision at the time of the request.
     pub compact_revision: i64,
 }
 
-/// What a client recorded while it read a stream. Empty where it could not know.
+/// What a client observed while it read a stream, apart from the responses. Fields that the client could not observe
+/// stay empty.
 #[derive(Clone, Debug, Default)]
 pub struct Notes {
     /// The compact revision of the member at each response.
@@ -71,22 +72,23 @@ pub struct Notes {
     pub requested_in_time: usize,
     /// All requests, in order.
     pub requests: Vec<StreamRequest>,
-    /// How many of them had been made when the last silence began.
+    /// The number of requests that had been sent when the last silence began.
     pub requests_in_time: usize,
-    /// The number of responses when the client requested progress in quiescence.
+    /// The number of responses that had arrived when the client sent its final progress request to the quiescent
+    /// cluster.
     pub final_progress_request: Option<usize>,
-    /// The time at the end during which there were no faults.
+    /// The fault-free period at the end of the run.
     pub quiet_period: Option<QuietPeriod>,
 }
 
-/// A time without faults in which the client read all the time.
+/// A fault-free period during which the client read continuously.
 #[derive(Clone, Copy, Debug)]
 pub struct QuietPeriod {
     /// Its start.
     pub since: Duration,
     /// Its end.
     pub until: Duration,
-    /// A watcher with periodic progress receives a response at least this often.
+    /// A watcher that requested progress notifications must receive a response at least this often.
     pub timeout: Duration,
 }
 
@@ -161,13 +163,14 @@ impl Notes {
     }
 }
 
-/// Whether a response is progress.
+/// Whether a response is a progress notification.
 pub(crate) fn is_progress(response: &WatchResponse) -> bool {
     !response.created && !response.canceled && response.events.is_empty()
 }
 
 impl Stream {
-    /// The requests that resume the first watchers of this stream, except for those that the client cancelled.
+    /// Returns the requests that resume the first few watchers of this stream, skipping those that the client
+    /// cancelled.
     pub fn resume_requests(&self) -> Vec<WatchCreateRequest> {
         let watchers = guarantees::by_watcher(&self.responses).unwrap_or_default();
         let each = self.requested.iter().zip(&watchers);
@@ -293,8 +296,8 @@ impl RequestedWatch {
 /// The most watchers that the next stream resumes.
 const RESUMED_MAX: usize = 3;
 
-/// The start revision to resume a watcher: after the last received revision, or at the compact revision that cancelled
-/// it.
+/// Returns the start revision for resuming a watcher: the one after the last revision it received, or the compact
+/// revision if a compaction cancelled it.
 pub fn resume_at(create: &WatchCreateRequest, responses: &[WatchResponse]) -> i64 {
     let Some(last) = responses.last() else {
         return create.start_revision;
@@ -317,7 +320,8 @@ pub fn resume_at(create: &WatchCreateRequest, responses: &[WatchResponse]) -> i6
     create.start_revision.max(passed + 1)
 }
 
-/// Checks all watchers against the revision history. Those that read until quiescence must be complete.
+/// Checks all watchers against the revision history. Watchers that read until the cluster was quiescent must have
+/// received all their events.
 pub fn check(
     sessions: &[WatchSession],
     streams: &[Stream],

@@ -1,4 +1,4 @@
-//! The compares of a transaction.
+//! Evaluates the compares of a transaction.
 
 use metastore_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use metastore_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
@@ -6,7 +6,7 @@ use metastore_proto::mvccpb::KeyValue;
 
 use crate::keys::{Keys, within};
 
-/// Whether all compares hold, and the operations to run.
+/// Returns whether all compares hold, and the operations of the branch that runs.
 pub(crate) fn branch<'a>(keys: &Keys, request: &'a TxnRequest) -> (bool, &'a [RequestOp]) {
     match request.compare.iter().all(|compare| holds(keys, compare)) {
         true => (true, &request.success),

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
-/// An error. It is identified by etcd's text, as in clients.
+/// The error of a request. Errors are identified by etcd's message text, as they are in clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error(Cow<'static, str>);
 
 impl Error {
-    /// Converts an error of the store, to compare it with that of the model.
+    /// Converts an error of the real store, so that it can be compared with an error of the model.
     pub fn of(error: impl Display) -> Self {
         Self(error.to_string().into())
     }

@@ -9,13 +9,13 @@ use metastore_proto::mvccpb::KeyValue;
 /// A key.
 pub type Key = Rc<[u8]>;
 
-/// All keys at one revision. Copies are cheap.
+/// All keys at one revision. Cloning is cheap.
 pub type Keys = OrdMap<Key, Rc<KeyValue>>;
 
 /// A change of one key: its new record, or `None` if it was deleted.
 pub type KeyChange = (Key, Option<Rc<KeyValue>>);
 
-/// The records from a key on, in order.
+/// Iterates in key order over the records at or after a key.
 pub fn at_or_after<'a>(
     keys: &'a Keys,
     key: &'a [u8],

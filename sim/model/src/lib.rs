@@ -1,10 +1,12 @@
-//! The reference model: what the store must respond, written as simply as possible. It shares no code with the core.
+//! The reference model, which defines the responses that the store must give. It is written as simply as possible, and
+//! shares no code with the core.
 //!
-//! - [`Model`] is a whole store. The core's tests and the fuzz targets send each request to both, and compare.
-//! - [`Transaction`] and [`RangeResult`] run one request on given [`Keys`]. The model is built from them. The checkers
-//!   use them with the revisions that a cluster has shown.
-//! - [`validate`] says which requests are invalid.
-//! - [`watch`] says what watchers must receive.
+//! - [`Model`] is a whole store. The core's tests and the fuzz targets send each request to both the model and the real
+//!   store, and compare the results.
+//! - [`Transaction`] and [`RangeResult`] run one request on given [`Keys`]. The model is built from them, and the
+//!   checkers apply them to the revisions that a cluster has published.
+//! - [`validate`] defines which requests are invalid.
+//! - [`watch`] defines what watchers must receive.
 
 #![forbid(unsafe_code)]
 

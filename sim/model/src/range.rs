@@ -1,4 +1,4 @@
-//! Range requests: filter, sort, then limit.
+//! Evaluates range requests: it filters the records, sorts them, and then applies the limit.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use crate::keys::{Keys, within};
 pub struct RangeResult {
     /// The records in order.
     pub kvs: Vec<Rc<KeyValue>>,
-    /// The number of keys in the range, without filters.
+    /// The number of keys in the range, before filters are applied.
     pub count: i64,
     /// Whether the limit left out records.
     pub more: bool,
@@ -53,7 +53,7 @@ impl RangeResult {
         Self { kvs, count, more }
     }
 
-    /// Whether a response equals this.
+    /// Whether `response` matches this result.
     pub fn is(&self, response: &RangeResponse) -> bool {
         (response.count, response.more) == (self.count, self.more)
             && response.kvs.iter().eq(self.kvs.iter().map(|kv| &**kv))

@@ -43,7 +43,7 @@ impl Model {
         self.compact_revision
     }
 
-    /// The keys of a revision, even if it is compacted.
+    /// The keys at a revision. The model keeps them even after a compaction.
     pub fn keys(&self, revision: i64) -> &Keys {
         &self.revisions[index(revision)].0
     }
@@ -53,12 +53,12 @@ impl Model {
         self.keys(self.revision())
     }
 
-    /// The changes of a revision, in order. A previous record may be from the same revision.
+    /// The changes of a revision, in order. The previous record of a change may be from the same revision.
     pub fn changes(&self, revision: i64) -> &[Event] {
         &self.revisions[index(revision)].1
     }
 
-    /// The changes of a revision, without the previous records that are compacted by now.
+    /// The changes of a revision as watch events. Previous records that have since been compacted are omitted.
     pub fn events(&self, revision: i64) -> Vec<Event> {
         let mut events = self.changes(revision).to_vec();
         if revision <= self.compact_revision {
@@ -107,7 +107,7 @@ impl Model {
         response
     }
 
-    /// Runs a transaction. All its errors are found before its first change.
+    /// Runs a transaction. Any error is detected before the first change is made.
     pub fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         self.check_txn(request)?;
         let mut transaction = self.begin();
@@ -124,7 +124,7 @@ impl Model {
         }
     }
 
-    /// Revokes a lease and deletes its keys. Returns the revision after that.
+    /// Revokes a lease and deletes its keys. Returns the store's revision afterwards.
     pub fn revoke(&mut self, lease: i64) -> Result<i64, Error> {
         if !self.leases.remove(&lease) {
             return Err(error::LEASE_NOT_FOUND);

@@ -1,4 +1,4 @@
-//! The reads and writes of one request. All its changes have the same revision.
+//! Executes the reads and writes of one request. All changes of a request have the same revision.
 
 use std::rc::Rc;
 
@@ -85,7 +85,8 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Runs a transaction. Compares at every depth see the keys from before it. `past` returns the keys of a revision.
+    /// Runs a transaction. Compares at every nesting depth see the keys as they were before the transaction. `past`
+    /// returns the keys at a given revision.
     ///
     /// Returns `None` if `past` lacks a requested revision, or if an operation is not set.
     pub fn txn(

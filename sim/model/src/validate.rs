@@ -1,5 +1,5 @@
-//! The checks of a request that need no state. Tests compare the exact result, so they also notice a check that is too
-//! strict.
+//! Stateless validation of requests. Tests compare the exact result with the core's, so they also detect validation
+//! that is too strict.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::error::{self, Error};
 use crate::keys::in_range;
 use crate::range::has_filters;
 
-/// A range needs a key, and a known sort order and sort target.
+/// Validates a range request. It needs a key, and a known sort order and sort target.
 pub fn range(request: &RangeRequest) -> Result<(), Error> {
     let known = (0..3).contains(&request.sort_order) && (0..5).contains(&request.sort_target);
     match (request.key.as_slice(), known) {
@@ -22,7 +22,7 @@ pub fn range(request: &RangeRequest) -> Result<(), Error> {
     }
 }
 
-/// A range stream must be in key order and have no revision filters.
+/// Validates a range stream request. It must be in key order and have no revision filters.
 pub fn range_stream(request: &RangeRequest) -> Result<(), Error> {
     range(request)?;
     let descends = request.sort_order == 2;
@@ -35,7 +35,7 @@ pub fn range_stream(request: &RangeRequest) -> Result<(), Error> {
     }
 }
 
-/// A put needs a key. It must not give a value or a lease that it asks to keep.
+/// Validates a put. It needs a key, and must not specify a value with `ignore_value` or a lease with `ignore_lease`.
 pub fn put(request: &PutRequest) -> Result<(), Error> {
     match request {
         it if it.key.is_empty() => Err(error::EMPTY_KEY),
@@ -45,7 +45,7 @@ pub fn put(request: &PutRequest) -> Result<(), Error> {
     }
 }
 
-/// A delete needs a key.
+/// Validates a delete. It needs a key.
 pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
     match request.key.as_slice() {
         [] => Err(error::EMPTY_KEY),
@@ -53,8 +53,8 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
     }
 }
 
-/// A transaction shares its limit with nested ones. Each operation must be valid. Operations that may run together must
-/// not put a key twice, or put and delete it.
+/// Validates a transaction. Nested transactions share the limit of `operations_max`, and each operation must be valid.
+/// Operations that can run together must not put a key twice, or both put and delete it.
 pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), Error> {
     operations(request, operations_max)?;
     changes(&request.success)?;

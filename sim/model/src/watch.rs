@@ -1,4 +1,4 @@
-//! What watchers must receive. [`hub`] predicts the responses. [`guarantees`] checks recorded responses.
+//! Defines what watchers must receive. [`hub`] predicts the responses, and [`guarantees`] checks recorded responses.
 
 pub mod guarantees;
 pub mod hub;

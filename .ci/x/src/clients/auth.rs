@@ -1,4 +1,4 @@
-//! Runs scenarios of authentication over TLS, once with simple tokens and once with JWT.
+//! Runs authentication scenarios over TLS, once with simple tokens and once with JWTs.
 
 use super::Place;
 use super::results::Ended;
@@ -26,7 +26,7 @@ impl Servers<'_> {
     }
 }
 
-/// The names of the tests get the kind of token in front: `jwt/NAME`.
+/// Runs the scenarios with each kind of token. Test names are prefixed with the kind, as in `jwt/NAME`.
 pub(super) fn with_each_token(
     place: &Place,
     run: impl Fn(&Servers<'_>) -> Result<Vec<Ended>, Failure>,

@@ -1,4 +1,4 @@
-//! The tests that come with the crate `etcd-client`, one process and one fresh server each.
+//! Runs the tests of the `etcd-client` crate, each in its own process and against a fresh server.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,4 @@
-//! The Python clients of the JSON gateway, run by pytest.
+//! Runs the tests of the Python clients that use the JSON gateway, with pytest.
 
 use super::Place;
 use super::results::{Ended, got_through};
@@ -6,7 +6,7 @@ use super::server::Server;
 use crate::command::{Child, Failure, at_root};
 use crate::python::Python;
 
-/// The tests of `etcd3gw`, without the module that talks to no server.
+/// Runs the tests of `etcd3gw`, except for the module that needs no server.
 pub(super) fn etcd3gw(place: &Place) -> Result<Vec<Ended>, Failure> {
     let server = Server::start(&place.program, &place.built.join("server"), &[])?;
     let child = installed(place, "etcd3gw.tests.test_etcd3gw")?
@@ -24,7 +24,7 @@ pub(super) fn tooz(place: &Place) -> Result<Vec<Ended>, Failure> {
     run(place, child)
 }
 
-/// Scenarios of ours. They start the members themselves, since they restart them.
+/// Runs our own Patroni scenarios. They start the members themselves, because they need to restart them.
 pub(super) fn patroni(place: &Place) -> Result<Vec<Ended>, Failure> {
     let program = place.program.display().to_string();
     let child = pytest(place)?

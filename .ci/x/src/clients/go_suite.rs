@@ -1,4 +1,4 @@
-//! Scenarios of our own in Go: through etcd's client, and through an API server of Kubernetes.
+//! Runs our own Go scenarios, which use etcd's Go client and a Kubernetes API server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ pub(super) fn clientv3(place: &Place) -> Result<Vec<Ended>, Failure> {
     })
 }
 
-/// It starts and stops its own members.
+/// Runs the drain scenario, which starts and stops its own members.
 pub(super) fn drain(place: &Place) -> Result<Vec<Ended>, Failure> {
     build_with_client(place, &["drain"])?;
     ends(place, place.with_program(runner(place)))
@@ -32,7 +32,7 @@ fn build_with_client(place: &Place, names: &[&str]) -> Outcome {
         .run()
 }
 
-/// Builds the API server and the tests. Returns the path of the first.
+/// Builds the API server and the tests. Returns the path of the API server.
 pub(super) fn build_kubernetes(place: &Place) -> Result<PathBuf, Failure> {
     let program = place.built.join("apiserver");
     for (verb, output, package) in [

@@ -1,4 +1,4 @@
-//! Scenarios of our own, driven through the Java client jetcd.
+//! Runs our own Java scenarios, which use the jetcd client.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A member that joins the cluster of a server, as soon as a test has asked that cluster to take it.
+//! A member that joins a server's cluster as soon as a test has added it to that cluster.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -12,7 +12,8 @@ use std::time::Duration;
 use super::server::{Server, blank, free_addresses};
 use crate::command::Failure;
 
-/// A program that is started again and again, since it ends while the cluster does not know it. Dropping it ends it.
+/// A member process that is restarted in a loop, because it exits until the cluster has added it. Dropping this value
+/// stops the process.
 pub(super) struct Joiner {
     peer: SocketAddr,
     done: Arc<AtomicBool>,
@@ -28,7 +29,7 @@ struct Starter {
 }
 
 impl Joiner {
-    /// Begins to start `program` with its data in `folder`, which is emptied first.
+    /// Starts the restart loop for `program`, with its data in `folder`. The folder is emptied first.
     pub(super) fn start(program: &Path, folder: &Path, server: &Server) -> Result<Self, Failure> {
         let broken = |error| Failure::new(format!("{}: {error}", folder.display()));
         if folder.exists() {
@@ -51,7 +52,7 @@ impl Joiner {
         })
     }
 
-    /// Where the member is reached by the others, as a URL.
+    /// The peer URL of the member.
     pub(super) fn peer_url(&self) -> String {
         format!("http://{}", self.peer)
     }

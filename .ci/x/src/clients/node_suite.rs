@@ -1,4 +1,4 @@
-//! Scenarios of our own, in Node: through the package `etcd3`, and through a browser.
+//! Runs our own Node.js scenarios, which use the `etcd3` package and a browser.
 
 use super::Place;
 use super::auth::with_each_token;
@@ -19,7 +19,7 @@ pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {
     Ok(ended)
 }
 
-/// The console in Chromium. Where there is none, it is installed from Debian's packages.
+/// Tests the console in Chromium. If Chromium is missing, it is installed from Debian's packages.
 pub(super) fn console(place: &Place) -> Result<Vec<Ended>, Failure> {
     let script = r#"for name in chromium chromium-browser google-chrome; do command -v $name && exit; done
         [ "$(id -u)" = 0 ] && sudo= || sudo="sudo --non-interactive"

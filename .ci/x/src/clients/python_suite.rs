@@ -1,4 +1,4 @@
-//! The tests that come with the Python packages `etcd3` and `aetcd`, run by pytest.
+//! Runs the tests of the Python packages `etcd3` and `aetcd`, with pytest.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::command::{Child, Failure, at_root};
 use crate::python::Python;
 use crate::tools;
 
-/// The tests of `etcd3` are written against the server of this release; older ones skip some.
+/// Runs the tests of `etcd3`. They are told that the server is etcd 3.5, because they skip some tests for older ones.
 pub(super) fn etcd3(place: &Place) -> Result<Vec<Ended>, Failure> {
     run(place, "etcd3-0.12.0", |child, url| {
         child
@@ -18,7 +18,7 @@ pub(super) fn etcd3(place: &Place) -> Result<Vec<Ended>, Failure> {
     })
 }
 
-/// The tests of `aetcd` skip those that need a cluster unless told; here they fail, and are listed.
+/// Runs the tests of `aetcd`, including those that need a cluster. Those fail here, and are listed as expected failures.
 pub(super) fn aetcd(place: &Place) -> Result<Vec<Ended>, Failure> {
     run(place, "aetcd-1.0.0", |child, url| {
         child

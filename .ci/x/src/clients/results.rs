@@ -1,4 +1,4 @@
-//! How tests ended, the list of those that may fail, and whether the two agree.
+//! Compares the results of a suite with its list of expected failures.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,8 +15,8 @@ pub(super) struct Ended {
 }
 
 impl Ended {
-    /// Reads lines of `passed NAME` and `failed NAME`, and last one of `ended NUMBER`: what a runner wrote that died
-    /// midway, or left tests out, says nothing about the suite.
+    /// Reads a results file, which has a line `passed NAME` or `failed NAME` per test and a final line `ended NUMBER`.
+    /// The final line exposes a runner that died midway or omitted tests.
     pub(super) fn read_all(path: &Path) -> Result<Vec<Self>, Failure> {
         let text = read(path)?;
         Self::all(&text).map_err(|Failure { code, reason }| Failure {
@@ -59,7 +59,7 @@ impl Ended {
 pub(super) struct Expectations(BTreeMap<String, String>);
 
 impl Expectations {
-    /// Reads a file of lines `NAME: reason`, with `#` before a remark.
+    /// Reads a file with one line `NAME: reason` per test. Comments start with `#`.
     pub(super) fn read(path: &Path) -> Result<Self, Failure> {
         Self::parse(&read(path)?).map_err(|line| {
             Failure::new(format!(
@@ -85,7 +85,8 @@ impl Expectations {
         Ok(Self(reasons))
     }
 
-    /// Compares the list with what happened. It has to be exact both ways, so that it stays true.
+    /// Compares the expected failures with the results. An unexpected pass is an error too, which keeps the list
+    /// accurate.
     pub(super) fn check(&self, ended: &[Ended]) -> Tally {
         let mut tally = Tally::default();
         for Ended { name, passed } in ended {
@@ -115,13 +116,13 @@ impl Expectations {
     }
 }
 
-/// What a run came to.
+/// The summary of a run.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     passed: usize,
     failed: usize,
     expected: usize,
-    /// Every way in which the run was not as expected.
+    /// A description of each unexpected result.
     pub(super) findings: Vec<String>,
 }
 
@@ -140,8 +141,8 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Tests that fail fail the run, with this code: which of them may is not for a runner to say. Any other code means that
-/// the runner itself did not get through.
+/// Ignores the exit code with which a runner reports failed tests, because the list of expected failures decides about
+/// those. Any other failure means that the runner itself did not finish.
 pub(super) fn got_through(outcome: Outcome) -> Outcome {
     match outcome {
         Err(failure) if failure.code != TESTS_FAILED => Err(failure),

@@ -1,4 +1,4 @@
-//! Certificates made for one run, and clusters that speak only TLS and want a certificate of everyone.
+//! Generates certificates for one run, and starts clusters that require TLS and client certificates.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

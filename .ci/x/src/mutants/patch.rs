@@ -1,4 +1,4 @@
-//! The patch of a mutant, and how all of them go into one source behind a switch.
+//! Parses the patches of mutants, and applies them all to one source tree behind a runtime switch.
 //!
 //! ```text
 //! --- core/src/mvcc/write.rs
@@ -7,8 +7,9 @@
 //! +()
 //! ```
 //!
-//! It replaces one expression of one or more lines, which is in that function once. `()` leaves out a statement. There are no line numbers and no
-//! context, so a patch outlives changes around it. A last line `missed: …` says why the simulator does not find it.
+//! A patch replaces one expression, which may span several lines and must occur exactly once in the named function. The
+//! replacement `()` deletes a statement. Patches have no line numbers or context, so they survive changes to the
+//! surrounding code. An optional last line `missed: …` explains why the simulator does not find the mutant.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +22,7 @@ const FOLDER: &str = "sim/mutants";
 /// One mutant.
 #[derive(Debug)]
 pub(super) struct Patch {
-    /// The name of its file, without the ending.
+    /// The name of the patch file, without its extension.
     pub(super) name: String,
     file: String,
     function: String,
@@ -31,7 +32,7 @@ pub(super) struct Patch {
     pub(super) missed: Option<String>,
 }
 
-/// All patches, by name. The position of one is its number in the switch.
+/// Reads all patches, sorted by name. The index of a patch is its number in the switch.
 pub(super) fn read_all() -> Result<Vec<Patch>, String> {
     let entries = fs::read_dir(at_root(FOLDER)).map_err(|error| format!("{FOLDER}: {error}"))?;
     let mut patches = Vec::new();
@@ -47,7 +48,7 @@ pub(super) fn read_all() -> Result<Vec<Patch>, String> {
     Ok(patches)
 }
 
-/// The files that the patches change, by path, with all of them applied.
+/// Applies all patches, and returns the contents of the changed files by path.
 pub(super) fn apply_all(patches: &[Patch]) -> Result<BTreeMap<String, String>, String> {
     let read =
         |file: &str| fs::read_to_string(at_root(file)).map_err(|error| format!("{file}: {error}"));

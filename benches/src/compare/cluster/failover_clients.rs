@@ -1,4 +1,4 @@
-//! Clients that put all the time, and switch to the next member after each failure.
+//! Clients that put continuously, and switch to the next member after each failure.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Status of members: who is the leader, and whether a member has caught up with it.
+//! Queries the status of members to find the leader, and to tell whether a member has caught up with it.
 
 use std::net::SocketAddr;
 use std::time::Duration;

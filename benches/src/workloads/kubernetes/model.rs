@@ -1,6 +1,6 @@
-//! The cluster: its objects, their keys and sizes, and which of them is written when.
+//! The model of a Kubernetes cluster: its objects, their keys and sizes, and when each is written.
 //!
-//! Each constant says whether it is a default of Kubernetes or an assumption.
+//! The comment on each constant says whether it is a Kubernetes default or an assumption.
 
 use std::time::Duration;
 

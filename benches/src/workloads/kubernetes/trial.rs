@@ -1,4 +1,4 @@
-//! The result of playing one size: latencies by kind of operation, and whether the size passed.
+//! The result of a trial with one cluster size: the latencies by kind of operation, and whether the size passed.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::measurement::histogram::Histogram;
 use crate::measurement::report::format_duration;
 use crate::measurement::{Measurement, Metric};
 
-/// The result of playing one size.
+/// The result of a trial with one cluster size.
 pub(crate) struct Trial {
     pub(crate) nodes: u32,
     pub(crate) measurement: Measurement,
@@ -19,7 +19,7 @@ pub(crate) struct Trial {
     pub(crate) detail: String,
 }
 
-/// What keeps a cluster from being larger.
+/// The factor that limits the size of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limit {
     Latency,
@@ -31,7 +31,7 @@ pub(crate) enum Limit {
     NodesMax,
 }
 
-/// What a latency belongs to.
+/// The kinds of operations whose latencies are recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     NodeLease,
@@ -43,9 +43,9 @@ pub(super) enum Kind {
     LeaseGrant,
     ListPage,
     WatchDelivery,
-    /// Has no limit: no client of Kubernetes waits for it.
+    /// A compaction. Its latency has no limit, because no Kubernetes client waits for it.
     Compaction,
-    /// Has no limit: how late the generator sent a request that nothing held back.
+    /// How late the load generator itself sent a request that nothing else delayed. This has no limit.
     GeneratorDelay,
 }
 

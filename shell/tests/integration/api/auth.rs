@@ -1,4 +1,4 @@
-//! The Auth service of a new cluster. `security` has the tests with users.
+//! The Auth service on a new cluster. The tests that involve users are in `security`.
 
 use metastore_proto::authpb::Permission;
 use metastore_proto::etcdserverpb::{

@@ -1,4 +1,4 @@
-//! Where the JSON gateway does more than etcd's. The differential test has the rest.
+//! Features of the JSON gateway that go beyond etcd's. The differential test covers the rest.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,4 @@
-//! HTTP/2 on a client port: the protocol, keepalive, and that the direct way of a call answers as the other one does.
+//! HTTP/2 on a client port: protocol conformance, keepalive, and equal responses from the direct path and from tonic.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! Pages of long lists: after a compaction, and within a number of bytes.
+//! Paginated lists: continuing after a compaction, and limiting a page by its size in bytes.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! One member of three has a full disk. It exits with an error, and the others go on. With free space it restarts and
-//! has all data.
+//! One of three members runs out of disk space. It exits with an error while the others keep serving. Once space is
+//! available, it restarts with all its data.
 
 use std::time::Duration;
 

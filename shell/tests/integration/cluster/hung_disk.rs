@@ -1,4 +1,4 @@
-//! The disk of one member hangs. A preloaded library holds up its writes and syncs, as a frozen file system does.
+//! The disk of one member hangs. A preloaded library blocks its writes and fsyncs, as a frozen file system would.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! A member without a quorum: what it rejects, what it serves, and which streams it ends.
+//! A member without a quorum: which requests it rejects, which it serves, and which streams it closes.
 
 use std::time::{Duration, Instant};
 

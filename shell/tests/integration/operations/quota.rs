@@ -1,4 +1,4 @@
-//! A full store, on all members.
+//! The behaviour of all members when the store is full.
 
 use metastore_test_support::cluster::Cluster;
 use metastore_test_support::eventually::eventually;

@@ -1,4 +1,5 @@
-//! The data of every cluster version opens. `data/make.sh` makes such an archive with the program of a release.
+//! Data directories from every cluster version must still open. `data/make.sh` creates such an archive with the binary
+//! of a release.
 
 use std::process::Command;
 

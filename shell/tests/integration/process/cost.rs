@@ -1,5 +1,5 @@
-//! The instructions and allocations of a get and a put in all threads, as callgrind counts them. Unlike a time, a count
-//! does not depend on what else the machine does.
+//! Counts the instructions and allocations of a get and a put across all threads, using callgrind. Unlike timings,
+//! these counts do not depend on other load on the machine.
 
 #![cfg(all(debug_assertions, target_os = "linux", target_arch = "x86_64"))]
 

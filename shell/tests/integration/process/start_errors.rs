@@ -1,4 +1,4 @@
-//! Start errors: one line with the reason, the right exit code, and no data written.
+//! A failed start must print the reason on one line, exit with the right code, and write no data.
 
 use std::{
     collections::BTreeSet,

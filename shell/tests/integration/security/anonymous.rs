@@ -1,4 +1,4 @@
-//! Callers without credentials use up neither the budgets of users nor their turns to log in.
+//! Callers without credentials cannot exhaust the budgets of authenticated users or prevent them from logging in.
 
 use futures_util::future::join_all;
 use metastore_proto::etcdserverpb::AuthenticateRequest;

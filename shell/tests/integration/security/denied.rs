@@ -1,4 +1,4 @@
-//! A denied request has no effect, whichever way it comes.
+//! A denied request has no effect, whichever path it arrives by.
 
 use metastore_test_support::http_client::{post, reply};
 use metastore_test_support::json_client::{JsonClient, bytes, key};

@@ -1,4 +1,4 @@
-//! Logins, tokens, and that their secrets stay secret.
+//! Logins and tokens, including checks that their secrets are not leaked.
 
 use std::fs;
 use std::path::Path;

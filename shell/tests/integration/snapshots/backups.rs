@@ -1,4 +1,4 @@
-//! Backups by interval, and restores from them.
+//! Periodic backups, and restores from them.
 
 mod histories;
 

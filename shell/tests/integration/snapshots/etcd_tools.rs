@@ -1,4 +1,4 @@
-//! Snapshots between MetaStore and the real etcd, etcdctl and etcdutl.
+//! Exchanging snapshots between MetaStore and the real etcd, etcdctl and etcdutl.
 
 use std::fs::File;
 

@@ -9,7 +9,8 @@ use rcgen::{
 use tempfile::TempDir;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-/// Its folder has `ca.crt`, and `NAME.crt` with `NAME.key` for `server` and each other issued name.
+/// A test CA. Its folder contains `ca.crt`, plus `NAME.crt` and `NAME.key` for `server` and for every other issued
+/// name.
 pub struct Authority {
     folder: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -20,7 +21,7 @@ impl Authority {
         Self::with(name, |_| {})
     }
 
-    /// The same after a change of its own certificate.
+    /// Creates a CA and its `server` certificate. `change` can modify the CA's own certificate before it is signed.
     pub fn with(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Self {
         let (mut params, key) = (
             params(name),
@@ -59,7 +60,7 @@ impl Authority {
         self.write(&format!("{name}.key"), &key.serialize_pem());
     }
 
-    /// Writes `crl.pem` with the certificates of these names.
+    /// Writes a revocation list, `crl.pem`, that contains the certificates with these names.
     pub fn revoke(&self, names: &[&str]) {
         let revoked = names.iter().map(|name| RevokedCertParams {
             serial_number: SerialNumber::from_slice(name.as_bytes()),
@@ -84,7 +85,7 @@ impl Authority {
         );
     }
 
-    /// The flags of a member that demands certificates of this CA from clients and from members.
+    /// The flags for a member that requires certificates from this CA from both clients and peers.
     pub fn flags(&self) -> Vec<String> {
         let side = |prefix| {
             [
@@ -97,7 +98,7 @@ impl Authority {
         [side(""), side("peer-")].concat()
     }
 
-    /// A client that trusts this CA and has no certificate.
+    /// The TLS configuration of a client that trusts this CA and presents no certificate.
     pub fn trust(&self) -> ClientTlsConfig {
         ClientTlsConfig::new().ca_certificate(Certificate::from_pem(self.read("ca.crt")))
     }
@@ -109,7 +110,7 @@ impl Authority {
         )
     }
 
-    /// A client that trusts this CA, with an issued certificate.
+    /// The TLS configuration of a client that trusts this CA and presents the certificate issued for `name`.
     pub fn client(&self, name: &str) -> ClientTlsConfig {
         self.trust().identity(self.identity(name))
     }

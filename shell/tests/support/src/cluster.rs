@@ -15,7 +15,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Members that are not yet started, with all of them in `--initial-cluster`.
+    /// Prepares `count` members without starting them. Each lists all of them in `--initial-cluster`.
     pub fn of(count: usize, extra_flags: &[&str]) -> Self {
         let named =
             (1..=count).map(|n| ServerProcess::metastore(extra_flags).named(&format!("m{n}")));
@@ -97,13 +97,13 @@ impl Cluster {
         assert_eq!(self.leader().await, to);
     }
 
-    /// Retries a put on all members in turn; returns how long it took.
+    /// Tries a put on each member in turn until one succeeds, and returns how long that took. Panics after `limit`.
     pub async fn write_through_any(&self, key: &str, limit: Duration) -> Duration {
         let all: Vec<usize> = (0..self.members.len()).collect();
         self.write_through_any_of(&all, key, limit).await
     }
 
-    /// The same for some of the members.
+    /// Like [`Self::write_through_any`], but uses only the members at `indexes`.
     pub async fn write_through_any_of(
         &self,
         indexes: &[usize],
@@ -134,7 +134,7 @@ pub async fn status(member: &ServerProcess) -> Result<StatusResponse, String> {
     status.map(tonic::Response::into_inner).map_err(status_text)
 }
 
-/// Puts through one member.
+/// Puts a key through one member.
 pub async fn put(member: &ServerProcess, key: &str, value: &str) -> Result<(), String> {
     let mut connection = Connection::open(member.client_address()).await?;
     let put = PutRequest {
@@ -150,7 +150,7 @@ pub async fn put(member: &ServerProcess, key: &str, value: &str) -> Result<(), S
         .map_err(status_text)
 }
 
-/// Gets through one member; a serializable read returns its own state.
+/// Reads a key through one member. A serializable read returns that member's local state.
 pub async fn get(
     member: &ServerProcess,
     key: &str,
@@ -167,7 +167,7 @@ pub async fn get(
     Ok(found.map(|kv| String::from_utf8_lossy(&kv.value).into_owned()))
 }
 
-/// The code and the message of a status.
+/// Formats a gRPC status as `Code: message`.
 pub fn status_text(status: Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }

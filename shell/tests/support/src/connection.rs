@@ -63,7 +63,7 @@ impl Connection {
     }
 }
 
-/// The runtime of one test. It runs on the thread that owns the server.
+/// Creates the async runtime for one test. It runs on the test's own thread, which also owns the server.
 pub fn single_threaded_runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

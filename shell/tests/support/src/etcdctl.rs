@@ -1,4 +1,4 @@
-//! An unmodified etcdctl against one server.
+//! Runs an unmodified etcdctl against one server.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -60,7 +60,7 @@ impl Etcdctl {
         self.prints_with_input(arguments, "", stdout);
     }
 
-    /// The same for a command that reads `stdin`.
+    /// Like [`Self::prints`], but passes `stdin` to the command.
     pub fn prints_with_input(&self, arguments: &str, stdin: &str, stdout: &str) {
         let expected = CommandOutput {
             code: 0,
@@ -80,7 +80,7 @@ impl Etcdctl {
         assert_eq!(self.run(arguments, ""), expected, "etcdctl {arguments}");
     }
 
-    /// Output of a command, which must succeed.
+    /// Runs a command that must succeed, and returns its stdout.
     pub fn output(&self, arguments: &str) -> String {
         let said = self.run(arguments, "");
         assert_eq!(
@@ -111,7 +111,8 @@ impl Etcdctl {
         }
     }
 
-    /// Runs the command again until it prints exactly `stdout`. Fails once its output stops changing.
+    /// Repeats the command until it prints exactly `stdout`. Panics if its output stays the same, and wrong, for 15
+    /// seconds.
     pub fn eventually_prints(&self, arguments: &str, stdout: &str) {
         let mut changed = Instant::now();
         let mut printed = self.output(arguments);
@@ -239,7 +240,7 @@ impl Drop for RunningCommand {
     }
 }
 
-/// The number of the field `name` in JSON.
+/// Returns the numeric value of the first field called `name` in a JSON text.
 pub fn json_number(json: &str, name: &str) -> u64 {
     let start = json
         .find(&format!("\"{name}\":"))

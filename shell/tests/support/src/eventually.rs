@@ -1,4 +1,4 @@
-//! Waiting for a condition.
+//! Waits for a condition to become true.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Plain HTTP/1.1, each request on a connection of its own.
+//! A plain HTTP/1.1 client that opens a new connection for each request.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub struct HttpResponse {
     body: Incoming,
 }
 
-/// `line` is the method, a space and the path.
+/// Sends a request, and returns once the response headers have arrived. `line` has the form `GET /path`.
 pub async fn send(
     address: SocketAddr,
     line: &str,
@@ -56,13 +56,13 @@ pub async fn send(
     }
 }
 
-/// The status and the body.
+/// Sends a GET request, and returns the status code and the body.
 pub async fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let mut response = send(address, &format!("GET {path}"), &[], "").await;
     (response.status, response.read(false).await)
 }
 
-/// The status and the first line of a call of the gateway. `path` comes after `/v3/`.
+/// Calls `/v3/{path}` on the JSON gateway, and returns the status code and the first line of the body.
 pub async fn post(
     address: SocketAddr,
     path: &str,
@@ -79,7 +79,7 @@ pub async fn post(
     (response.status, response.read(true).await)
 }
 
-/// A line of the gateway as the reply of a gRPC call.
+/// Converts a line from the JSON gateway into the [`Reply`] that the same gRPC call would give.
 pub fn reply(line: &str) -> Reply {
     let json: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
     let json = json.get("result").or(json.get("error")).unwrap_or(&json);
@@ -94,7 +94,7 @@ pub fn reply(line: &str) -> Reply {
 }
 
 impl HttpResponse {
-    /// The rest of the body, or with `one_line` up to a piece that ends a line.
+    /// Reads the rest of the body. With `one_line`, it stops after the first chunk that ends with a newline.
     pub async fn read(&mut self, one_line: bool) -> String {
         let mut bytes = Vec::new();
         while !(one_line && bytes.ends_with(b"\n"))

@@ -1,4 +1,4 @@
-//! A gRPC client that calls any method by its name, with messages written as JSON. For tests that go through tables.
+//! A gRPC client for table-driven tests. It calls any method by name, with messages written as JSON.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -22,10 +22,10 @@ static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(metastore_proto::FILE_DESCRIPTOR_SET).expect("valid descriptors")
 });
 
-/// A response, or `Code: message`.
+/// A response, or an error in the form `Code: message`.
 pub type Reply = Result<Value, String>;
 
-/// Clones share the connection.
+/// A client for one server. Clones share the connection.
 #[derive(Clone)]
 pub struct JsonClient {
     channel: Channel,
@@ -52,7 +52,7 @@ pub fn all_methods() -> impl Iterator<Item = (String, MethodDescriptor)> {
     })
 }
 
-/// A field of bytes.
+/// Encodes text as a protobuf `bytes` field, which is base64 in JSON.
 pub fn bytes(text: &str) -> Value {
     base64::engine::general_purpose::STANDARD
         .encode(text)
@@ -64,7 +64,7 @@ pub fn key(key: &str) -> Value {
     json!({"key": bytes(key)})
 }
 
-/// A running server with cheap hashes, and an anonymous client.
+/// Starts a server with a low bcrypt cost, and returns it with an unauthenticated client.
 pub fn start(flags: &[&str]) -> (ServerProcess, JsonClient) {
     let mut server = ServerProcess::metastore(&[&["--bcrypt-cost=4"], flags].concat());
     server.start();
@@ -78,7 +78,7 @@ pub fn watch(name: &str) -> Value {
 }
 
 impl JsonClient {
-    /// It connects at its first call.
+    /// Creates a client that connects on its first call.
     pub fn new(url: &str) -> Self {
         Self {
             channel: endpoint(url).connect_lazy(),
@@ -103,7 +103,7 @@ impl JsonClient {
         }
     }
 
-    /// Begins a call. `method` is its path, or the last part of that.
+    /// Starts a call with its first request. `method` is either the full path or only the method name.
     pub fn open(&self, method: &str, first: Value) -> JsonStream {
         let found = all_methods().find(|(path, it)| path == method || it.name() == method);
         let (path, method) = found.unwrap_or_else(|| panic!("there is no method {method}"));
@@ -142,12 +142,12 @@ impl JsonClient {
         }
     }
 
-    /// The first response of a call.
+    /// Calls a method and returns its first response.
     pub async fn call(&self, method: &str, request: Value) -> Reply {
         self.open(method, request).next().await
     }
 
-    /// The same for a call that must succeed.
+    /// Like [`Self::call`], but panics if the call fails.
     pub async fn ok(&self, method: &str, request: Value) -> Value {
         self.call(method, request.clone())
             .await
@@ -188,7 +188,7 @@ impl JsonClient {
     }
 }
 
-/// The name and the password of a user of [`JsonClient::add_user`].
+/// The name and password of a user that [`JsonClient::add_user`] created.
 pub fn credentials(name: &str) -> Value {
     json!({"name": name, "password": format!("secret-{name}")})
 }

@@ -1,4 +1,5 @@
-//! Servers as real processes, and clients that talk to them over real sockets: what the integration tests share.
+//! Shared helpers for the integration tests: servers that run as real processes, and clients that talk to them over
+//! real sockets.
 
 #![expect(
     missing_docs,

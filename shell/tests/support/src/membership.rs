@@ -1,4 +1,4 @@
-//! Calls about the members of a cluster.
+//! Calls of the Cluster service, which list and change the members.
 
 use metastore_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
@@ -8,22 +8,20 @@ use metastore_proto::etcdserverpb::{
 use crate::{cluster::status_text, connection::Connection};
 
 impl Connection {
-    /// All members, as a quorum knows them.
+    /// Returns the linearizable member list.
     ///
     /// # Errors
-    ///
-    /// The status, in words.
+    /// Returns the gRPC status as text.
     pub async fn members(&mut self) -> Result<Vec<Member>, String> {
         let list = MemberListRequest { linearizable: true };
         let listed = self.cluster.member_list(list).await.map_err(status_text)?;
         Ok(listed.into_inner().members)
     }
 
-    /// Adds a member, which may be a learner.
+    /// Adds a voter or a learner.
     ///
     /// # Errors
-    ///
-    /// The status, in words.
+    /// Returns the gRPC status as text.
     pub async fn add_member(&mut self, url: &str, is_learner: bool) -> Result<Member, String> {
         let add = MemberAddRequest {
             peer_ur_ls: vec![url.to_owned()],
@@ -36,18 +34,16 @@ impl Connection {
     /// Removes a member.
     ///
     /// # Errors
-    ///
-    /// The status, in words.
+    /// Returns the gRPC status as text.
     pub async fn remove_member(&mut self, id: u64) -> Result<(), String> {
         let removed = self.cluster.member_remove(MemberRemoveRequest { id }).await;
         removed.map(|_| ()).map_err(status_text)
     }
 
-    /// Lets a learner vote.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
-    ///
-    /// The status, in words.
+    /// Returns the gRPC status as text.
     pub async fn promote_member(&mut self, id: u64) -> Result<ResponseHeader, String> {
         let promoted = self
             .cluster

@@ -1,4 +1,4 @@
-//! Requests and responses as values, to print, replay and compare.
+//! Requests and responses as plain values that tests can print, replay and compare.
 
 use futures_util::{TryStreamExt, stream};
 use metastore_proto::etcdserverpb::{
@@ -49,7 +49,7 @@ pub enum Response {
 }
 
 impl Operation {
-    /// Sends the request. An error is a response, too.
+    /// Sends the request. An error status is returned as a response too.
     pub async fn send(&self, to: &mut Connection) -> Response {
         self.call(to)
             .await
@@ -144,7 +144,7 @@ impl Response {
         headers.iter().map(|header| header.revision).max()
     }
 
-    /// The kind of result without its data. Runs count these to show what they covered.
+    /// The kind of result, without its data. Runs count these to report their coverage.
     pub fn outcome(&self) -> String {
         match self {
             Self::Error { code, message } => format!("{code:?} {message}"),

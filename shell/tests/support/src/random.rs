@@ -55,7 +55,8 @@ impl Random {
     }
 }
 
-/// `METASTORE_TEST_SEED`, or a new seed. The caller has to print it first.
+/// Returns `METASTORE_TEST_SEED` if it is set, and a new seed otherwise. The caller must print the seed before using
+/// it.
 pub fn seed_of_this_run() -> u64 {
     if let Some(seed) = number_from_environment("METASTORE_TEST_SEED") {
         return seed;

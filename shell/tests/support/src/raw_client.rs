@@ -1,4 +1,5 @@
-//! An HTTP/2 client that can do what libraries do not: leave out a body, grant no window, read nothing.
+//! An HTTP/2 client that can misbehave in ways that libraries do not allow. It can omit a request body, withhold
+//! flow-control windows, or stop reading.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -37,7 +38,8 @@ impl RawCall {
         }
     }
 
-    /// `method` is a whole path, or what follows `/etcdserverpb.`.
+    /// Prepares a gRPC call whose body is never sent. `method` is either a full path or the part after
+    /// `/etcdserverpb.`.
     pub fn without_body(method: &str) -> Self {
         let path = match method.starts_with('/') {
             true => method.to_owned(),
@@ -82,13 +84,13 @@ pub struct RawClient {
     unparsed: Vec<u8>,
     next_stream: u32,
     send_window: usize,
-    /// What the server allows; 0 until it has said so.
+    /// The server's limit on concurrent streams, or 0 until its settings have arrived.
     pub streams_max: usize,
     /// When each open call began, and whether it has got data.
     open: BTreeMap<u32, (Instant, bool)>,
-    /// How long the calls took that ended with data.
+    /// The duration of each call that completed with data.
     pub served: Vec<Duration>,
-    /// Calls that ended without data.
+    /// The number of calls that completed without data.
     pub rejected: usize,
     pub pongs: usize,
     /// The error code of the last GOAWAY.
@@ -96,7 +98,8 @@ pub struct RawClient {
 }
 
 impl RawClient {
-    /// Connects. No response gets a window before [`RawClient::open_windows`].
+    /// Connects with a stream window of zero, so the server cannot send response data until [`RawClient::open_windows`]
+    /// is called.
     pub fn connect(address: SocketAddr) -> Self {
         let socket = TcpStream::connect(address).expect("a ready server");
         let moment = Some(Duration::from_millis(5));
@@ -151,7 +154,7 @@ impl RawClient {
         }
     }
 
-    /// Starts so many calls, and returns when the server has read them.
+    /// Starts `count` calls, and returns once the server has read them.
     pub fn start_all(&mut self, call: &RawCall, count: usize) {
         for _ in 0..count {
             self.run_until(|it| it.can_start(call));
@@ -202,7 +205,7 @@ impl RawClient {
         }
     }
 
-    /// Writes and reads what is possible within a moment.
+    /// Writes and reads once, waiting at most a few milliseconds for each.
     pub fn exchange(&mut self) -> io::Result<()> {
         self.write()?;
         let mut bytes = [0; 1 << 17];

@@ -20,12 +20,11 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Opens a stream with its first request, which must have a response: a server may send no headers before its
-    /// first response.
+    /// Opens a stream and sends its first request. That request must be one that gets a response, because a server may
+    /// delay its headers until the first response.
     ///
     /// # Errors
-    ///
-    /// The status, if the server rejects the stream.
+    /// Returns the status if the server rejects the stream.
     pub async fn open(to: &mut Connection, first: WatchRequest) -> Result<Self, Status> {
         let (requests, mut outgoing) = mpsc::unbounded_channel();
         requests.send(first).expect("the channel is open");
@@ -37,7 +36,7 @@ impl WatchStream {
         })
     }
 
-    /// Sends a request. False if the stream is closed.
+    /// Sends a request. Returns `false` if the stream is closed.
     pub fn send(&mut self, request: WatchRequest) -> bool {
         let requests = self.requests.as_ref();
         requests.is_some_and(|requests| requests.send(request).is_ok())
@@ -53,11 +52,10 @@ impl WatchStream {
         self.requests = None;
     }
 
-    /// The next response; `None` after `deadline`.
+    /// Waits for the next response. Returns `None` if `deadline` passes first.
     ///
     /// # Errors
-    ///
-    /// The status that ended the stream, also if it is OK.
+    /// Returns the status with which the stream was closed, even if that status is OK.
     pub async fn next(&mut self, deadline: Instant) -> Result<Option<WatchResponse>, Status> {
         match timeout_at(deadline, self.responses.message()).await {
             Ok(Ok(Some(response))) => Ok(Some(response)),
@@ -67,7 +65,7 @@ impl WatchStream {
         }
     }
 
-    /// The next response that has already arrived.
+    /// Returns the next response if it has already arrived.
     pub async fn next_at_once(&mut self) -> Option<Result<WatchResponse, Status>> {
         // Lets the connection read from its socket.
         tokio::task::yield_now().await;

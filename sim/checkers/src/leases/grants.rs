@@ -1,7 +1,8 @@
-//! What the clients know of the grants of a lease id, which can be granted again after its lease has ended.
+//! What the clients know about the grants of a lease id. An id can be granted again after its lease has expired or been
+//! revoked.
 //!
-//! Acknowledged grants and published ends name revisions, so their order is known. A grant without a response may have
-//! been applied at any time after it was sent, or never.
+//! Acknowledged grants and published deletions carry revisions, so their order is known. A grant without a response may
+//! have been applied at any time after it was sent, or never.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,16 +31,16 @@ pub(super) struct Grant<'a> {
 
 /// The proof that a lease is gone.
 enum Gone {
-    /// A response: the lease was gone at some time between request and response.
+    /// A response reported the lease as gone, so it was gone at some time between the request and the response.
     Told { asked: Moment, heard: Moment },
     /// A revision that deleted its keys, and when it was first published.
     Shown { revision: i64, at: Duration },
 }
 
-/// All that is known of one lease id.
+/// Everything that is known about one lease id.
 #[derive(Default)]
 pub(super) struct LeaseHistory<'a> {
-    /// In the order of their requests.
+    /// The grants, in the order in which they were requested.
     pub(super) grants: Vec<Grant<'a>>,
     /// The revocations that were applied or may have been.
     revocations: Vec<Revocation<'a>>,
@@ -55,13 +56,13 @@ struct Revocation<'a> {
 }
 
 impl Grant<'_> {
-    /// Until when the lease must live at least, by all responses.
+    /// The time until which the lease must live, according to all responses.
     pub(super) fn alive_until(&self) -> Duration {
         let promised = self.lifetimes.iter().map(|(_, until)| *until);
         promised.max().unwrap_or_default()
     }
 
-    /// As [`Grant::alive_until`], by the responses before a moment.
+    /// Like [`Grant::alive_until`], but considers only the responses received before `moment`.
     pub(super) fn alive_until_by(&self, moment: Moment) -> Duration {
         let heard = self.lifetimes.iter().filter(|(heard, _)| *heard < moment);
         heard.map(|(_, until)| *until).max().unwrap_or_default()
@@ -156,7 +157,7 @@ impl<'a> LeaseHistory<'a> {
     }
 }
 
-/// What is known of all lease ids.
+/// Collects what is known about each lease id.
 pub(super) fn histories<'a>(
     history: &'a [Record],
     revision_history: &RevisionHistory,
@@ -286,7 +287,7 @@ fn gone_by_response(record: &Record) -> Option<(i64, Gone)> {
     Some((id, gone))
 }
 
-/// The lease that does not exist according to a response.
+/// Returns the id of the lease that a response reports as nonexistent.
 pub(super) fn reported_gone(op: &Op, ending: &Ending) -> Option<i64> {
     match (op, ending) {
         (Op::Renew { id }, Ending::Renewed { ttl_seconds: 0 })

@@ -1,4 +1,4 @@
-//! Histories of leases that the checker must reject, each beside a correct one.
+//! Lease histories that the checker must reject, each paired with a correct one.
 
 use std::rc::Rc;
 

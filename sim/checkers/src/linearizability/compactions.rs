@@ -1,4 +1,4 @@
-//! Compactions: compacted revisions cannot be read, and every acknowledged compaction raises the compact revision.
+//! Checks that compacted revisions cannot be read, and that every acknowledged compaction raises the compact revision.
 
 use metastore_core::api::response::CommandResponse;
 
@@ -20,7 +20,7 @@ impl<'a> Compactions<'a> {
         Self(asked.collect())
     }
 
-    /// After an acknowledged compaction no linearizable read returns a compacted revision.
+    /// Checks that a linearizable read did not return a revision that an acknowledged compaction had removed.
     pub(super) fn check_not_compacted(&self, record: &Record, at: i64) -> Result<(), Failure> {
         let ended_before = |other: &Record| {
             let end = other.ended.as_ref();
@@ -36,7 +36,7 @@ impl<'a> Compactions<'a> {
         }
     }
 
-    /// An acknowledged compaction raised the compact revision to one that existed.
+    /// Checks that an acknowledged compaction raised the compact revision to a revision that existed.
     pub(super) fn acknowledged(
         &self,
         record: &Record,

@@ -1,4 +1,4 @@
-//! Errors of the state machine: each needs a reason in the history.
+//! Checks that the history explains every error that the state machine returned.
 
 use metastore_core::api::error::KvError;
 
@@ -8,7 +8,7 @@ use crate::history::{Moment, Record};
 use crate::model::Op;
 use crate::revision_history::RevisionHistory;
 
-/// Looks for the reason of an error. `floor` is the revision that was known when the request began.
+/// Looks for the cause of an error. `floor` is the newest revision that was known when the request started.
 pub(super) fn check_error(
     compactions: &Compactions<'_>,
     record: &Record,

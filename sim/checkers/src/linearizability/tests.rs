@@ -1,4 +1,4 @@
-//! Histories that the checker must reject, each beside a correct one.
+//! Histories that the checker must reject, each paired with a correct one.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Revisions that no acknowledged request made. Each belongs to a request with an unknown outcome, which is applied at
-//! most once and not before it was sent, or it is the end of a lease.
+//! Checks the revisions that no acknowledged request created. Each must come either from the expiry of a lease or from
+//! a request with an unknown outcome. Such a request is applied at most once, and not before it was sent.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use crate::leases::{LeaseEnd, lease_ended_by};
 use crate::model::{Effect, Keys, Op, changes_in_words};
 use crate::revision_history::{Revision, RevisionHistory};
 
-/// Finds a request for each such revision, and uses no request twice. Returns the revisions that can only be the end of
-/// a lease.
+/// Matches each unexplained revision with a different request. Returns the revisions that only the expiry of a lease
+/// can explain.
 pub(super) fn check_unknown_writes(
     history: &[Record],
     revision_history: &RevisionHistory,

@@ -1,4 +1,4 @@
-//! Each response that a client must not get.
+//! Responses about the membership that the checker must reject.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Each property of memberships, violated once.
+//! Tests that violate each property of memberships once.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Requests and changes as text.
+//! Formats requests and changes for failure messages.
 
 use std::fmt;
 
@@ -49,7 +49,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
     }
 }
 
-/// The changes of a revision, with all that can tell two records of a key apart.
+/// Formats the changes of a revision, with every field that can distinguish two records of a key.
 pub(crate) fn changes_in_words(changes: &[KeyChange]) -> String {
     let words = |(key, record): &KeyChange| match record {
         None => format!("delete {}", text(key)),

@@ -13,7 +13,7 @@ use super::requests::{delete_request, put_request, read_request};
 use super::{Effect, Keys, Op};
 
 impl Op {
-    /// The effect on these keys if the request makes the revision after theirs.
+    /// The effect that the request has on `keys` if it creates the next revision.
     pub fn effect(&self, keys: &Keys, revision: i64) -> Effect {
         let mut transaction = Transaction::new(keys, revision - 1);
         let mut succeeded = false;
@@ -38,9 +38,10 @@ impl Op {
         }
     }
 
-    /// The expected responses of a transaction's operations, in order, if it finds `keys` at `revision`. `past` returns
-    /// the keys of an earlier revision. None if a requested revision is missing. Empty for requests that are no
-    /// transaction.
+    /// The expected responses to a transaction's operations, in order, if it runs on `keys` at `revision`. `past`
+    /// returns the keys of an earlier revision.
+    ///
+    /// Returns `None` if a requested revision is missing, and an empty list if the request is not a transaction.
     pub fn responses(
         &self,
         keys: &Keys,

@@ -1,4 +1,4 @@
-//! Range requests with filters, order and limit, with keys only or the count only.
+//! Range requests with filters, sorting and a limit, optionally for keys only or the count only.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ pub struct RangeQuery {
     pub revision: i64,
     /// Whether the member may answer from its own state.
     pub serializable: bool,
-    /// The most records. 0 for all.
+    /// The maximum number of records, or 0 for no limit.
     pub limit: i64,
     /// Whether the order is descending.
     pub descending: bool,
@@ -26,9 +26,9 @@ pub struct RangeQuery {
     pub count_only: bool,
     /// Return records without values and leases.
     pub keys_only: bool,
-    /// The least and the greatest mod revision. 0 for any.
+    /// The minimum and maximum mod revision. 0 means no bound.
     pub changed: (i64, i64),
-    /// The least and the greatest create revision. 0 for any.
+    /// The minimum and maximum create revision. 0 means no bound.
     pub created: (i64, i64),
 }
 

@@ -1,4 +1,4 @@
-//! Read-only transactions: they need no log entry, and all their reads belong to one revision.
+//! Read-only transactions. They need no log entry, and all their reads see the same state.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use super::Interval;
 use super::display::text;
 use super::requests::{compares, read_request};
 
-/// If all guards hold, reads both ranges, otherwise only the second.
+/// A transaction that reads both ranges if all guards hold, and only the second range otherwise.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReadTxn {
     /// Keys with their expected mod revisions. 0 for a key that must not exist.

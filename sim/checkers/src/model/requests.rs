@@ -1,4 +1,4 @@
-//! Requests in etcd's terms, as members receive them.
+//! Converts an [`Op`] into the etcd request that a member receives.
 
 use metastore_core::api::command::Request;
 use metastore_core::api::lease::LeaseRequestKind;
@@ -13,7 +13,7 @@ use metastore_proto::etcdserverpb::{
 use super::{OPEN, Op};
 
 impl Op {
-    /// The request to propose. None if it needs no log entry.
+    /// The request to propose, or `None` if the operation needs no log entry.
     pub fn request(&self) -> Option<Request> {
         Some(match self {
             Op::Read { .. }

@@ -30,26 +30,30 @@ pub use stream::{by_watcher, positions_by_watcher, silences_of};
 /// A guarantee that every watcher has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Guarantee {
-    /// Events come by revision, and within one revision as they were executed.
+    /// Events arrive in revision order, and within one revision in the order of execution.
     Ordered,
-    /// Each event comes once.
+    /// No event arrives twice.
     Unique,
-    /// Only fragments split a revision. They follow each other, and all but the last are flagged.
+    /// A revision is split only into fragments. The fragments are consecutive, and all but the last have the fragment
+    /// flag.
     Atomic,
-    /// From the start on no matching event is missing, and no other event comes.
+    /// From the start revision onwards, every matching event arrives, and no other event does.
     Reliable,
-    /// The first event is the first matching one from the start revision on. A compaction cancels a watcher only if it
-    /// needs compacted revisions.
+    /// The first event is the first matching one at or after the start revision. A compaction cancels a watcher only if
+    /// the watcher still needs compacted revisions.
     Resumable,
-    /// A progress revision never overtakes undelivered events, never goes back, and is never below the start.
+    /// The revision of a progress notification is never ahead of undelivered events, never decreases, and is never
+    /// below the start revision.
     Bookmarkable,
-    /// An event carries its record as committed; a delete carries key and revision only.
+    /// A put event carries the record as it was committed. A delete event carries only the key and the revision.
     Content,
-    /// The previous record is that of the revision before. It is sent if it was requested, exists and is not compacted.
+    /// The previous record is the key's record at the preceding revision. It is sent if it was requested, exists and is
+    /// not compacted.
     PrevKv,
-    /// A header's revision was committed, covers the events of its response and never goes back.
+    /// The revision in a header is committed, is at least that of the response's events, and never decreases.
     Header,
-    /// A watcher is created first and once, and has one id. Nothing follows its cancellation. A rejection has a cause.
+    /// A watcher's first response is its only create response, and all its responses have the same id. Nothing follows
+    /// its cancellation, and it is rejected only for a valid reason.
     Lifecycle,
 }
 
@@ -58,7 +62,7 @@ pub enum Guarantee {
 pub struct Violation {
     /// The guarantee.
     pub guarantee: Guarantee,
-    /// What was seen.
+    /// A description of the violation.
     pub details: String,
 }
 
@@ -82,9 +86,9 @@ impl std::error::Error for Violation {}
 /// What one watcher asked for and what it received.
 #[derive(Clone, Copy, Debug)]
 pub struct Watched<'a> {
-    /// The request that created it.
+    /// The request that created the watcher.
     pub create: &'a WatchCreateRequest,
-    /// The revision of the member at the creation. If `None`, the header of the first response is trusted.
+    /// The member's revision when the watcher was created. If `None`, the header of the first response is trusted.
     pub revision_at_creation: Option<i64>,
     /// All responses for this watcher, in order. See [`by_watcher`].
     pub responses: &'a [WatchResponse],
@@ -97,17 +101,17 @@ pub struct Watched<'a> {
     pub complete_to: Option<i64>,
 }
 
-/// A time when the client read from the stream and no response came.
+/// A period in which the client was reading from the stream and no response arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Silence {
-    /// The number of responses before it.
+    /// The number of responses that arrived before the silence.
     pub after: usize,
     /// All matching events up to this revision must have arrived.
     pub revision: i64,
 }
 
 impl<'a> Watched<'a> {
-    /// A request and its responses, without further information.
+    /// Creates a value from only the request and its responses.
     pub fn of(create: &'a WatchCreateRequest, responses: &'a [WatchResponse]) -> Self {
         Self {
             create,

@@ -1,7 +1,7 @@
-//! A simple watch hub for tests. It has a list of watchers and searches the whole history every time.
+//! A simple model of the watch hub for tests. It keeps a list of watchers, and searches the whole history every time.
 //!
-//! It sends nothing. It knows which events each watcher must receive and which responses are allowed. The real hub may
-//! be at any point, as long as the test reports it with [`WatchModel::delivered`].
+//! The model sends nothing. It computes which events each watcher must receive and which responses are allowed. The
+//! real hub may lag by any amount, as long as the test reports its progress with [`WatchModel::delivered`].
 
 use std::collections::BTreeMap;
 
@@ -55,11 +55,11 @@ pub struct Created {
 /// Whether a response is expected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Due<T> {
-    /// It must not come.
+    /// The response must not be sent.
     Never,
-    /// Depends on whether a watcher of the stream is still unsynced.
+    /// The response may be sent, depending on whether a watcher of the stream is still unsynced.
     Perhaps(T),
-    /// It must come.
+    /// The response must be sent.
     Certainly(T),
 }
 
@@ -142,7 +142,7 @@ impl WatchModel {
         })
     }
 
-    /// Cancels a watcher. `None` if the stream has no such watcher; then there is no response.
+    /// Cancels a watcher. Returns `None` if the stream has no such watcher, in which case the hub sends no response.
     pub fn cancel(&mut self, stream: u64, watch_id: i64) -> Option<Handle> {
         let handle = self.find(stream, watch_id)?;
         let revision = self.revision();
@@ -159,7 +159,8 @@ impl WatchModel {
         watcher.needed = watcher.needed.max(revision + 1);
     }
 
-    /// Whether a watcher is cancelled as compacted, and the compact revisions that the response may have.
+    /// Returns whether a watcher must be cancelled because of a compaction, and the compact revisions that the response
+    /// may carry.
     pub fn compacted(&self, handle: Handle) -> Due<Vec<i64>> {
         let watcher = &self.watchers[handle];
         let is_above = |revision: &i64| *revision > watcher.needed;
@@ -189,8 +190,8 @@ impl WatchModel {
         }
     }
 
-    /// The response to a progress request. There is none for a stream without watchers, or if one has not reached its
-    /// start.
+    /// The expected response to a progress request. There is none if the stream has no watchers, or if the store has
+    /// not reached the start revision of one of them.
     pub fn progress(&self, stream: u64) -> Due<i64> {
         let revision = self.revision();
         let running = self.watchers.iter();

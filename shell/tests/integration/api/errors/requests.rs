@@ -1,4 +1,4 @@
-//! Short forms of requests.
+//! Helpers that build requests concisely.
 
 use metastore_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,

@@ -27,7 +27,8 @@ pub(super) struct Delivered<'a> {
 }
 
 impl<'a> Delivered<'a> {
-    /// Finds each event's position. Fails for one that never happened, came too often, or is not for this watcher.
+    /// Finds each event's position in the history. Fails if an event never happened, arrived too often, or does not
+    /// match this watcher.
     pub(super) fn read(
         history: &'a History,
         watched: &'a Watched<'a>,
@@ -83,7 +84,8 @@ impl<'a> Delivered<'a> {
         Ok(())
     }
 
-    /// The events are known to be ordered, unique and expected. So the first difference is a missing event.
+    /// Checks for missing events. The events are already known to be ordered, unique and expected, so the first
+    /// difference is a missing event.
     pub(super) fn check_gaps(&self) -> Result<(), Violation> {
         for (index, (came, due)) in self.positions().zip(&self.expected).enumerate() {
             if came == *due {
@@ -121,7 +123,7 @@ impl<'a> Delivered<'a> {
         }
     }
 
-    /// When a stream is idle, its watcher has all events, unless it was cancelled.
+    /// Checks that the watcher had all its events whenever the stream was idle, unless it had been cancelled.
     pub(super) fn check_silences(&self) -> Result<(), Violation> {
         let mut counts = vec![0];
         for positions in &self.received {
@@ -145,7 +147,7 @@ impl<'a> Delivered<'a> {
         Ok(())
     }
 
-    /// A response without the fragment flag ends at the end of a revision.
+    /// Checks that a response without the fragment flag ends at the end of a revision.
     pub(super) fn check_whole_revisions(&self) -> Result<(), Violation> {
         let mut count = 0;
         for (response, positions) in self.watched.responses.iter().zip(&self.received) {
@@ -162,7 +164,8 @@ impl<'a> Delivered<'a> {
         Ok(())
     }
 
-    /// The fragments of a response have the same header and follow each other. All but the last are flagged.
+    /// Checks that the fragments of a response are consecutive and have the same header, and that all but the last are
+    /// flagged.
     pub(super) fn check_fragments(&self) -> Result<(), Violation> {
         let violation = |details: String| Err(Violation::new(Guarantee::Atomic, details));
         let mut open: Option<&WatchResponse> = None;

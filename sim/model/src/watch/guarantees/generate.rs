@@ -15,7 +15,7 @@ const LEASE: i64 = 7;
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     Write(Vec<Request>),
-    /// How far below the newest revision.
+    /// A compaction this many revisions below the newest.
     Compact(i64),
 }
 

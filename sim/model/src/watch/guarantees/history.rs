@@ -34,10 +34,10 @@ impl History {
         }
     }
 
-    /// Adds one revision with its changes in the order they were executed, and returns its number.
+    /// Adds a revision with its changes in the order of execution, and returns its number.
     ///
-    /// Ignores the previous records of the events and finds them in the history. Panics if there are no events, or if
-    /// one does not have the next revision.
+    /// The previous records in `events` are ignored and looked up in the history instead. Panics if `events` is empty,
+    /// or if an event does not have the next revision.
     pub fn commit(&mut self, events: &[Event]) -> i64 {
         let revision = self.revision() + 1;
         assert!(

@@ -53,7 +53,7 @@ pub(super) fn start_of(history: &History, watched: &Watched<'_>) -> Result<Optio
     }))
 }
 
-/// Nothing comes twice, under another id, or after the end.
+/// Checks that the watcher is created only once, keeps its id, and receives nothing after its cancellation.
 pub(super) fn check_ending(watched: &Watched<'_>) -> Result<(), Violation> {
     let (first, rest) = watched.responses.split_first().expect("it was created");
     let mut ended = false;

@@ -3,7 +3,7 @@
 use super::delivery::Delivered;
 use super::{Guarantee, NO_WATCH_ID, Violation, header_revision, is_progress};
 
-/// Progress at a revision means that everything up to it has been delivered.
+/// Checks that every event up to the revision of a progress notification was delivered before it.
 pub(super) fn check_bookmarks(delivered: &Delivered<'_>) -> Result<(), Violation> {
     let violation = |details: String| Err(Violation::new(Guarantee::Bookmarkable, details));
     let create = delivered.watched.create;
@@ -40,7 +40,7 @@ pub(super) fn check_bookmarks(delivered: &Delivered<'_>) -> Result<(), Violation
     Ok(())
 }
 
-/// A header's revision is that of the member when the response was made.
+/// Checks that a header carries the member's revision at the time the response was created.
 pub(super) fn check_headers(delivered: &Delivered<'_>) -> Result<(), Violation> {
     let violation = |details: String| Err(Violation::new(Guarantee::Header, details));
     let mut newest = 0;
@@ -69,7 +69,8 @@ pub(super) fn check_headers(delivered: &Delivered<'_>) -> Result<(), Violation> 
     Ok(())
 }
 
-/// A compaction cancels a watcher only if it needs a compacted revision. The response has the compact revision.
+/// Checks that a compaction cancels a watcher only if it needs a compacted revision, and that the response carries the
+/// compact revision.
 pub(super) fn check_compaction(delivered: &Delivered<'_>) -> Result<(), Violation> {
     let violation = |details: String| Err(Violation::new(Guarantee::Resumable, details));
     let responses = delivered.watched.responses;

@@ -4,10 +4,10 @@ use metastore_proto::etcdserverpb::WatchResponse;
 
 use super::{Guarantee, NO_WATCH_ID, Silence, Violation, is_progress};
 
-/// The responses of a whole stream as each of its watchers received them, in the order of their creation.
+/// Splits the responses of a stream into one list per watcher, in the order in which the watchers were created.
 ///
 /// # Errors
-/// As [`positions_by_watcher`].
+/// Fails like [`positions_by_watcher`].
 pub fn by_watcher(stream: &[WatchResponse]) -> Result<Vec<Vec<WatchResponse>>, Violation> {
     let of_one =
         |positions: Vec<usize>| positions.into_iter().map(|at| stream[at].clone()).collect();
@@ -17,13 +17,14 @@ pub fn by_watcher(stream: &[WatchResponse]) -> Result<Vec<Vec<WatchResponse>>, V
         .collect())
 }
 
-/// The positions of each watcher's responses in a stream. The watchers are in the order of their creation.
+/// Returns the positions of each watcher's responses in a stream, in the order in which the watchers were created.
 ///
-/// A rejected creation has its own list. Progress of the stream belongs to all running watchers. A compacted watcher
-/// keeps its id until the client cancels it. The response to that request is left out.
+/// A rejected create request gets its own list. A progress notification for the whole stream belongs to all active
+/// watchers. A compacted watcher keeps its id until the client cancels it, and the response to that cancellation is
+/// omitted.
 ///
 /// # Errors
-/// If a response is for a watcher that was never created.
+/// Fails if a response belongs to a watcher that was never created.
 pub fn positions_by_watcher(stream: &[WatchResponse]) -> Result<Vec<Vec<usize>>, Violation> {
     let mut watchers: Vec<Vec<usize>> = Vec::new();
     let mut forgotten: Vec<usize> = Vec::new();
@@ -55,8 +56,8 @@ pub fn positions_by_watcher(stream: &[WatchResponse]) -> Result<Vec<Vec<usize>>,
     Ok(watchers)
 }
 
-/// The silences of a stream for the watcher whose responses are at these positions. Leaves out those before its
-/// creation.
+/// Maps the silences of a stream to the watcher whose responses are at `positions`. Silences before the watcher's
+/// creation are omitted.
 pub fn silences_of(positions: &[usize], stream: &[Silence]) -> Vec<Silence> {
     let mut silences: Vec<Silence> = Vec::new();
     for silence in stream {
@@ -80,7 +81,7 @@ fn is_end_after_compaction(response: &WatchResponse) -> bool {
         && response.events.is_empty()
 }
 
-/// Whether this is progress of the whole stream.
+/// Whether this is a progress notification for the whole stream.
 pub(super) fn is_for_all(response: &WatchResponse) -> bool {
     response.watch_id == NO_WATCH_ID && is_progress(response)
 }
