@@ -1,4 +1,4 @@
-//! The clients of a world. Each module has one kind of client, with keys of its own.
+//! The simulated clients. Each module implements one kind of client, which uses its own keys.
 
 use std::pin::Pin;
 use std::rc::Rc;

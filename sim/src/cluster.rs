@@ -1,4 +1,4 @@
-//! The cluster: its members with their disks, the messages between them, and what the checkers are shown.
+//! The simulated cluster: its members, their disks, the messages between them, and the data that the checkers examine.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ pub(crate) mod watch_streams;
 
 pub(crate) use process::{COMPARISON_INTERVAL, LEASE_RECORD_INTERVAL, PendingRequest, Process};
 
-/// All state of one run. All its tasks are on one thread.
+/// The complete state of one run. All tasks of a run share one thread.
 pub(crate) struct Cluster {
     pub(crate) world: World,
     pub(crate) trace: Trace,
@@ -70,12 +70,13 @@ pub(crate) struct Cluster {
     pub(crate) alarm_rejections: RefCell<Vec<Duration>>,
     /// Whether this is the fault phase: faults happen and clients work.
     pub(crate) faults_enabled: Cell<bool>,
-    /// Whether no client writes any more, so that watchers stop once they have all events.
+    /// Whether all clients have stopped writing. Watchers then stop once they have received all events.
     pub(crate) quiescent: Cell<bool>,
-    /// The number of earlier rounds, and when this one began.
+    /// The number of completed rounds.
     pub(crate) round: Cell<u64>,
+    /// When the current round started.
     pub(crate) round_began: Cell<Duration>,
-    /// Clients that have not finished.
+    /// The number of clients that have not finished.
     pub(crate) active_clients: Cell<u64>,
     pub(crate) fault_rng: RefCell<Rng>,
     pub(crate) active_faults: RefCell<BTreeMap<u64, ActiveFaults>>,
@@ -88,7 +89,7 @@ pub(crate) struct Cluster {
     pub(crate) coincidences: Coincidences,
     pub(crate) divergence: Divergence,
     pub(crate) handshakes: Handshakes,
-    /// The members that have stopped because their leader lacks entries.
+    /// The members that stopped because their leader lacks entries that they hold.
     pub(crate) diverged: RefCell<BTreeSet<u64>>,
     /// Failed checks. The first one ends the run.
     pub(crate) failures: Channel<Failure>,
@@ -97,9 +98,9 @@ pub(crate) struct Cluster {
     /// The newest revision in any response to a client.
     pub(crate) acknowledged: Cell<i64>,
     pub(crate) newest_term_shown: Cell<u64>,
-    /// When each new highest term was published first.
+    /// The times at which each new highest term was first published.
     pub(crate) terms: RefCell<Vec<Duration>>,
-    /// Since when there are no faults and writes are served.
+    /// The time since which there have been no faults and writes have been served.
     pub(crate) healed: Cell<Duration>,
     pub(crate) nodes: RefCell<Nodes>,
     pub(crate) coordination: MembershipCoordination,
@@ -127,12 +128,12 @@ pub(crate) struct Counts {
     pub(crate) removed: Cell<u64>,
 }
 
-/// What clients that change the membership share, so that they never remove more than the cluster can lose.
+/// State that the membership clients share, so that they never remove more members than the cluster can lose.
 #[derive(Default)]
 pub(crate) struct MembershipCoordination {
-    /// A client has destroyed a node or is about to. Nobody else changes the membership.
+    /// Set while a client is destroying and replacing a node. No other client changes the membership meanwhile.
     pub(crate) replacing: Cell<bool>,
-    /// Changes without a response.
+    /// The number of changes that are waiting for a response.
     pub(crate) in_flight: Cell<u64>,
     /// Members whose removal or promotion has an unknown outcome.
     pub(crate) uncertain: RefCell<BTreeSet<u64>>,
@@ -252,7 +253,7 @@ impl Cluster {
         newest.is_some_and(|newest| newest.members.contains_key(&id))
     }
 
-    /// A client received a response with this revision.
+    /// Records that a client received a response with this revision.
     pub(crate) fn acknowledge(&self, revision: i64) {
         self.acknowledged.set(self.acknowledged.get().max(revision));
     }
@@ -262,7 +263,7 @@ impl Cluster {
         self.acknowledged.get()
     }
 
-    /// The leader. Of several, the one with the newest term.
+    /// The current leader. If several members claim to lead, returns the one with the highest term.
     pub(crate) fn leader(&self) -> Option<u64> {
         let processes = self.processes.borrow();
         let leaders = processes.values().filter(|process| process.leads.get());
@@ -278,7 +279,7 @@ impl Cluster {
         others.any(|process| process.leads.get())
     }
 
-    /// The time and place of an event in the client history.
+    /// The [`Moment`] of the event with this number, at the current time.
     pub(crate) fn moment(&self, ordinal: u64) -> Moment {
         Moment {
             ordinal,
@@ -287,7 +288,7 @@ impl Cluster {
     }
 }
 
-/// Adds one.
+/// Increments a counter.
 pub(crate) fn bump(count: &Cell<u64>) {
     count.set(count.get() + 1);
 }

@@ -1,4 +1,4 @@
-//! The command line.
+//! Parses and runs the simulator's command line.
 
 use std::process::{Command, ExitCode};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

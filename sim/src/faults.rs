@@ -1,7 +1,7 @@
-//! Runs the scheduled faults, one task each.
+//! Runs the scheduled faults, each in its own task.
 //!
-//! A fault names members by their position among those that are in service when it begins, so that it has a meaning
-//! while members are added and removed. The positions of the initial members are their ids.
+//! A fault identifies members by their position among those in service when it starts, so it stays meaningful while
+//! members are added and removed. The positions of the initial members equal their ids.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -50,7 +50,7 @@ async fn run_scheduled(cluster: Rc<Cluster>, fault: Fault) {
     run_fault(&cluster, &fault).await;
 }
 
-/// Injects a fault into the members that it names, until it is over or the fault phase ends.
+/// Injects a fault into the members that it targets, until the fault or the fault phase ends.
 pub(crate) async fn run_fault(cluster: &Rc<Cluster>, fault: &Fault) {
     let (trace, kind) = (&cluster.trace, &fault.kind);
     trace.note(format_args!("{fault}"));
@@ -205,14 +205,14 @@ pub(crate) fn change(cluster: &Cluster, id: u64, how: impl FnOnce(&mut ActiveFau
     how(cluster.active_faults.borrow_mut().entry(id).or_default());
 }
 
-/// The faults of a node, whether its member runs or not.
+/// The active faults of a node, whether or not its member is running.
 #[derive(Debug, Default)]
 pub(crate) struct ActiveFaults {
     pub(crate) checkpoints_fail: u64,
     pub(crate) slow: Vec<u64>,
     pub(crate) hangs: u64,
     pub(crate) pauses: u64,
-    /// Those of the pauses that stop the clock, too.
+    /// The number of active pauses that also stop the clock.
     pub(crate) suspensions: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The simulator: whole clusters of the product's core in one process, on virtual time, checked from outside.
+//! The simulator. It runs whole clusters of MetaStore's core in one process, on virtual time, while checkers observe
+//! them from outside.
 
 #![forbid(unsafe_code)]
 

@@ -1,17 +1,19 @@
-//! How fast a cluster is in virtual time: the same members without faults, with modelled latencies of links and disks,
-//! and little else. The figures show what the protocol costs, not what a processor does.
+//! Measures the speed of a cluster in virtual time. It runs the same members as the simulator, without faults and with
+//! modelled latencies for links and disks. The figures show the cost of the protocol, not that of a CPU.
 //!
-//! Modelled are:
-//! - the latency of each message: 50 µs within a zone, 400 µs between zones, 30, 40 and 65 ms between three regions, and 60,
-//!   90 and 120 ms between three continents. Up to a fifth comes on top, and one message in a hundred takes twice as long
-//! - the order and the bandwidth of each link: 10 Gbit/s, and 1 Gbit/s between regions
-//! - the latency from a client to its member, as within a zone
-//! - one sync at a time per member, of everything that waits: 150 to 250 µs, one in a hundred 2 ms, and 1 GB/s
-//! - the member's thread: 5 µs for each step and 1 µs for each input, as measured of the core alone
+//! The model includes:
 //!
-//! Not modelled are gRPC, the threads that serve connections, system calls and busy processors. On real machines these are
-//! most of the cost. So the puts per second say how far consensus, links and disks let a cluster go, and not what a server
-//! does. Keys have 16 bytes, and values 256.
+//! - Message latency: 50 µs within a zone, 400 µs between zones, 30, 40 and 65 ms between three regions, and 60, 90 and
+//!   120 ms between three continents. Jitter adds up to 20%, and one message in a hundred takes twice as long.
+//! - Ordered links with a bandwidth of 10 Gbit/s, or 1 Gbit/s between regions.
+//! - The latency from a client to its member, which is the same as within a zone.
+//! - One fsync at a time per member, which covers all pending writes. It takes 150 to 250 µs, or 2 ms in one case of a
+//!   hundred, and the disk writes 1 GB/s.
+//! - The member thread: 5 µs per step and 1 µs per input, as measured for the core alone.
+//!
+//! The model excludes gRPC, the connection threads, system calls and CPU contention, which make up most of the cost on
+//! real machines. The throughput is therefore the limit set by consensus, links and disks, and not what a server
+//! achieves. Keys have 16 bytes and values have 256 bytes.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Runs worlds: one seed from its first event to its result, many seeds in processes of their own, and what is counted.
+//! Runs worlds: a single seed from its first event to its result, or many seeds in child processes. It also counts the
+//! situations that the runs reach.
 
 pub(crate) mod child;
 pub(crate) mod constants;

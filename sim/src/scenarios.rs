@@ -1,4 +1,5 @@
-//! Scenarios: worlds in which a bug was found once, in this store or in etcd. Each is named after the fact that it protects.
+//! Regression scenarios: worlds that recreate the conditions of a bug in MetaStore or in etcd. Each is named after the
+//! property that it protects.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -15,11 +16,11 @@ pub(crate) mod source;
 mod storage;
 mod watches_and_leases;
 
-/// One fact, and the worlds in which it is tried.
+/// One property, and the worlds that test it.
 pub(crate) struct Scenario {
-    /// The fact.
+    /// The property, which is also the scenario's name.
     pub(crate) name: &'static str,
-    /// What went wrong when it did not hold.
+    /// A description of the bug that violated the property.
     pub(crate) bug: &'static str,
     /// The numbers of etcd's issues; empty for a bug of this store.
     pub(crate) etcd_issues: &'static [u32],
@@ -27,7 +28,7 @@ pub(crate) struct Scenario {
     pub(crate) seeds: RangeInclusive<u64>,
     /// The options with which a world is drawn.
     pub(crate) options: fn() -> Options,
-    /// Changes the drawn world to the one that is needed.
+    /// Adjusts the generated world to the conditions of the bug.
     pub(crate) shape: fn(&mut World),
     /// How often a run reached the situation that the scenario is for. A scenario fails if none of its worlds did.
     pub(crate) coverage: fn(&Cluster) -> u64,

@@ -1,7 +1,8 @@
-//! The story of a failure: the promise that was broken, what it takes to break it, and a timeline of the members side by
-//! side. It is printed, and written as a page with more of the events.
+//! The story of a failure: the guarantee that was violated, the conditions needed to violate it, and a timeline that
+//! shows the members side by side. The story is printed, and also written as an HTML page with more events.
 //!
-//! A run keeps events only if it is to tell its story. So a failing run is repeated for that, and passing runs pay nothing.
+//! A run collects events only when asked for a story. A failing run is repeated for that purpose, so passing runs have
+//! no overhead.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::path::PathBuf;
@@ -25,7 +26,7 @@ mod promises;
 pub(crate) mod sentences;
 mod text;
 
-/// A failure, ready to be told.
+/// A failure with the events that explain it.
 pub(crate) struct Story {
     seed: u64,
     failure: Failure,
@@ -53,11 +54,11 @@ struct Row {
 /// How much an event has to do with the failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Weight {
-    /// Only the page has it, on request.
+    /// The event appears only on the HTML page, when the reader expands the timeline.
     Other,
-    /// One of the last turning points.
+    /// The event is one of the last major events.
     TurningPoint,
-    /// The failure names it.
+    /// The failure message refers to the event.
     Named,
 }
 
@@ -97,7 +98,7 @@ impl Story {
         }
     }
 
-    /// Prints the story, and writes its page beside the build of the simulator.
+    /// Prints the story, and writes its HTML page next to the simulator's build output.
     pub(crate) fn tell(&self) {
         print!("{}", text::write(self));
         match self.write_page() {

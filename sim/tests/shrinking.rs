@@ -1,4 +1,5 @@
-//! Shrinks injected faults with the program itself. The result is smaller and still fails, and its story shows the cause.
+//! Runs the simulator binary to shrink injected faults. The result must be smaller and still fail, and its story must
+//! show the cause.
 
 #![cfg(madsim)]
 

@@ -308,7 +308,7 @@ impl LeaseKeepalive {
 }
 
 impl LeaseExpiry {
-    /// Runs the workload. For this command, `--duration` is how long the puts continue after the last lease has expired.
+    /// For this command, `--duration` is how long the puts continue after the last lease has expired.
     pub(crate) fn measure(&self) -> io::Result<Measurement> {
         expiry::run(&expiry::Plan {
             target: self.run.server.target()?,

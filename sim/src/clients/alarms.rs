@@ -1,5 +1,5 @@
-//! An operator who raises NOSPACE and CORRUPT alarms, tries what they stop, and disarms them. The alarms are about members,
-//! also removed ones, or about any number.
+//! An operator who raises NOSPACE and CORRUPT alarms, sends the requests that they should block, and disarms them. An
+//! alarm refers to a current member, a removed member or an arbitrary id.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(crate) async fn run(mut client: Client) {
     }
 }
 
-/// Disarms all alarms that may be raised, in the recovery phase.
+/// Disarms every alarm that may still be raised. Called in the recovery phase.
 pub(crate) async fn disarm_all(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let mut alarms = cluster.alarms.borrow().clone();
     alarms.retain(|alarm| alarm.over.is_none());

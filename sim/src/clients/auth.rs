@@ -1,5 +1,6 @@
-//! An administrator who gives a new user the right to one key, and takes it away while the user writes, reads and
-//! watches. Some users are named by a certificate, the others by a token. All other clients act as the server itself, so auth does not concern them.
+//! An administrator who grants a new user permission for one key, and revokes it while the user writes, reads and
+//! watches. Some users authenticate with a certificate, and the others with a token. All other clients act as the
+//! server itself, so auth does not affect them.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -86,7 +87,7 @@ async fn enable(admin: &mut Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds a user with a role of the same name. Returns the auth revision after that.
+/// Adds a user and a role of the same name. Returns the resulting auth revision.
 pub(super) async fn add_user(admin: &mut Client, name: &str) -> Option<u64> {
     let mut user = password(name);
     user.hash.take_if(|_| name.ends_with(WITHOUT_PASSWORD));
@@ -106,7 +107,7 @@ async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
     auth_revision
 }
 
-/// Gives a role a right to a range. Returns the auth revision after that.
+/// Grants a role a permission for a range. Returns the resulting auth revision.
 pub(super) async fn grant_permission(
     admin: &mut Client,
     role: &str,

@@ -1,5 +1,5 @@
-//! A client that backs up any member in etcd's format, as a snapshot or as the changes since its last backup, and restores
-//! each backup at once. Sometimes it rehearses the loss of the cluster, or a fork of its history.
+//! A client that backs up random members in etcd's format, either in full or incrementally, and restores each backup
+//! immediately. It sometimes also rehearses the loss of the cluster or a fork of its history.
 
 mod continuity;
 mod forks;

@@ -1,4 +1,5 @@
-//! What every client has: the member it talks to, its random numbers, and a record of its requests and responses.
+//! The state that every client has: the member it talks to, its random stream, and the recording of its requests and
+//! responses.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,7 +28,7 @@ pub(crate) struct Client {
     pub(crate) caller: Caller,
     /// The member it talks to.
     pub(crate) member: u64,
-    /// The newest revision in any response to it.
+    /// The newest revision in any response that this client has received.
     pub(crate) seen: i64,
     /// Checks that the member it asked last never goes back.
     monotonic_reads: MonotonicReads,
@@ -37,12 +38,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// The oldest revision that it may ask for. Earlier ones were forgotten after an earlier round.
+    /// The oldest revision that the client may request. The checkers discarded older ones at the end of an earlier
+    /// round.
     pub(crate) fn oldest(&self) -> i64 {
         self.cluster.checkers.borrow().revision_history.base()
     }
 
-    /// The client of this number.
+    /// Creates the client with this number.
     pub(crate) fn new(cluster: Rc<Cluster>, number: u64) -> Self {
         let round = cluster.round.get();
         let seen = cluster.checkers.borrow().revision_history.base();
@@ -67,7 +69,7 @@ impl Client {
         }
     }
 
-    /// Whether the fault phase goes on, and with it the client's work.
+    /// Whether the client should keep working, which it does until the fault phase ends.
     pub(crate) fn is_active(&self) -> bool {
         self.cluster.faults_enabled.get()
     }
@@ -87,7 +89,7 @@ impl Client {
         }
     }
 
-    /// Writes a key until a write is acknowledged. Returns whether one was within `tries`.
+    /// Retries a put up to `tries` times. Returns whether one was acknowledged.
     pub(crate) async fn probe(mut self, tries: u64) -> bool {
         for _ in 0..tries {
             let op = Op::put(b"k00".to_vec(), self.value());
@@ -226,7 +228,7 @@ impl Client {
         }
     }
 
-    /// Picks any member in service. If there is none, it stays with the last one.
+    /// Switches to a random member in service. If there is none, the client keeps its current member.
     pub(crate) fn pick_member(&mut self) {
         let serving = self.cluster.serving();
         if !serving.is_empty() {

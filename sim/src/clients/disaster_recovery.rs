@@ -1,5 +1,5 @@
-//! An operator rehearses the loss of the cluster: `--force-new-cluster` on a copy of a disk, and a start from a restore.
-//! The new cluster must have all that its disk has, take a write, and keep both through a power loss.
+//! Rehearses the loss of the cluster, with `--force-new-cluster` on a copy of a disk or with a start from a restore.
+//! The new cluster must have all the data on its disk, accept a write, and keep both through a power loss.
 
 use metastore_core::api::command::Request;
 use metastore_core::api::error::RequestError;
@@ -14,10 +14,10 @@ use crate::cluster::lone_member::LoneMember;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 
-/// Forces a new cluster on what a power loss would leave of a member's disk now.
+/// Forces a new cluster on a copy of a member's disk, as a power loss would leave it at this moment.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Describes what is wrong with the new cluster.
 pub(crate) fn force(cluster: &Cluster, id: u64, rng: &mut Rng) -> Result<(), String> {
     if cluster.disk(id).borrow_mut().is_damaged() {
         return Ok(());
@@ -67,10 +67,10 @@ fn check_new_history(forced: &Recovered, before: u64) -> Result<(), String> {
     }
 }
 
-/// Starts member 1 from the checkpoint of a restore, which has these keys.
+/// Starts member 1 from a restored checkpoint that should contain `keys`.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Describes what is wrong with the new cluster.
 pub(crate) fn start_restored(
     cluster: &Cluster,
     checkpoint: Vec<u8>,

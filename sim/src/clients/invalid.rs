@@ -1,5 +1,6 @@
-//! A client whose requests are mostly wrong. The admission must reject exactly those that the reference model rejects, with the
-//! same error. Puts that keep the value or the lease of a missing key must be rejected when they are applied.
+//! A client whose requests are mostly invalid. Admission must reject exactly the requests that the reference model
+//! rejects, with the same error. Puts that ask to keep the value or the lease of a missing key must be rejected when
+//! they are applied.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Clients that hold leases. They grant a lease, attach keys to it, renew it through any member, and then revoke it or
-//! let it expire. Some grant the same id again, either once the lease is gone or just when it expires, while its
-//! revocation is in flight. Others query leases.
+//! let it expire. Some grant the same id again, either once the lease is gone or at the moment of expiry, while its
+//! revocation is in flight. Other clients only query leases.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) async fn hold(mut client: Client) {
 
 /// What a client knows of a lease that it no longer renews.
 enum LeaseState {
-    /// It was told that the lease is gone.
+    /// The client was told that the lease is gone.
     Gone,
     /// The lease expires at about this time.
     RunsOut(Duration),

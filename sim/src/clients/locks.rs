@@ -1,5 +1,5 @@
-//! Clients that compete for locks, as etcd's locks and elections do. They create a key with a lease, wait in the queue
-//! on one member after the other, write while they own the lock, and release it or let the lease expire.
+//! Clients that compete for locks the way etcd's locks and elections do. They create a key with a lease, wait in the
+//! queue on one member after another, write while they own the lock, and then release it or let the lease expire.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub(crate) async fn run(mut client: Client) {
     }
 }
 
-/// In the recovery phase: every lock can be acquired.
+/// Checks that every lock can be acquired. Called in the recovery phase.
 pub(crate) async fn acquire_all(mut client: Client) -> Result<(), Failure> {
     for (place, number) in (0..NAMES.len()).zip(1..) {
         let name = name(place);

@@ -1,7 +1,6 @@
 //! Clients that change the membership through any member. They add voters and learners, promote learners (sometimes too
-//! early), remove members (also the leader or one that is down), change peer URLs, and replace destroyed nodes. New
-//! members start as an operator would start them: with an empty disk, some before they are added, some after, some
-//! never.
+//! early), remove members (including the leader or one that is down), change peer URLs, and replace destroyed nodes.
+//! New members start with an empty disk. Some are started before they are added, some afterwards, and some never.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -106,8 +105,8 @@ fn member_to_remove(client: &mut Client, everybody: &[u64]) -> u64 {
     }
 }
 
-/// Adds a member under an unused id and mostly starts it. Some learners are promoted at once. Returns whether the
-/// member was added for certain.
+/// Adds a member with an unused id, and usually starts it. Some learners are promoted immediately. Returns whether the
+/// member was certainly added.
 pub(crate) async fn add(client: &mut Client) -> bool {
     let id = client.cluster.nodes.borrow_mut().new_id();
     if client.rng.permille(200) {
@@ -239,7 +238,7 @@ pub(crate) async fn remove(client: &mut Client, id: u64) -> bool {
     }
 }
 
-/// Whether the others keep a quorum without this member, whatever the outcome of unknown changes is.
+/// Whether the other members keep a quorum without this one, whatever the outcome of the uncertain changes.
 pub(crate) fn can_lose(cluster: &Cluster, id: u64) -> bool {
     let checkers = cluster.checkers.borrow();
     let Some(now) = checkers.memberships.newest() else {

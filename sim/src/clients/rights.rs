@@ -1,4 +1,5 @@
-//! A user who may read some keys and write others. Each member must allow exactly the requests that these rights cover.
+//! A user who may read some keys and write others. Each member must allow exactly the requests that these permissions
+//! cover.
 
 use std::ops::Range;
 
@@ -23,7 +24,7 @@ const BOUNDS: &[u8] = b"abcdef";
 const SECTIONS: usize = BOUNDS.len() - 1;
 const REQUESTS: usize = 30;
 
-/// The user, and the right to each section.
+/// The user, and its permission for each section of the keys.
 pub(super) struct Rights {
     caller: Caller,
     sections: [Option<permission::Type>; SECTIONS],
@@ -32,7 +33,7 @@ pub(super) struct Rights {
 }
 
 impl Rights {
-    /// Adds a user with random rights. None if the outcome of a change is unknown.
+    /// Adds a user with random permissions. Returns `None` if the outcome of a change is unknown.
     pub(super) async fn grant(admin: &mut Client, name: &str) -> Option<Self> {
         use permission::Type::{Read, Readwrite, Write};
         let kinds = [
@@ -56,7 +57,7 @@ impl Rights {
         })
     }
 
-    /// Shows random requests to the client's member, if that has applied the rights.
+    /// Runs random requests through the permission check of the client's member, if that member has applied the grants.
     pub(super) fn check(&self, client: &mut Client) -> Result<(), Failure> {
         let Some(process) = client.cluster.process(client.member) else {
             return Ok(());

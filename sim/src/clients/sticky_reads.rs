@@ -1,4 +1,4 @@
-//! Clients that only read, and only from one member, whatever state it has. They stay with it across restarts.
+//! Read-only clients that stay with a single member, whatever state it is in and across its restarts.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! A tenant whose prefixes have quotas, and the operator who changes them. The quotas are mostly so close to what is stored
-//! that a few bytes decide.
+//! A tenant whose prefixes have quotas, and the operator who changes those quotas. Most quotas are so close to the
+//! stored size that a few bytes decide whether a write fits.
 
 use std::time::Duration;
 

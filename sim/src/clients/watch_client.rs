@@ -1,5 +1,6 @@
-//! A client's end of one watch stream. Like a connection of the server it polls only after it was woken, so a lost
-//! wake-up stays lost. It also records what the watch checker has to know: when responses came, and when nothing came.
+//! The client side of one watch stream. Like a connection of the real server, it polls only after it has been woken, so
+//! lost wake-ups are detected. It also records what the watch checker needs: when responses arrived, and when the
+//! stream was silent.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -137,7 +138,7 @@ impl WatchClient {
         poll_fn(|cx| self.poll(cx)).await
     }
 
-    /// Waits for a response for a moment, and records what came of it.
+    /// Waits briefly for a response, and records the result.
     pub(crate) async fn read(&mut self) -> ReadResult {
         if let Err(failure) = self.process.watch_streams.is_bounded(self.stream) {
             self.cluster.fail(failure);
@@ -181,7 +182,7 @@ impl WatchClient {
         }
     }
 
-    /// In quiescence: requests the progress of the stream, and reads until nothing more comes.
+    /// Requests a progress notification, and reads until the stream is silent. Called once the cluster is quiescent.
     pub(crate) async fn request_final_progress(&mut self) {
         self.notes.final_progress_request = Some(self.responses.len());
         self.request_progress();

@@ -1,7 +1,8 @@
-//! Clients that put several watchers on one stream, and start them at revisions where watches have had bugs: at the
-//! compact revision, just below it, in the future, in the past, or where an earlier stream on another member ended.
-//! They also request progress, cancel watchers, reuse watch ids, and move on to other members. Some make several
-//! requests at once, and some read so slowly that the buffer of their stream is full.
+//! Clients that run several watchers on one stream, and start them at revisions where watches have had bugs: at the
+//! compact revision, just below it, in the future, in the past, or where a stream on another member left off.
+//!
+//! They also request progress, cancel watchers, reuse watch ids, and switch to other members. Some send several
+//! requests at once, and some read so slowly that their stream's buffer fills up.
 
 use std::rc::Rc;
 use std::time::Duration;

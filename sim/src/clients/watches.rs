@@ -1,4 +1,5 @@
-//! Clients that watch a range of keys, and resume on any member when theirs ends or after a while.
+//! Clients that watch a range of keys. They resume on a random member after a while, or when their member's process
+//! exits.
 
 use std::rc::Rc;
 use std::sync::Arc;

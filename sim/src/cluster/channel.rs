@@ -11,7 +11,8 @@ use madsim::time::{advance, timeout};
 
 use crate::runner::trace::now;
 
-/// Many senders, one receiver, no bound. The number of clients and members bounds what is in flight.
+/// An unbounded channel with many senders and one receiver. In practice, the number of clients and members bounds its
+/// length.
 pub(crate) struct Channel<T>(Rc<RefCell<Inner<T>>>);
 
 struct Inner<T> {
@@ -43,7 +44,7 @@ impl<T> Channel<T> {
         }
     }
 
-    /// Takes all values that are there.
+    /// Removes and returns all queued values.
     pub(crate) fn take_all(&self) -> Vec<T> {
         self.0.borrow_mut().queue.drain(..).collect()
     }
@@ -63,8 +64,8 @@ impl<T> Channel<T> {
         .await
     }
 
-    /// Waits for a value until a deadline, or without one for as long as it takes. The runtime's timers have a
-    /// resolution of a millisecond, so shorter waits are spent as computing time.
+    /// Waits for a value until `deadline`, or indefinitely if it is `None`. The runtime's timers have a resolution of
+    /// one millisecond, so shorter waits advance the virtual clock directly.
     pub(crate) async fn recv_until(&self, deadline: Option<Duration>) -> Option<T> {
         if let Some(message) = self.0.borrow_mut().queue.pop_front() {
             return Some(message);

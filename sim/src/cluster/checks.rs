@@ -1,4 +1,4 @@
-//! Where the checkers observe members and clients while a cluster runs.
+//! The hooks through which the checkers observe members and clients while a cluster runs.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use metastore_checkers::model::Op;
 use metastore_checkers::waste;
 
 impl Cluster {
-    /// A vote is durable on a member's disk. A committed vote names the leader, not the candidate that the member voted
-    /// for.
+    /// Records that a vote is durable on a member's disk. In openraft, a committed vote names the leader, which need
+    /// not be the candidate that the member voted for.
     pub(crate) fn vote_synced(&self, id: u64, vote: &Vote) {
         let candidate = vote.leader_id.voted_for;
         if !vote.committed || candidate == id {
@@ -32,8 +32,8 @@ impl Cluster {
         }
     }
 
-    /// A member is about to write a vote, and the membership checker looks for whom. A member that only learns of a
-    /// leader writes a vote too, and grants none.
+    /// Checks the candidate of a vote that a member is about to write. A member also writes a vote when it merely
+    /// learns of a leader, which does not count as granting one.
     pub(crate) fn vote_written(&self, process: &Process, vote: &Vote) {
         let (candidate, applied) = (vote.leader_id.voted_for, process.applied_membership.get());
         let granted = match vote.committed || process.vote_candidate.get() != Some(candidate) {
@@ -76,7 +76,8 @@ impl Cluster {
         }
     }
 
-    /// Checks what the members kept about members when they were last summarized, and agreed.
+    /// Checks that no member kept state about a removed member. It uses the summaries from when the members last
+    /// agreed.
     pub(crate) fn check_leftovers(&self) -> Result<(), Failure> {
         let checkers = self.checkers.borrow();
         let newest = checkers.memberships.newest().expect("members agree");
@@ -115,13 +116,13 @@ impl Cluster {
         self.fail_if(process, checked);
     }
 
-    /// A member says that its background compaction is done up to this revision.
+    /// Checks a member's report that its background compaction is finished up to this revision.
     pub(crate) fn check_compacted(&self, process: &Process, member: &Member, revision: i64) {
         let checked = waste::check_compacted(&member.state_view().kv, revision);
         self.fail_if(process, checked);
     }
 
-    /// A member says that its state differs from that of a majority, or else of its leader.
+    /// Checks a member's report that its state differs from that of a majority or, without a majority, of its leader.
     pub(crate) fn declared_corrupt(&self, process: &Process, by_majority: bool) {
         let member = process.id;
         let words = format_args!("m{member} declares itself corrupt");
@@ -136,7 +137,7 @@ impl Cluster {
         self.fail_if_known(checked);
     }
 
-    /// A member that had given way to its leader serves again.
+    /// Checks a member that withdraws its report of corruption and serves clients again.
     pub(crate) fn declared_sound(&self, process: &Process) {
         let member = process.id;
         let words = format_args!("m{member} has the state of a majority, and serves again");
@@ -145,7 +146,7 @@ impl Cluster {
         self.fail_if_known(checked);
     }
 
-    /// A leader sends a member no snapshot, because some state differs.
+    /// Checks a leader's decision not to send `target` a snapshot because the states of members differ.
     pub(crate) fn withheld_snapshot(&self, process: &Process, target: u64) {
         let words = format_args!("m{} withholds its snapshot from m{target}", process.id);
         self.trace.tell(process.id, Kind::Storage, words);
@@ -162,7 +163,7 @@ impl Cluster {
         }
     }
 
-    /// Replays what a process has recorded, when it ends.
+    /// Replays the flight recording of a process that is exiting.
     pub(crate) fn check_recording(&self, process: &Process, member: &Member) {
         let recording = process.recording.borrow();
         match recording.check_panic(process.id) {
@@ -183,7 +184,7 @@ impl Cluster {
         }
     }
 
-    /// A client's request to a process has had no response for longer than any request may take.
+    /// Checks a client request that has gone unanswered for longer than any request may take.
     pub(crate) fn check_deadline(&self, process: &Process, client: u64, asked: Duration, op: &Op) {
         if matches!(op, Op::Campaign { .. }) {
             // Its outcome is reported once it is known, which is when all members agree at the latest.
@@ -199,7 +200,7 @@ impl Cluster {
         }
     }
 
-    /// An entry that any member has applied is durable on a quorum of a membership that may be in force.
+    /// Checks that an applied entry is durable on a quorum of a membership that may be in effect.
     pub(crate) fn check_quorum(&self, applied: u64) {
         let checkers = &mut *self.checkers.borrow_mut();
         if !checkers.quorums.is_new(applied) {
@@ -219,8 +220,8 @@ impl Cluster {
         }
     }
 
-    /// The members in service that belong to the newest membership. Others may have been removed without knowing it,
-    /// and serve nobody.
+    /// The members in service that belong to the newest membership. Any others may have been removed without knowing
+    /// it, and cannot serve clients.
     pub(crate) fn serving_members(&self) -> Vec<u64> {
         let mut serving = self.serving();
         let checkers = self.checkers.borrow();
@@ -229,7 +230,7 @@ impl Cluster {
         serving
     }
 
-    /// The last entry that is certainly durable on a member's disk, also if its node is gone.
+    /// The last log index that is certainly durable on a member's disk, even if its node has since been lost.
     pub(crate) fn synced_index(&self, id: u64) -> u64 {
         let disk = self.nodes.borrow().disk(id);
         disk.map_or(0, |disk| disk.borrow().last_index())

@@ -1,11 +1,11 @@
-//! A member's own clock. Each process has another start time, and its clock runs a little fast or slow.
+//! The clock of a member's process. Each process has a different start time, and its clock runs slightly fast or slow.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use crate::runner::rng::Rng;
 
-/// The clock of one process. The member is told this time, and its timeouts are in this time.
+/// The clock of one process. The member receives its time from this clock, and expresses its timeouts in it.
 #[derive(Debug)]
 pub(crate) struct Clock {
     offset_nanos: i128,
@@ -17,7 +17,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// The clock of a new process, in a world whose clocks are off by at most `rate_ppm_max` millionths.
+    /// Creates the clock of a new process, with a drift of at most `rate_ppm_max` parts per million.
     pub(crate) fn draw(rng: &mut Rng, rate_ppm_max: u64) -> Self {
         let most = [0, rate_ppm_max / 20, rate_ppm_max][rng.index(3)];
         Self {
@@ -34,7 +34,7 @@ impl Clock {
         self.stands_since.set(Some(since));
     }
 
-    /// Starts it again from where it stopped.
+    /// Restarts the clock from the reading at which it stopped.
     pub(crate) fn resume(&self, world: Duration) {
         if let Some(since) = self.stands_since.take() {
             self.stood
@@ -42,7 +42,7 @@ impl Clock {
         }
     }
 
-    /// What it shows at a virtual time of the world.
+    /// The clock's reading at the virtual time `world`.
     pub(crate) fn at(&self, world: Duration) -> Duration {
         let world = self.stands_since.get().unwrap_or(world).min(world);
         self.shown(world.saturating_sub(self.stood.get()))
@@ -53,7 +53,7 @@ impl Clock {
         from_nanos(self.offset_nanos + run + run * self.rate_ppm / MILLION)
     }
 
-    /// The virtual time at which it shows at least `shown`, unless it is stopped before.
+    /// The virtual time at which the clock reads at least `shown`, unless it is stopped before then.
     pub(crate) fn when(&self, shown: Duration) -> Duration {
         let shown_nanos = i128::try_from(shown.as_nanos()).unwrap_or(0);
         let left = (shown_nanos - self.offset_nanos).max(0);

@@ -1,7 +1,8 @@
-//! Connections between members as the server has them: the core's send queue and frames, over a stream of bytes.
+//! Simulates connections between members as the server has them, with the core's send queue and framing over a byte
+//! stream.
 //!
-//! Other worlds pass on each message by itself, in any order. Here a stream keeps its order, is cut into pieces anywhere,
-//! and breaks or falls silent. The queue then sends again on the next stream.
+//! Worlds without connections deliver each message separately and in any order. Here a stream preserves order, is split
+//! into pieces at arbitrary points, and can break or go silent. The queue then resends on the next stream.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -31,7 +32,7 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(80);
 /// A task that was woken has run after this time.
 const SETTLED: Duration = Duration::from_millis(5);
 
-/// The connections that a process has opened, by receiver and by whether they are for bulk.
+/// The connections that a process has opened, keyed by the receiver and by whether they carry bulk traffic.
 #[derive(Default)]
 pub(crate) struct Connections(RefCell<BTreeMap<(u64, bool), Rc<Connection>>>);
 
@@ -61,7 +62,7 @@ struct Stream {
 }
 
 impl Connections {
-    /// The process has ended. What it has sent may still arrive.
+    /// Closes the connections when the process exits. Data that was already sent may still arrive.
     pub(super) fn close(&self) {
         for connection in self.0.take().into_values() {
             connection.disconnect();

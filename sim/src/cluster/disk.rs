@@ -1,7 +1,7 @@
 //! One member's disk. The server's own code (`shell/disk/`) creates, writes and recovers the data directory on it.
 //!
-//! That code takes no time here. So a write is announced, and done when its time is over. If the process ends before
-//! that, the write is done up to a random operation.
+//! That code takes no virtual time. A write is therefore first announced, and then executed once its simulated duration
+//! has passed. If the process dies in between, the write is executed only up to a random file operation.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -86,7 +86,7 @@ pub(crate) struct Found {
     pub(crate) torn_tail: bool,
     pub(crate) closed: bool,
     pub(crate) checkpoint_ahead: bool,
-    /// It read damaged data and did not notice.
+    /// Whether the recovery read damaged data without noticing.
     pub(crate) missed_damage: bool,
 }
 
@@ -133,13 +133,13 @@ impl Disk {
     /// Creates or recovers the data directory, as a starting server does.
     ///
     /// # Errors
-    /// The reason, if the disk is refused. What a crash leaves must never be.
+    /// Returns the reason if the disk is refused. That must never happen to a disk that has only suffered crashes.
     pub(crate) fn open(&mut self) -> Result<Recovered, String> {
         let opened = self.recover()?;
         self.keep_open(opened)
     }
 
-    /// The same with `--force-new-cluster`.
+    /// Like [`Disk::open`], but with `--force-new-cluster`.
     pub(crate) fn open_forced(&mut self) -> Result<Recovered, String> {
         let mut opened = self.recover()?;
         let forced = opened.force_new_cluster(self.member_id, vec!["http://alone".into()]);
@@ -147,14 +147,14 @@ impl Disk {
         self.keep_open(opened)
     }
 
-    /// The members that a restore has named, if none has run on this disk since.
+    /// The initial members that a restore recorded, if no member has run on this disk since.
     pub(crate) fn restored_members(
         &mut self,
     ) -> Result<Option<BTreeMap<u64, Vec<String>>>, String> {
         Ok(self.recover()?.restored_members())
     }
 
-    /// Another disk with what a power loss would leave of this one now.
+    /// Returns a copy of this disk as a power loss would leave it at this moment.
     pub(crate) fn copy(&self, rng: Rng) -> Self {
         let cache = self.files.with_cache(|it| it.clone());
         let mut copy = Self::with(self.member_id, self.settings, cache, rng);
@@ -162,10 +162,11 @@ impl Disk {
         copy
     }
 
-    /// The process ends while it recovers, or an operation fails. Returns how far it got.
+    /// Simulates a start during which the process dies or a file operation fails. Returns a description of how far it
+    /// got.
     ///
     /// # Errors
-    /// As for [`Disk::open`].
+    /// Fails like [`Disk::open`].
     pub(crate) fn crash_during_start(&mut self) -> Result<String, String> {
         let files = Arc::clone(&self.files);
         let how = if self.rng.permille(300) {
@@ -188,7 +189,7 @@ impl Disk {
         self.found
     }
 
-    /// The last entry that is certainly durable, in the log or in a checkpoint. 0 without any.
+    /// The last log index that is certainly durable, in the WAL or in a checkpoint, or 0 if there is none.
     pub(crate) fn last_index(&self) -> u64 {
         self.last_index
     }
@@ -219,7 +220,8 @@ impl Disk {
         self.open_files().is_committing = true;
     }
 
-    /// Makes all writes durable, and returns the last ticket. One of the operations may have this error.
+    /// Makes all writes durable, and returns the last ticket. If `error` is set, one of the file operations may fail
+    /// with it.
     pub(crate) fn commit(&mut self, error: Option<DiskError>) -> Result<Option<u64>, WalError> {
         let open = self.open.as_mut().expect("a process runs");
         open.is_committing = false;
@@ -239,7 +241,7 @@ impl Disk {
         Ok(ticket)
     }
 
-    /// Requests the removal of the segments without entries after `index`. Returns how many they are.
+    /// Requests the removal of the segments that have no entries after `index`. Returns their number.
     pub(crate) fn drop_covered(&mut self, index: u64) -> usize {
         let writer = &mut self.open_files().writer;
         let before = writer.wal().segment_count();
@@ -253,7 +255,8 @@ impl Disk {
         assert!(before.is_none(), "one checkpoint at a time");
     }
 
-    /// Writes the checkpoint, and removes the earlier ones. Returns its length, or the error that is likely if it `fails`.
+    /// Writes the checkpoint and removes the older ones. Returns its size in bytes. With `fails`, an I/O error is
+    /// likely, but not certain.
     pub(crate) fn write_checkpoint(&mut self, fails: bool) -> Result<u64, String> {
         let open = self.open.as_mut().expect("a process runs");
         let (index, bytes) = open.checkpoint.take().expect("a checkpoint was begun");
@@ -271,7 +274,7 @@ impl Disk {
         Ok(file.bytes)
     }
 
-    /// The process ends in the middle of all its writes. Returns what became of the log's.
+    /// Kills the process in the middle of its pending writes. Returns a description of what happened to the WAL write.
     pub(crate) fn crash(&mut self) -> String {
         let mut open = self.open.take().expect("a process runs");
         if let Some((index, bytes)) = open.checkpoint.take() {
@@ -293,7 +296,7 @@ impl Disk {
         how + self.end_process()
     }
 
-    /// The process stops gracefully, and closes the log. An unfinished checkpoint is dropped.
+    /// Closes the WAL, as in a graceful stop. An unfinished checkpoint is dropped.
     pub(crate) fn close(&mut self) {
         let open = self.open.take().expect("a process runs");
         open.writer.close().expect("only commits fail");

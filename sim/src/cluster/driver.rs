@@ -1,4 +1,5 @@
-//! The loop around a member: wait, pass on inputs, perform outputs, sleep until the next timeout.
+//! The event loop that drives a member. It passes in inputs, performs outputs, and sleeps until the next input or
+//! timeout.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -36,11 +37,12 @@ use metastore_checkers::history::Ending;
 use metastore_checkers::memberships::{Configuration, Observation};
 use metastore_checkers::model::Op;
 
-/// What reaches a member from outside.
+/// An item in a member's inbox.
 pub(crate) enum Call {
     /// A client's request, and where its response goes.
     Client(Op, Caller, Channel<Ending>),
-    /// A command that is not in the client history: about users, roles or alarms, or one that must be rejected.
+    /// A command that is not recorded in the client history. It concerns users, roles or alarms, or is one that must be
+    /// rejected.
     Command(Request, Channel<Result<ClientResponse, RequestError>>),
     /// Requests the state, for a backup.
     State(Channel<StateView>),
@@ -64,13 +66,13 @@ pub(crate) enum Call {
     Nothing,
 }
 
-/// The state of a member in short.
+/// A summary of a member's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StateSummary {
     pub(crate) applied: u64,
     pub(crate) revision: i64,
     pub(crate) state_hash: u64,
-    /// The size of the store, with what background compaction has not removed.
+    /// The size of the store in bytes, including records that background compaction has not yet removed.
     pub(crate) bytes_in_use: u64,
     pub(crate) leader: Option<u64>,
 }

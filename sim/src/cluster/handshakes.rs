@@ -1,7 +1,8 @@
-//! The handshakes between members: the data directory that a sender names, and those that it knows the others by.
+//! The handshakes between members. A handshake carries the id of the sender's data directory, and the ids that the
+//! sender knows for the other members.
 //!
-//! A server sends one with each connection. Here it precedes the first message between two processes. Unlike a server,
-//! the simulator rejects none, so the core alone has to keep a wiped member out.
+//! A server sends a handshake on each connection. Here one precedes the first message between two processes. Unlike a
+//! server, the simulator rejects no handshake, so the core alone has to keep a wiped member out.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use metastore_core::storage::directories::Directories;
 use super::{Cluster, Process};
 use crate::story::event::Kind;
 
-/// What the members name in their handshakes, and which of them were refused.
+/// The directory ids that members send in their handshakes, and the members that were refused.
 #[derive(Default)]
 pub(crate) struct Handshakes {
     /// That of the newest process of each member.
@@ -35,7 +36,7 @@ struct Sender {
 }
 
 impl Handshakes {
-    /// A process starts. An older release names no directory.
+    /// Registers a process that is starting. A process of the older release sends no directory id.
     pub(super) fn start(&self, config: &MemberConfig, incarnation: u32) {
         let sender = Sender {
             incarnation,
@@ -84,14 +85,14 @@ impl Handshakes {
         });
     }
 
-    /// Whether a wiped member has stopped because it is known by another directory.
+    /// Whether a wiped member has stopped because its peers know it by a different directory id.
     pub(crate) fn is_refused(&self, id: u64) -> bool {
         self.refused.borrow().contains(&id)
     }
 }
 
 impl Cluster {
-    /// A member has stopped because it had another data directory before.
+    /// Checks a member that has stopped because it previously had a different data directory.
     pub(super) fn lost_directory(&self, id: u64) {
         let words = format_args!("m{id} learns that it had another data directory, and stops");
         self.trace.tell(id, Kind::Left, words);

@@ -1,4 +1,4 @@
-//! Starts, crashes, stops and removals of members.
+//! Starts, crashes, stops and removes members.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -187,15 +187,15 @@ impl Cluster {
         self.start_after(id, down);
     }
 
-    /// Stops a member gracefully: it finishes and closes its log, and then its process ends. The power may fail before
-    /// that. Restarts it later.
+    /// Stops a member gracefully, and restarts it after `down`. The member flushes and closes its WAL before its
+    /// process exits, unless the power fails first.
     pub(crate) fn stop(&self, process: &Process, down: Duration) {
         process.stopping.set(true);
         process.inbox.push(Call::Nothing);
         process.log.push(storage::LogOp::Stop { down });
     }
 
-    /// The log of a stopping member is complete.
+    /// Completes a graceful stop once the member has flushed its WAL.
     pub(crate) fn stopped(self: &Rc<Self>, process: &Process, down: Duration) {
         let id = process.id;
         let kept = {
@@ -219,8 +219,8 @@ impl Cluster {
         self.start_after(id, down);
     }
 
-    /// The member was told that it was removed. It has answered all clients, and its process ends. An operator who does
-    /// not know that may restart it.
+    /// Terminates the process of a member that was told of its removal and has answered all clients. An operator who is
+    /// unaware of the removal may restart it.
     pub(crate) fn leave(self: &Rc<Self>, process: &Process) {
         let id = process.id;
         let told = self.checkers.borrow().memberships.check_removed(id);

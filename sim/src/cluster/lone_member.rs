@@ -1,4 +1,5 @@
-//! A cluster of one member beside the simulated one, with a time of its own. Its disk takes no time and never fails.
+//! A single-member cluster that runs separately from the simulated one, with its own clock. Its disk is instantaneous
+//! and never fails.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ pub(crate) struct LoneMember<'a> {
 }
 
 impl<'a> LoneMember<'a> {
-    /// Starts the member on its open disk, and returns when it leads.
+    /// Starts the member on its open disk, and returns once it is the leader.
     pub(crate) fn start(
         cluster: &Cluster,
         id: u64,

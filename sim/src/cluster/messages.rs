@@ -1,4 +1,4 @@
-//! Messages between members: sent, delivered or lost.
+//! Sends, delivers and loses messages between members.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -53,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// A message arrives. Returns the incarnation of its receiver that it reached, if it did.
+    /// Delivers a message. Returns the incarnation of the receiver that it reached, if any.
     pub(crate) fn deliver(self: &Rc<Self>, route: Route, message: PeerMessage) -> Option<u32> {
         let Some(process) = self.process(route.1) else {
             self.lose(route);
@@ -82,7 +82,8 @@ impl Cluster {
         }
     }
 
-    /// Both ends learn that their recent messages, or the responses to them, may not have arrived.
+    /// Breaks a connection. Both ends are told that their recent messages, or the responses to them, may not have
+    /// arrived.
     pub(crate) fn break_connection(&self, one: u64, other: u64) {
         for (from, to) in [(one, other), (other, one)] {
             let recent = self.network.borrow_mut().forget((from, to));

@@ -1,4 +1,4 @@
-//! The network: how long a message takes, whether it arrives, and how often.
+//! The network model, which decides how long a message takes, and whether it is lost or duplicated.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::runner::rng::Rng;
 use crate::runner::trace::now;
 use crate::runner::world::World;
 
-/// From one member to another.
+/// The ids of a sender and a receiver.
 pub(crate) type Route = (u64, u64);
 
 /// All links between members.
@@ -49,7 +49,7 @@ pub(crate) enum Arrival {
 }
 
 impl Network {
-    /// The links between the initial members. Others are created when they are needed.
+    /// Creates the links between the initial members. Other links are created on demand.
     pub(crate) fn new(world: &World) -> Self {
         let mut rng = Rng::new(world.seed, "network");
         let mut links = BTreeMap::new();
@@ -69,7 +69,7 @@ impl Network {
         }
     }
 
-    /// Accepts a message. Returns for each copy how long it takes and whether it is lost.
+    /// Accepts a message. Returns the latency of each copy, and whether that copy is lost.
     pub(crate) fn send(&mut self, route: Route, message: &PeerMessage) -> Vec<(Duration, bool)> {
         let (lost, twice) = (self.loss_permille, self.duplicate_permille);
         let link = self.link(route);
@@ -94,7 +94,7 @@ impl Network {
         Duration::from_millis(self.rng.between(1, most))
     }
 
-    /// Whether a stream is lost at its next frame, and whether its sender replaces it although it works.
+    /// Draws whether a stream breaks at its next frame, and whether its sender replaces it although it still works.
     pub(crate) fn draw_stream_faults(&mut self) -> (bool, bool) {
         // Each takes all frames with it that are on their way.
         let mut draw = |permille: u64| self.rng.permille(permille.div_ceil(4));
@@ -134,7 +134,7 @@ impl Network {
         Arrival::Open
     }
 
-    /// One more fault cuts this link. Returns whether it was open.
+    /// Adds a fault that cuts this link. Returns whether the link was open before.
     pub(crate) fn cut(&mut self, route: Route) -> bool {
         let was_open = self.is_open(route);
         self.link(route).cuts += 1;
@@ -152,26 +152,26 @@ impl Network {
         self.splits.push(side);
     }
 
-    /// One such split is over.
+    /// Ends a partition that [`Network::split`] started.
     pub(crate) fn end_split(&mut self, side: &BTreeSet<u64>) {
         let place = self.splits.iter().position(|split| split == side);
         place.map(|place| self.splits.swap_remove(place));
     }
 
-    /// A fault that cut this link is over.
+    /// Removes one of the faults that cut this link.
     pub(crate) fn repair(&mut self, route: Route) {
         if let Some(link) = self.links.get_mut(&route) {
             link.cuts -= 1;
         }
     }
 
-    /// One more fault holds back the messages of this link.
+    /// Adds a fault that holds back the messages of this link.
     pub(crate) fn hold(&mut self, route: Route) {
         self.link(route).holds += 1;
     }
 
-    /// A fault that held back messages is over. Returns the held messages in a random order, each with the incarnation
-    /// of its receiver when it arrived.
+    /// Removes a fault that held back messages. Returns the held messages in random order, each with the incarnation
+    /// that its receiver had when the message was held.
     pub(crate) fn release(&mut self, route: Route) -> Vec<(u32, PeerMessage)> {
         let Some(link) = self.links.get_mut(&route) else {
             return Vec::new();
@@ -188,7 +188,7 @@ impl Network {
         held
     }
 
-    /// The connection breaks. Returns the recent messages, which may not have arrived.
+    /// Returns and forgets the recent messages of a broken connection, which may not have arrived.
     pub(crate) fn forget(&mut self, route: Route) -> Vec<PeerMessage> {
         let link = self.links.get_mut(&route);
         let recent = link.map(|link| std::mem::take(&mut link.recent));
@@ -205,7 +205,7 @@ impl Network {
         })
     }
 
-    /// Messages are lost and duplicated again, as the world says.
+    /// Resumes losing and duplicating messages at the world's rates.
     pub(crate) fn resume_losses(&mut self, world: &World) {
         self.loss_permille = world.loss_permille;
         self.duplicate_permille = world.duplicate_permille;
@@ -216,7 +216,7 @@ impl Network {
         self.links.retain(|(from, to), _| *from != id && *to != id);
     }
 
-    /// From now on no message is lost or duplicated.
+    /// Stops losing and duplicating messages.
     pub(crate) fn stop_losses(&mut self) {
         (self.loss_permille, self.duplicate_permille) = (0, 0);
     }

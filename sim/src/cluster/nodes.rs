@@ -1,4 +1,4 @@
-//! The nodes: one for each member that ever ran, with its disk.
+//! The simulated machines. Every member that ever ran has a node with a disk.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,11 +26,11 @@ struct Node {
 /// Whether a node is still used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodeState {
-    /// It is restarted whenever it is down.
+    /// The member is restarted whenever it is down.
     InService,
-    /// Its member was told that it was removed, and has stopped.
+    /// The member was told that it was removed, and has stopped.
     Removed,
-    /// It is gone with its disk.
+    /// The node and its disk are permanently lost.
     Destroyed,
 }
 
@@ -64,7 +64,7 @@ impl Nodes {
         assert!(before.is_none(), "a member has one node");
     }
 
-    /// Gives the node of a member another disk, which is empty.
+    /// Replaces the disk of a member's node with an empty one.
     pub(crate) fn wipe(&mut self, id: u64) {
         let disk = Rc::new(RefCell::new(self.empty_disk(id, "wiped disk")));
         self.nodes.get_mut(&id).expect("it has a node").disk = disk;

@@ -1,4 +1,4 @@
-//! What an operator may change when a member starts: its release, and its limits on space.
+//! Varies what an operator can change when a member starts: its release and its limits on space.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use crate::faults::injected::InjectedFault;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 
-/// What the operator has started.
+/// Tracks what the operator has started.
 #[derive(Default)]
 pub(crate) struct Operator {
     /// The attributes of the last process of each member that had some.
@@ -70,8 +70,8 @@ impl Cluster {
         attributes
     }
 
-    /// Checks a view against the releases of the members. Returns false if the process is too old for it: then it ends,
-    /// as a server does, and is started with the current release.
+    /// Checks a view against the releases of the members. Returns `false` if the process is too old for the cluster
+    /// version. It then exits, as a server would, and is restarted with the current release.
     pub(super) fn knows_version(self: &Rc<Self>, process: &Process, published: &Published) -> bool {
         let (state, operator) = (&published.cluster, &self.operator);
         let mut wrong = None;
@@ -108,8 +108,9 @@ impl Cluster {
         !is_too_old
     }
 
-    /// Restarts the members of the older release with the current one, one by one. That includes removed members that
-    /// still run: once the version has risen, the others refuse their handshakes and tell them to upgrade.
+    /// Restarts the members of the older release with the current one, one at a time. This includes removed members
+    /// that are still running, because once the cluster version has increased, the others refuse their handshakes and
+    /// tell them to upgrade.
     pub(crate) async fn finish_upgrade(self: &Rc<Self>) {
         let nodes = self.nodes.borrow().all();
         for id in nodes {
@@ -120,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// The cluster comes to have the current version, and the smallest limits of its voters.
+    /// Checks that the cluster eventually has the current version, and the smallest limits among its voters.
     pub(crate) async fn check_published_attributes(&self) -> Result<(), Failure> {
         let mut verdict = Ok(());
         for _ in 0..TRIES {

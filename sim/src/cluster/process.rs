@@ -1,4 +1,4 @@
-//! One process of a member, from its start to its end.
+//! One process of a member, from its start until it exits or crashes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -39,13 +39,14 @@ use metastore_checkers::state_hashes::LastChecked;
 
 /// The time between two corruption checks.
 pub(crate) const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
-/// Short, so that leases of seconds are recorded, too.
+/// The interval at which remaining lease TTLs are written to the log. It is short, so that leases of a few seconds are
+/// recorded too.
 pub(crate) const LEASE_RECORD_INTERVAL: Duration = Duration::from_secs(3);
 
 /// One process of a member, from its start to its crash or stop.
 pub(crate) struct Process {
     pub(crate) id: u64,
-    /// Counts the processes of the member, from 1.
+    /// The sequence number of this process among the member's processes, starting at 1.
     pub(crate) incarnation: u32,
     /// The highest cluster version that its release knows.
     pub(crate) version: u32,
@@ -60,13 +61,13 @@ pub(crate) struct Process {
     /// Whether it considers itself the leader, and the last term in which it did.
     pub(crate) leads: Cell<bool>,
     pub(crate) last_led_term: Cell<u64>,
-    /// The entry of the newest membership that was applied before the last input.
+    /// The log index of the newest membership that was applied before the last input.
     pub(crate) applied_membership: Cell<u64>,
     /// The candidate, while a request for a vote is handled.
     pub(crate) vote_candidate: Cell<Option<u64>>,
     /// The newest membership in its log.
     pub(crate) newest_membership: RefCell<Option<Configuration>>,
-    /// What it kept about members when it was last summarized.
+    /// The state that it kept about other members when it was last summarized.
     pub(crate) kept: RefCell<Kept>,
     /// Whether it is applying an entry that deletes many keys.
     pub(crate) is_deleting: Cell<bool>,
@@ -80,11 +81,12 @@ pub(crate) struct Process {
     pub(crate) unwritten_checkpoints: Cell<u64>,
     /// How much longer than usual the next checkpoint takes.
     pub(crate) checkpoint_delay: Cell<Duration>,
-    /// How a log write fails before a time. The member then stays down until that time.
+    /// The error with which WAL writes fail until the given time. After such a failure, the member stays down until
+    /// then.
     pub(crate) log_fault: Cell<Option<(DiskError, Duration)>>,
     /// When it last published that its log is stalled.
     pub(crate) last_stalled: Cell<Option<Duration>>,
-    /// It stops gracefully, and only finishes its log.
+    /// Whether the process is stopping gracefully and only flushing its WAL.
     pub(crate) stopping: Cell<bool>,
     /// The last entry that was given to the log task.
     pub(crate) last_log_index: Cell<u64>,
@@ -101,14 +103,14 @@ pub(crate) struct PendingRequest {
     pub(crate) op: Op,
     pub(crate) caller: Caller,
     pub(crate) answer: Channel<Ending>,
-    /// The leader that the member knew when the request came.
+    /// The leader that the member knew when the request arrived.
     pub(crate) leader: Option<u64>,
-    /// The newest revision that the member had published then.
+    /// The newest revision that the member had published at that time.
     pub(crate) last_published: i64,
 }
 
 impl PendingRequest {
-    /// A request that reaches a member now.
+    /// Records a request that is arriving at a member now.
     pub(crate) fn new(process: &Process, op: Op, caller: Caller, answer: Channel<Ending>) -> Self {
         let published = process.published.borrow();
         Self {

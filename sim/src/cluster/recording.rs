@@ -1,5 +1,5 @@
-//! The flight recorder of one process, in memory. When the process ends, its recording is replayed: from its start, which
-//! repeats every step of the member, and from a later base.
+//! An in-memory flight recorder for one process. When the process exits, its recording is replayed twice: from the
+//! start, which repeats every step of the member, and from a later base.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use metastore_core::flight_recorder::{
 };
 use metastore_core::member::{Input, Member, Output};
 
-/// What one process has recorded. Without a first base it records nothing.
+/// The recording of one process. Nothing is recorded until the first segment is started.
 #[derive(Default)]
 pub(crate) struct Recording {
     segments: Vec<Segment>,
@@ -25,20 +25,20 @@ struct Segment {
 }
 
 impl Recording {
-    /// Begins a segment. The first one has what the member starts with.
+    /// Starts a segment. The base of the first segment is the state with which the member starts.
     pub(crate) fn begin_segment(&mut self, base: Base) {
         let (base, events) = (base.into_frames().collect(), Vec::new());
         self.segments.push(Segment { base, events });
     }
 
-    /// The member is about to handle this.
+    /// Records an input that the member is about to handle.
     pub(crate) fn input(&mut self, now: Duration, input: &Input) {
         if let Some(segment) = self.segments.last_mut() {
             record_input(&mut segment.events, now, input);
         }
     }
 
-    /// The member has this output.
+    /// Records an output of the member.
     pub(crate) fn output(&mut self, output: &Output) {
         if let Some(segment) = self.segments.last_mut() {
             self.outputs += 1;
@@ -46,7 +46,7 @@ impl Recording {
         }
     }
 
-    /// The member has no more outputs.
+    /// Records the end of a step, after the member's last output.
     pub(crate) fn end_step(&mut self, now: Duration, member: &Member) {
         let Some(segment) = self.segments.last_mut() else {
             return;
@@ -59,10 +59,10 @@ impl Recording {
         }
     }
 
-    /// Replays it. Returns the number of its segments.
+    /// Replays the recording. Returns the number of its segments.
     ///
     /// # Errors
-    /// If a replay differs from the recording, or does not get as far as the member.
+    /// Fails if a replay differs from the recording, or does not get as far as the member did.
     pub(crate) fn check(&self, member: &Member) -> Result<usize, Failure> {
         let count = self.segments.len();
         let firsts = [(count > 0).then_some(0), (count > 1).then_some(count / 2)];

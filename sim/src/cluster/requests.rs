@@ -1,4 +1,5 @@
-//! Turns what reached a member into its inputs. Each kind of request takes the same way as on a server.
+//! Converts the items in a member's inbox into inputs of the core. Each kind of request takes the same route as on a
+//! server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,8 @@ use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 
 impl Cluster {
-    /// Sends a command that passes no admission and is not in the client history. None without a response.
+    /// Sends a command that bypasses admission and is not recorded in the client history. Returns `None` if no response
+    /// arrives.
     pub(crate) async fn command(
         &self,
         id: u64,
@@ -46,7 +48,7 @@ impl Cluster {
 /// Longer than the request timeout of a member.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The inputs of one step, in the order that the server uses. Without any input a timeout has fired.
+/// Builds the inputs of one step, in the order that the server uses. If there are none, a timeout has fired.
 pub(super) fn inputs(
     cluster: &Cluster,
     process: &Process,
@@ -182,7 +184,7 @@ fn admit(
     })
 }
 
-/// How a request ends that admission or apply has refused.
+/// The outcome of a request that was rejected for lack of space, at admission or when it was applied.
 pub(super) fn no_space(cluster: &Cluster, error: SpaceError) -> Ending {
     bump(&cluster.counts.full);
     if error == SpaceError::Alarm {

@@ -1,4 +1,4 @@
-//! The two tasks that write a member's disk, and the crashes in the middle of their writes.
+//! The two tasks that write a member's WAL and checkpoints, and the crashes that interrupt their writes.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) enum LogOp {
     DropCovered {
         index: u64,
     },
-    /// Finish the log and end the process, which is restarted after `down`.
+    /// Flushes the WAL and terminates the process, which is restarted after `down`.
     Stop {
         down: Duration,
     },
@@ -47,7 +47,7 @@ enum CrashPoint {
     After,
 }
 
-/// Writes the log of one process, as the server's thread does.
+/// Writes the WAL of one process, as the server's WAL thread does.
 pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) -> Option<()> {
     let disk = cluster.disk(process.id);
     // Those in the batch.

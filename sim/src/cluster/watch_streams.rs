@@ -35,7 +35,7 @@ struct Shown {
 }
 
 impl PublishedViews {
-    /// Of a process that has just started.
+    /// Creates the views of a process that has just started.
     pub(crate) fn new(published: Arc<Published>) -> Self {
         Self(Rc::new(Shown {
             newest: RefCell::new(published),
@@ -76,7 +76,7 @@ impl ViewSource for PublishedViews {
 pub(crate) struct WatchStreams(RefCell<watch::WatchStreams<PublishedViews>>);
 
 impl WatchStreams {
-    /// Of a process that has just started.
+    /// Creates the streams of a process that has just started.
     pub(crate) fn new(views: PublishedViews, world: &World) -> Self {
         Self(RefCell::new(watch::WatchStreams::new(
             views,
@@ -89,7 +89,7 @@ impl WatchStreams {
         self.open_as(Caller::Server)
     }
 
-    /// Opens a stream of this caller.
+    /// Opens a stream on behalf of `caller`.
     pub(crate) fn open_as(&self, caller: Caller) -> StreamKey {
         self.0.borrow_mut().open(caller)
     }
@@ -139,18 +139,19 @@ impl WatchStreams {
         self.0.borrow().poll_timeout()
     }
 
-    /// Passes on new views and due progress.
+    /// Passes new views and due progress notifications to the streams.
     pub(crate) fn turn(&self, now: Duration) {
         self.0.borrow_mut().turn(now);
     }
 
-    /// The process ends.
+    /// Closes all streams when the process exits.
     pub(crate) fn end(&self) {
         self.0.borrow_mut().end();
     }
 }
 
-/// Passes on new views and due progress to the watch streams of one process, sometimes late.
+/// The task that passes new views and due progress notifications to the watch streams of one process, sometimes with a
+/// delay.
 pub(crate) async fn run(cluster: Rc<Cluster>, process: Rc<Process>, mut rng: Rng) {
     let delay_ms_max = [1, 5, DELAY_MS_MAX][rng.index(3)];
     loop {
@@ -187,16 +188,18 @@ fn settings(world: &World) -> HubConfig {
 /// The buffer of one stream.
 const STREAM_BYTES_MAX: usize = 8192;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// The same on a clock that is fast by a tenth.
+/// The shortest progress interval in virtual time, which occurs on a clock that runs 10% fast.
 pub(crate) const PROGRESS_MIN: Duration =
     Duration::from_millis(PROGRESS_INTERVAL.as_millis() as u64 * 10 / 11);
 /// The longest delay until [`run`] passes on a view.
 const DELAY_MS_MAX: u64 = 50;
-/// The same with the time that tasks and timers take.
+/// The longest delay until a view is passed on, including the time that tasks and timers take.
 pub(crate) const DELAY_MAX: Duration = Duration::from_millis(DELAY_MS_MAX + 10);
-/// Within this time a watcher with periodic progress receives a response. An event may come just after the first of
-/// three intervals, and a watcher that lags for a moment is skipped in the second, as in etcd. Each interval is up to a
-/// tenth longer for the stream, is passed on late, and is measured by a clock that may be slow by a tenth.
+/// The longest time that a watcher with periodic progress may go without a response.
+///
+/// It spans three intervals: an event may arrive just after the first one starts, and a watcher that lags briefly is
+/// skipped in the second, as in etcd. Each interval can be up to 10% longer for a given stream, can be passed on late,
+/// and is measured by a clock that may be 10% slow.
 pub(crate) const PROGRESS_MAX: Duration = Duration::from_millis(
     3 * (PROGRESS_INTERVAL.as_millis() as u64 * 11 / 10 + DELAY_MS_MAX + 10) * 10 / 9 + 300,
 );

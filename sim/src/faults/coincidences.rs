@@ -1,6 +1,7 @@
-//! Coincidences: three faults within one election timeout, just when a member has entered a new state.
+//! Injects coincidences: three faults within one election timeout, right after a member has entered a new state.
 //!
-//! Scheduled faults are spread over the whole fault phase, so three of them rarely meet, and hardly ever at such a moment.
+//! Scheduled faults are spread over the whole fault phase, so three of them rarely overlap, and almost never at such a
+//! moment.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -38,7 +39,7 @@ pub(crate) struct Coincidences {
 }
 
 impl Coincidences {
-    /// Of a world.
+    /// Creates the state for the world with this seed.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             rng: RefCell::new(Rng::new(seed, "coincidences")),
@@ -48,7 +49,7 @@ impl Coincidences {
     }
 }
 
-/// A member has entered a state. Sometimes faults follow.
+/// Called when a member has entered a state. Sometimes starts a coincidence.
 pub(crate) fn entered(cluster: &Rc<Cluster>, id: u64, trigger: Trigger) {
     let (world, coincidences) = (&cluster.world, &cluster.coincidences);
     let rng = &mut *coincidences.rng.borrow_mut();
@@ -95,7 +96,7 @@ pub(crate) fn entered(cluster: &Rc<Cluster>, id: u64, trigger: Trigger) {
     }
 }
 
-/// A fault of any origin begins.
+/// Records the start of any fault, to count how often faults coincide.
 pub(super) fn count(cluster: &Cluster, kind: &FaultKind) {
     let mut recent = cluster.coincidences.recent.borrow_mut();
     let since = now().saturating_sub(Duration::from_millis(cluster.world.election_ms));

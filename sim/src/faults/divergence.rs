@@ -1,7 +1,7 @@
-//! A member that applies another command than all others, as if a bit had flipped in its memory.
+//! Makes one member apply a different command than all others, as if a bit had flipped in its memory.
 //!
-//! The command is replaced in every message to that member, and replaced back in every message from it. So the member is
-//! alone with its version, whether it leads or follows.
+//! The command is replaced in every message to that member, and restored in every message from it. Only that member has
+//! the altered version, whether it is the leader or a follower.
 
 use std::cell::{Cell, RefCell};
 
@@ -16,7 +16,7 @@ use metastore_proto::metastorepb::{PrefixQuota, Quotas};
 
 use crate::cluster::network::Route;
 
-/// The member that differs, if there is one, and what the members report.
+/// The corrupt member, if there is one, and the members' reports of corruption.
 #[derive(Default)]
 pub(crate) struct Divergence {
     pub(crate) reports: RefCell<Reports>,
@@ -39,7 +39,7 @@ pub(crate) enum Difference {
     Value,
     LeaseId,
     LeaseTtl,
-    /// Whether the guard of a transaction holds. No branch writes anything.
+    /// The result of a transaction's compare. Neither branch writes anything.
     Branch,
     /// The name of a new role.
     Role,
@@ -110,7 +110,7 @@ impl Difference {
 }
 
 impl Divergence {
-    /// Returns the command that this member will get wrong. It has to be sent through another one.
+    /// Returns the command that `member` will apply incorrectly. It must be sent through a different member.
     pub(crate) fn begin(&self, member: u64, difference: Difference) -> Request {
         let [right, wrong] = [0, 1].map(|bit| {
             let mut bytes = Vec::new();
@@ -135,12 +135,12 @@ impl Divergence {
                 .is_some_and(|it| it.member == id)
     }
 
-    /// Whether a snapshot has made it unknown who differs.
+    /// Whether a snapshot has made it impossible to tell which member differs.
     pub(crate) fn is_unknown(&self) -> bool {
         self.is_unknown.get()
     }
 
-    /// From now on no state is compared with the history.
+    /// Stops comparing states with the history for the rest of the run.
     pub(crate) fn give_up(&self) {
         self.is_unknown.set(true);
     }

@@ -1,4 +1,4 @@
-//! What injected faults do to checkpoints, transactions and responses.
+//! The effects of injected faults on checkpoints, transactions and responses.
 
 use metastore_core::api::command::Request;
 use metastore_core::api::lease::LeaseTerms;
@@ -14,8 +14,8 @@ use super::injected::InjectedFault;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 
-/// A checkpoint's metadata with something left out. Leases with keys stay, because recovery refuses keys whose lease is
-/// missing.
+/// Returns a checkpoint's metadata without the part that the injected fault omits. Leases with keys are always kept,
+/// because recovery refuses keys whose lease is missing.
 pub(crate) fn omit_from_checkpoint(
     injected_fault: Option<InjectedFault>,
     view: &View,
@@ -99,7 +99,7 @@ pub(crate) fn evaluate_guards_early(view: &View, txn: TxnRequest) -> Request {
     Request::Txn(TxnRequest { compare, ..txn })
 }
 
-/// The response to a request. Some injected faults replace its last read with the revision before.
+/// Returns the response to a request. Some injected faults replace its last read with one from the previous revision.
 pub(crate) fn corrupt_response(
     injected_fault: Option<InjectedFault>,
     view: &View,

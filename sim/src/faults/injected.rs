@@ -1,6 +1,7 @@
-//! Injected faults: they prove that the checkers can fail. Those of the simulated environment are here. Those of the
-//! core are behind its feature `failpoints`, which does not compile in release builds. A checker is never told which fault
-//! is injected.
+//! Injected faults, which prove that the checkers can fail.
+//!
+//! This module defines the faults in the simulated environment. Those in the core are behind its `failpoints` feature,
+//! which does not compile in release builds. A checker is never told which fault is active.
 
 mod worlds;
 
@@ -25,13 +26,13 @@ pub(crate) enum InjectedFault {
     VoteNotDurable,
     /// Truncations of the log never reach the disk.
     TruncationNotDurable,
-    /// The log before a checkpoint is removed when the checkpoint is begun.
+    /// The WAL that a checkpoint covers is removed as soon as the checkpoint starts.
     DropsLogEarly,
     /// Checkpoints lack the leases without keys.
     CheckpointWithoutLeases,
     /// Checkpoints lack the ids of removed members.
     CheckpointWithoutRemoved,
-    /// Leases are granted for half the requested TTL, and the response says otherwise.
+    /// Leases are granted for half the requested TTL, but the response reports the full TTL.
     ShortensLeases,
     /// A leader acknowledges membership changes when they are requested.
     AcksChangesEarly,
@@ -45,7 +46,7 @@ pub(crate) enum InjectedFault {
     ReadsOlderView,
     /// Every fiftieth response of a member is lost.
     DropsResponses,
-    /// A client that waits for a lock takes itself for the owner as soon as any key before its own is deleted.
+    /// A client that waits for a lock assumes that it owns it as soon as any key ahead of its own is deleted.
     OwnsLockTooEarly,
     /// A transaction whose guards fail reads the revision before.
     FailureBranchReadsOld,
@@ -53,15 +54,15 @@ pub(crate) enum InjectedFault {
     ReadTxnMixesRevisions,
     /// A store counts as full at half of its quota.
     QuotaHalved,
-    /// The response to a renewal names a second too much.
+    /// The response to a renewal overstates the TTL by one second.
     RenewalSaysLonger,
     /// Checkpoints lack the remaining TTLs of leases.
     CheckpointWithoutRemainingTtls,
-    /// A member that stops gracefully drops what still waits for its log.
+    /// A member that stops gracefully drops the records that are still queued for its WAL.
     StopsWithoutFlush,
     /// A truncated log file is read as if its end had never been written.
     AcceptsTruncatedFiles,
-    /// A backup of changes lacks its last record.
+    /// An incremental backup omits its last record.
     BackupLosesRecord,
 }
 
@@ -73,7 +74,7 @@ pub(crate) struct Mutant {
     pub(crate) seeds: u64,
     /// The checkers that must find it. If another one fails first in a seed, that proves nothing about these.
     pub(crate) checkers: &'static [&'static str],
-    /// Parameters of its worlds that are not drawn, for faults that few worlds would show.
+    /// Parameter overrides, for faults that few random worlds would expose.
     pub(crate) set: &'static [(&'static str, u64)],
 }
 
@@ -552,7 +553,7 @@ impl InjectedFault {
         found.expect("every injected fault is in the list").name
     }
 
-    /// The setting for a member or a hub of the core.
+    /// The failpoints to configure in a member or a watch hub of the core.
     pub(crate) fn for_core(injected_fault: Option<InjectedFault>) -> Failpoints {
         Failpoints::new(match injected_fault {
             Some(InjectedFault::Core(injected_fault)) => Some(injected_fault),

@@ -1,12 +1,13 @@
-//! One coincidence that chance hardly ever brings about, step by step:
+//! Scripts a coincidence that random faults almost never produce:
 //!
-//! 1. A follower forwards a write. The leader commits it, and nothing comes back.
-//! 2. The others write so much that the entry leaves their logs.
-//! 3. The client sends its write again, to another member.
-//! 4. Another member becomes the leader.
-//! 5. The follower gets a snapshot from it, while the first request still waits there.
+//! 1. A follower forwards a write. The leader commits it, but no reply reaches the follower.
+//! 2. Other clients write so much that the entry is compacted out of the other members' logs.
+//! 3. The client sends its write again, to a different member.
+//! 4. A different member becomes the leader.
+//! 5. The follower receives a snapshot from the new leader while the first request is still pending.
 //!
-//! The follower then sees an entry of a later term, and has never seen its own. It must not conclude that the write was lost.
+//! The follower then sees an entry of a later term without ever having seen its own entry. It must not conclude that
+//! the write was lost.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -28,7 +29,7 @@ use crate::story::event::Kind;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 
-/// Whether a follower of this world can come to need a snapshot before its request times out.
+/// Whether a follower in this world can fall far enough behind to need a snapshot before its request times out.
 pub(super) fn is_possible(cluster: &Cluster) -> bool {
     let world = &cluster.world;
     cluster.serving().len() >= 3
@@ -162,7 +163,7 @@ async fn cut(cluster: Rc<Cluster>, route: Route, is_over: impl Fn() -> bool) {
 
 /// This leaves a second of the request timeout for the other steps.
 const FILL_MAX: Duration = Duration::from_secs(2);
-/// The clients of one run: the first request, its retry, and those that fill the log.
+/// The number of clients in one sequence: for the first request, for its retry, and for filling the log.
 pub(crate) const CLIENTS: u64 = 10;
 const FIRST_CLIENT: u64 = 10_000;
 const KEY: &[u8] = b"k98";

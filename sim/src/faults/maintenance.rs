@@ -1,4 +1,4 @@
-//! Maintenance: operators transfer leadership, restart all members in turn, and replace nodes with damaged disks.
+//! Maintenance operations: leader transfers, rolling restarts, and the replacement of nodes with damaged disks.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,8 +25,8 @@ pub(crate) async fn transfer_leadership(cluster: Rc<Cluster>, number: u64, to: u
     client.perform(Op::Transfer { to }).await;
 }
 
-/// Stops and restarts all members one after the other, as for a new version. Continues when the last one serves, or
-/// after a while.
+/// Stops and restarts all members one at a time, as for an upgrade. It moves on once the restarted member serves again,
+/// or after a timeout.
 pub(crate) async fn rolling_restart(cluster: Rc<Cluster>) {
     for id in cluster.serving() {
         if !cluster.faults_enabled.get() {

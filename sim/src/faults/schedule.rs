@@ -1,5 +1,5 @@
-//! The fault schedule: a list of faults with their times. It is drawn before anything happens, so that faults can be
-//! left out of a failing run.
+//! The fault schedule, a list of faults with their times. It is generated before the run starts, so that the shrinker
+//! can remove individual faults from a failing run.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::runner::rng::Rng;
 /// One scheduled fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// Its number in the schedule, by which it can be left out.
+    /// The fault's number in the schedule, which `--without` refers to.
     pub(crate) number: u64,
     pub(crate) at: Duration,
     pub(crate) duration: Duration,
@@ -20,21 +20,21 @@ pub(crate) struct Fault {
 /// The kinds of faults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum FaultKind {
-    /// These members are cut off from all others, and reach each other.
+    /// These members are cut off from all others, but can reach each other.
     Split(Vec<u64>),
-    /// No message arrives from one member at another. The other direction is open.
+    /// Messages from the first member to the second are dropped. The other direction works.
     OneWay(u64, u64),
-    /// Messages from one member to another are held back, and arrive in another order at the end.
+    /// Messages from the first member to the second are held back, and arrive in a different order when the fault ends.
     HoldMessages(u64, u64),
-    /// The power fails, and is back at the end.
+    /// The member loses power until the fault ends.
     PowerLoss(u64),
-    /// The next log write fails, the member stops, and is restarted at the end.
+    /// The next WAL write fails. The member stops, and is restarted when the fault ends.
     LogWriteFails(u64, DiskError),
-    /// Checkpoints fail. The log goes on.
+    /// Checkpoints fail, while WAL writes keep working.
     CheckpointsFail(u64),
-    /// Syncs take longer by this factor.
+    /// The member's fsyncs are slower by the given factor.
     SlowDisk(u64, u64),
-    /// No write of the log or of a checkpoint completes before the end.
+    /// No write to the WAL or to a checkpoint completes until the fault ends.
     HungDisk(u64),
     /// The process is paused, as by a debugger.
     Pause(u64),
@@ -48,8 +48,7 @@ pub(crate) enum FaultKind {
     BitRot(u64),
     /// While a member is down, a file of its log is truncated, lost or swapped with another.
     LostFiles(u64),
-    /// Under an id that belongs to no member, messages tell this member that it was removed and that it has another
-    /// leader.
+    /// A sender whose id belongs to no member tells this member that it was removed and that it has a different leader.
     NonMember(u64),
 }
 
@@ -95,7 +94,7 @@ pub(crate) fn draw(seed: u64, members: u64, phase: Duration, count: u64) -> Vec<
         .collect()
 }
 
-/// Draws maintenance operations and the rarer faults. Their numbers follow those of the first part.
+/// Draws maintenance operations and the rarer faults. They are numbered after `scheduled`.
 pub(crate) fn draw_more(seed: u64, members: u64, phase: Duration, scheduled: u64) -> Vec<Fault> {
     let mut rng = Rng::new(seed, "more faults");
     let phase_ms = u64::try_from(phase.as_millis()).unwrap_or(u64::MAX);

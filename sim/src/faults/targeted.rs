@@ -1,4 +1,5 @@
-//! Targeted faults: they hit exactly when a snapshot is sent or installed, which scheduled faults rarely do.
+//! Targeted faults, which strike at the moment a snapshot is sent or installed. Scheduled faults rarely hit such
+//! moments.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -33,7 +34,7 @@ enum Disturbance {
 }
 
 impl TargetedFaults {
-    /// Of a world.
+    /// Creates the state for the world with this seed.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             rng: RefCell::new(Rng::new(seed, "bad moments")),
@@ -61,7 +62,7 @@ impl TargetedFaults {
     }
 }
 
-/// A chunk of a snapshot is sent.
+/// Called when a snapshot chunk is sent. Sometimes injects a fault.
 pub(crate) fn chunk_sent(cluster: &Rc<Cluster>, route: Route) {
     let targeted_faults = &cluster.targeted_faults;
     if !targeted_faults.triggers(cluster) {
@@ -112,7 +113,7 @@ async fn compact(cluster: &Rc<Cluster>) {
     client.perform(Op::Compact { revision, physical }).await;
 }
 
-/// A member has installed a snapshot. It may be cut off at once, so that it soon needs another.
+/// Called when a member has installed a snapshot. Sometimes cuts the member off, so that it soon needs another.
 pub(crate) fn installed(cluster: &Rc<Cluster>, id: u64) {
     if !cluster.targeted_faults.triggers(cluster) {
         return;
@@ -126,8 +127,8 @@ pub(crate) fn installed(cluster: &Rc<Cluster>, id: u64) {
     });
 }
 
-/// A member begins to write a checkpoint. The member may be cut off meanwhile, and the write takes so long that a
-/// snapshot comes before it is done. Returns the extra time.
+/// Called when a member starts a checkpoint. Sometimes cuts the member off and delays the write, so that a snapshot
+/// arrives before it finishes. Returns the delay.
 pub(crate) fn checkpoint_begins(cluster: &Rc<Cluster>, id: u64) -> Duration {
     let targeted_faults = &cluster.targeted_faults;
     // Checkpoints are frequent. Most of the targeted faults are left to snapshots.

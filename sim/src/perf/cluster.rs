@@ -1,7 +1,7 @@
-//! Members and clients on an event queue, in virtual time that is exact to the nanosecond.
+//! Runs members and clients on an event queue, in virtual time with nanosecond resolution.
 //!
-//! The simulated runtime is not used here: its timers have a resolution of a millisecond, and a message within a zone
-//! takes a twentieth of that. The members are the same, with the same inputs and outputs.
+//! The simulated runtime is not used here, because its timers have a resolution of one millisecond and a message within
+//! a zone takes only 50 µs. The members are the same as in other runs, with the same inputs and outputs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -102,7 +102,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster whose first member leads.
+    /// Creates a cluster whose first member is the leader.
     pub(crate) fn new(topology: Topology, members: u64, seed: u64) -> Self {
         let mut cluster = Self {
             topology,
@@ -157,23 +157,23 @@ impl Cluster {
         known.all(|other| other == first).then_some(first).flatten()
     }
 
-    /// The time.
+    /// The current virtual time.
     pub(crate) fn now(&self) -> Duration {
         self.now
     }
 
-    /// The node of a member fails, and nobody is told.
+    /// Fails a member's node without notifying the other members.
     pub(crate) fn stop(&mut self, id: u64) {
         self.nodes.remove(&id);
     }
 
-    /// A client of this member.
+    /// Adds a client of this member, and returns its index.
     pub(crate) fn client(&mut self, member: u64) -> usize {
         self.clients.push((member, Duration::ZERO));
         self.clients.len() - 1
     }
 
-    /// A client sends a request to its member.
+    /// Sends a client's request to its member.
     pub(crate) fn ask(&mut self, client: usize, ask: Ask) {
         let (member, since) = &mut self.clients[client];
         *since = self.now;
@@ -182,13 +182,13 @@ impl Cluster {
         self.at(self.now + takes, Event::Arrives(member, call));
     }
 
-    /// Continues until a request is completed, or until this time.
+    /// Runs until a request completes, or until the time `end`.
     pub(crate) fn answers_until(&mut self, end: Duration) -> Vec<Done> {
         while self.done.is_empty() && self.run_scheduled(end) {}
         std::mem::take(&mut self.done)
     }
 
-    /// Continues until this time. Completed requests are dropped.
+    /// Runs until the time `end`, discarding completed requests.
     pub(crate) fn run_until(&mut self, end: Duration) {
         while self.run_scheduled(end) {}
         self.done.clear();

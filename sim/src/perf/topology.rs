@@ -1,4 +1,4 @@
-//! Where members are, and the latency between them.
+//! The placement of members, and the latencies between them.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::runner::rng::Rng;
 pub(crate) enum Topology {
     /// All in one zone of a data centre.
     OneZone,
-    /// In turn over three zones of a region.
+    /// Spread round-robin over three zones of a region.
     ThreeZones,
-    /// In turn over three regions.
+    /// Spread round-robin over three regions.
     ThreeRegions,
-    /// In turn over three continents. No round trip is shorter than a heartbeat interval.
+    /// Spread round-robin over three continents. Every round trip between them is longer than the heartbeat interval.
     ThreeContinents,
 }
 
@@ -35,7 +35,7 @@ impl Topology {
         }
     }
 
-    /// The least latency from one member to another.
+    /// The minimum one-way latency from one member to another.
     pub(crate) fn one_way(self, from: u64, to: u64) -> Duration {
         let (from, to) = (from % PLACES, to % PLACES);
         let (low, high) = (from.min(to), from.max(to));
@@ -66,7 +66,7 @@ impl Topology {
     }
 }
 
-/// Up to a fifth longer. One in a hundred takes twice as long.
+/// Adds up to 20% of jitter to a latency, and doubles it in one case of a hundred.
 pub(crate) fn with_jitter(min: Duration, rng: &mut Rng) -> Duration {
     let longer = min * u32::try_from(rng.between(0, 200)).unwrap_or(0) / 1000;
     match rng.permille(10) {
@@ -75,7 +75,7 @@ pub(crate) fn with_jitter(min: Duration, rng: &mut Rng) -> Duration {
     }
 }
 
-/// The sync of a batch of this many bytes: 150 to 250 µs, one in a hundred 2 ms, and 1 GB/s.
+/// The time to write and fsync a batch: 150 to 250 µs, or 2 ms in one case of a hundred, plus `bytes` at 1 GB/s.
 pub(crate) fn sync(bytes: u64, rng: &mut Rng) -> Duration {
     let sync = Duration::from_micros(rng.between(150, 250));
     let sync = match rng.permille(10) {
@@ -87,7 +87,7 @@ pub(crate) fn sync(bytes: u64, rng: &mut Rng) -> Duration {
 
 /// Members are assigned to these places in turn.
 const PLACES: u64 = 3;
-/// Between nodes of one zone, and from a client to its member.
+/// The latency between the nodes of one zone, and from a client to its member.
 pub(crate) const WITHIN_ZONE: Duration = Duration::from_micros(50);
 const BETWEEN_ZONES: Duration = Duration::from_micros(400);
 

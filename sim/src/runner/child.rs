@@ -1,4 +1,4 @@
-//! One run in a child process. It has to end, and its result has to agree with its exit code.
+//! Runs one seed in a child process. The child must finish in time, and its printed result must match its exit code.
 
 use std::env;
 use std::io::{self, Read};
@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use crate::runner::world::Options;
 
-/// A run that ended or was killed.
+/// The output of a child that exited or was killed.
 pub(crate) struct Ran {
-    /// Standard output. Without a credible result it begins with a line that says so.
+    /// Standard output. If the child gave no valid result, a line that says so is prepended.
     pub(crate) text: String,
     /// Standard error.
     pub(crate) errors: String,
     pub(crate) status: ExitStatus,
 }
 
-/// The arguments for a seed with its options. `flags` say what the child prints.
+/// The command-line arguments for a seed with its options. `flags` control what the child prints.
 pub(crate) fn words(seed: u64, options: &Options, flags: &[&str]) -> Vec<String> {
     let mut words = vec![seed.to_string()];
     words.extend(options.words());
@@ -33,7 +33,7 @@ pub(crate) fn run(words: &[String]) -> io::Result<Ran> {
     end(command, timeout(words))
 }
 
-/// The checker that failed. None if all checks passed. A run without a result counts as a checker of its own.
+/// The name of the checker that failed, or `None` if all checks passed. A run without a result yields [`NO_RESULT`].
 pub(crate) fn checker_of(report: &str) -> Option<&str> {
     let verdict = |line: &str| line.starts_with("FAILED ") || line.starts_with("ok ");
     match report.lines().find(|line| verdict(line)) {
@@ -97,7 +97,7 @@ fn timeout(words: &[String]) -> Duration {
     TIMEOUT + TIMEOUT_PER_HOUR * u32::try_from(hours).unwrap_or(u32::MAX)
 }
 
-/// The name that stands for the checker of a run without a result.
+/// The checker name that is reported for a run without a result.
 pub(crate) const NO_RESULT: &str = "no-result";
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// For each hour of virtual time.

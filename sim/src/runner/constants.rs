@@ -1,4 +1,5 @@
-//! The constants of the core that a world lowers, so that its few keys and entries fill leaves, chunks and batches.
+//! Lowers constants of the core, so that the few keys and entries of a world are enough to fill leaves, chunks and
+//! batches.
 
 use metastore_checkers::{Failure, bounds};
 use metastore_core::sizes::{SIZES, Size};
@@ -34,7 +35,7 @@ const COLLECTIONS: [Size; 7] = [
     Size::LedTerms,
 ];
 
-/// Lowers the sizes of a world, before its cluster exists.
+/// Lowers the sizes for a world. Call it before the cluster is created.
 pub(crate) fn lower(constants_seed: u64) {
     for (size, small, _) in ALL {
         if let Some(small) = draw(constants_seed, &format!("{size:?}"), small) {
@@ -43,7 +44,8 @@ pub(crate) fn lower(constants_seed: u64) {
     }
 }
 
-/// One of the small values of a size, or none. Seed 0 lowers nothing, and a multiple of four has the smallest of all.
+/// Picks one of the `small` values for the size `name`, or `None` to keep the default. A seed of 0 lowers nothing, and
+/// a multiple of four always picks the smallest value.
 pub(crate) fn draw<T: Copy>(constants_seed: u64, name: &str, small: [T; 3]) -> Option<T> {
     match constants_seed {
         0 => None,
@@ -52,7 +54,7 @@ pub(crate) fn draw<T: Copy>(constants_seed: u64, name: &str, small: [T; 3]) -> O
     }
 }
 
-/// Adds how often each size was reached, at the end of a run.
+/// Adds the number of times that each size was reached to the situation counts, at the end of a run.
 pub(crate) fn count(sometimes: &Sometimes) {
     for (size, _, situation) in ALL {
         sometimes.saw_times(situation, size.times_reached());

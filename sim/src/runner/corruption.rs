@@ -1,9 +1,9 @@
-//! One member silently gets another state. It must find that out and refuse clients, the others must go on, and an
-//! operator must be able to replace it.
+//! Silently corrupts the state of one member. The member must detect this and refuse clients, the others must keep
+//! serving, and an operator must be able to replace it.
 //!
-//! In some worlds so many voters are cut off at first that the healthy ones are no majority. Then a follower must give way
-//! to its leader, and the verdict must be corrected when the others are back. In others the leader is corrupt while a
-//! follower needs a snapshot, which must not spread the leader's state.
+//! In some worlds, so many voters are cut off at first that the healthy ones are not a majority. A follower that
+//! disagrees with its leader must then declare itself corrupt, and this must be corrected when the others return. In
+//! other worlds, the leader is corrupt while a follower needs a snapshot, which must not spread the leader's state.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -40,7 +40,7 @@ struct Plan {
     lagging: Option<u64>,
 }
 
-/// Corrupts a member of a cluster that agrees, and checks all that follows.
+/// Corrupts one member of a cluster whose members agree, and checks the consequences.
 pub(super) async fn is_contained(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let Some(plan) = Plan::draw(cluster) else {
         return Ok(());
@@ -199,7 +199,7 @@ async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// What the documents tell an operator: remove the member, delete its data, and add it anew.
+/// Follows the documented procedure for operators: removes the member, deletes its data, and adds it again.
 pub(super) async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
     let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
     let pause = async |what: &str| {

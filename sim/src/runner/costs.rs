@@ -1,5 +1,5 @@
-//! What a cluster without faults spends: entries and messages while it is idle, time for lease and lock requests, and space after
-//! compactions that overlap. The bounds hold only for worlds with fast links.
+//! Checks the costs of a fault-free cluster: the entries and messages while it is idle, the latency of lease and lock
+//! requests, and the space in use after overlapping compactions. The bounds apply only to worlds with fast links.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -22,7 +22,8 @@ use crate::cluster::network::Route;
 use crate::cluster::{COMPARISON_INTERVAL, Cluster, LEASE_RECORD_INTERVAL};
 use crate::story::event::Kind;
 
-/// Measures a cluster that agrees. The bounds are those of one leader, so there is no verdict after an election.
+/// Measures a cluster whose members agree. The bounds assume a stable leader, so the check is skipped if an election
+/// happens.
 pub(super) async fn are_bounded(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let words = format_args!("the costs of the cluster are measured");
     cluster.trace.tell(None, Kind::Phase, words);

@@ -1,4 +1,4 @@
-//! Recognizes the situations of `sometimes.rs` from the events of a run.
+//! Detects the situations listed in `sometimes.rs`. The simulator calls these hooks as the events of a run happen.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +72,7 @@ fn has_writes(process: &Process) -> bool {
     pending.values().any(|pending| writes(&pending.op))
 }
 
-/// A request is completed, before its client receives the response.
+/// Called when a request completes, before its client receives the response.
 pub(crate) fn ended(
     cluster: &Cluster,
     process: &Process,
@@ -149,21 +149,21 @@ fn refused(some: &Sometimes, op: &Op, rejection: &RequestError) {
     }
 }
 
-/// A read without a read index is about to be answered.
+/// Called before a read is answered without a read index.
 pub(crate) fn read_at_once(cluster: &Cluster, op: &Op, ending: &Ending) {
     let stale = ending.revision().is_some_and(|at| at < cluster.newest());
     let some = &cluster.sometimes;
     some.saw_if(stale && op.is_serializable(), StaleSerializable);
 }
 
-/// A serializable member list is about to be answered.
+/// Called before a serializable member list is answered.
 pub(crate) fn listed_at_once(cluster: &Cluster, process: &Process, op: &Op) {
     let lists = matches!(op, Op::List { .. });
     let some = &cluster.sometimes;
     some.saw_if(lists && knows_of_a_change(process), ListedInChange);
 }
 
-/// A member is about to publish this.
+/// Called before a member publishes a view.
 pub(crate) fn publishes(cluster: &Cluster, process: &Process, published: &Published, leads: bool) {
     let before = process.published.borrow();
     let alone = leads && before.leader == Some(process.id) && published.leader.is_none();
@@ -187,7 +187,7 @@ pub(crate) fn publishes(cluster: &Cluster, process: &Process, published: &Publis
     }
 }
 
-/// A member becomes the leader, or ceases to be.
+/// Called when a member gains or loses leadership.
 pub(crate) fn leads(cluster: &Rc<Cluster>, process: &Process, term: u64, leads: bool) {
     let led = process.leads.replace(leads);
     if leads {
@@ -208,7 +208,7 @@ pub(crate) fn leads(cluster: &Rc<Cluster>, process: &Process, term: u64, leads: 
     }
 }
 
-/// The newest membership of a member has changed.
+/// Called when the newest membership in a member's log changes.
 pub(crate) fn membership_known(
     cluster: &Cluster,
     before: Option<&Configuration>,
@@ -260,13 +260,13 @@ fn is_leaving(process: &Process) -> bool {
         .is_some_and(|newest| newest.voters.iter().any(|set| !set.contains(&process.id)))
 }
 
-/// A member knows of another membership.
+/// Called when a member learns of a new membership. Detects a leader that is removing itself while a promotion is due.
 pub(crate) fn promotes_while_leaving(cluster: &Cluster, process: &Process, leads: bool) {
     let holds = leads && is_leaving(process) && has_promotion_due(process);
     cluster.sometimes.saw_if(holds, LeftWithPromotionDue);
 }
 
-/// A message is sent.
+/// Called when a message is sent.
 pub(crate) fn sends(cluster: &Rc<Cluster>, route: Route, message: &PeerMessage) {
     match message.kind() {
         MessageKind::Chunk => {
@@ -292,7 +292,7 @@ pub(crate) fn sends(cluster: &Rc<Cluster>, route: Route, message: &PeerMessage) 
     }
 }
 
-/// A message is lost.
+/// Called when a message is lost.
 pub(crate) fn loses(cluster: &Cluster, kind: MessageKind) {
     let some = &cluster.sometimes;
     let silent = cluster.world.silent_loss;
@@ -300,20 +300,20 @@ pub(crate) fn loses(cluster: &Cluster, kind: MessageKind) {
     some.saw_if(silent && kind == MessageKind::Append, AppendLost);
 }
 
-/// The second copy of a message reached a later incarnation of its receiver than the first.
+/// Called when a duplicate of a message reaches a later incarnation of its receiver than the original did.
 pub(crate) fn duplicate_arrived(cluster: &Cluster, kind: MessageKind) {
     let some = &cluster.sometimes;
     some.saw(DuplicateInLaterIncarnation);
     some.saw_if(kind == MessageKind::Proposals, ForwardedTwice);
 }
 
-/// A message is received.
+/// Called when a message is received.
 pub(crate) fn receives(cluster: &Cluster, message: &PeerMessage) {
     let refused = message.kind() == MessageKind::NoReadIndex;
     cluster.sometimes.saw_if(refused, ReadIndexRefused);
 }
 
-/// A member installs a snapshot, and its log starts again behind it.
+/// Called when a member installs a snapshot, after which its log restarts at the snapshot's index.
 pub(crate) fn installs(cluster: &Rc<Cluster>, id: u64) {
     let (some, coverage) = (&cluster.sometimes, &cluster.coverage);
     some.saw(Installed);
@@ -337,7 +337,7 @@ pub(crate) fn installs(cluster: &Rc<Cluster>, id: u64) {
     coincidences::entered(cluster, id, Trigger::InstalledSnapshot);
 }
 
-/// A member crashes.
+/// Called when a member crashes.
 pub(crate) fn crashes(cluster: &Cluster, process: &Process) {
     let some = &cluster.sometimes;
     some.saw_if(
@@ -363,7 +363,7 @@ fn is_recent(at: Duration) -> bool {
     at + TRANSFER_GAP > now()
 }
 
-/// A watcher starts on a member, perhaps again.
+/// Called when a watcher starts or resumes on a member.
 pub(crate) fn watches(cluster: &Cluster, client: u64, process: &Process, newest: &Published) {
     let compacted = newest.view.compact_revision();
     let here = (process.id, newest.leader, compacted);
@@ -377,7 +377,7 @@ pub(crate) fn watches(cluster: &Cluster, client: u64, process: &Process, newest:
     some.saw_if(moved && member != process.id, ResumedAcrossLeaders);
 }
 
-/// What a watcher received in response to its request. `at` is the member's revision when it was created.
+/// Called with what a watcher received. `at` is the member's revision when the watcher was created.
 pub(crate) fn hears(
     cluster: &Cluster,
     create: &WatchCreateRequest,

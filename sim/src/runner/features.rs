@@ -1,7 +1,7 @@
-//! The features of a world, and what a seed omits.
+//! The features that a world can have, and the subset that a seed omits.
 //!
-//! This is swarm testing: a world with all features never reaches some situations. Where members crash all the time, no
-//! log grows long. So half of all seeds omit a random set of faults and kinds of clients.
+//! This is swarm testing. A world with every feature never reaches some situations: for example, no log grows long if
+//! members crash all the time. Half of all seeds therefore omit a random set of faults and kinds of clients.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -68,12 +68,12 @@ const ALL: [(Feature, &str); 24] = [
     (NonMembers, "non-members"),
 ];
 
-/// What a seed omits.
+/// The features that a seed omits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct OmittedFeatures(BTreeSet<Feature>);
 
 impl OmittedFeatures {
-    /// Half of the worlds omit nothing. The others omit a random share of all features.
+    /// Draws the omitted features. Half of the worlds omit none, and the others omit a random subset.
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed, "left out");
         let odds = [0, 0, 250, 600][rng.index(4)];
@@ -86,7 +86,7 @@ impl OmittedFeatures {
         self.0.contains(&feature)
     }
 
-    /// Removes what is omitted from a world.
+    /// Removes the omitted features from a world.
     pub(crate) fn apply(&self, world: &mut World) {
         world
             .schedule

@@ -1,4 +1,5 @@
-//! The final phase, after the last client history was checked. What happens here would not fit into a history.
+//! The final phase, which runs after the last client history has been checked. Its steps cannot be expressed in a
+//! client history.
 
 use std::rc::Rc;
 
@@ -8,7 +9,7 @@ use super::run::agreement;
 use super::{constants, corruption, costs, full_store, wiped_member};
 use crate::cluster::Cluster;
 
-/// Runs the steps that the world has.
+/// Runs the steps that are enabled in this world.
 pub(super) async fn run(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     if let Err(failure) = steps(cluster).await {
         cluster.fail(failure);

@@ -1,5 +1,8 @@
-//! A store or a prefix is filled in the ways in which clients have got past a quota, and must still let Kubernetes out.
-//! The checker of space sees every revision meanwhile. Here it is checked what has to pass, and what that one cannot see.
+//! Fills the store or a prefix using the request patterns that once bypassed a quota, and checks that Kubernetes can
+//! still free the space.
+//!
+//! The `space` checker sees every revision meanwhile. This module checks the writes that must succeed, and the
+//! properties that the checker cannot see.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,7 +32,7 @@ use crate::story::event::Kind;
 
 /// Why the steps end early.
 enum Stop {
-    /// An outcome is unknown, so nothing more can be said.
+    /// The outcome of a request is unknown, so the remaining steps cannot be checked.
     Unknown,
     Failed(String),
 }

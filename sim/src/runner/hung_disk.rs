@@ -1,8 +1,8 @@
-//! One disk that hangs holds up no client.
+//! Checks that one hung disk does not block clients.
 //!
-//! In the recovery phase the disk of one voter hangs, mostly that of the leader. Another member must lead within an election
-//! timeout. Writes through the others must be as fast as before, and reads on that member must end at once, with a response
-//! or an error. The times hold only for worlds with fast links.
+//! In the recovery phase, the disk of one voter hangs, usually the leader's. Another member must lead within an
+//! election timeout. Writes through the other members must be as fast as before, and reads on the affected member must
+//! promptly return a response or an error. The time limits apply only to worlds with fast links.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ struct Hang {
     over: Duration,
 }
 
-/// Lets one disk hang, and checks that nobody waits for it.
+/// Makes one disk hang, and checks that no client waits for it.
 pub(crate) async fn others_serve(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let (world, voters) = (&cluster.world, voters(cluster));
     let leader = cluster.leader().filter(|id| voters.contains(id));
@@ -94,7 +94,7 @@ pub(crate) async fn others_serve(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     })
 }
 
-/// In a world whose disks are equally slow, leadership does not go round.
+/// Checks that leadership does not keep moving in a world whose disks are all equally slow.
 pub(crate) fn check_handovers(cluster: &Cluster) -> Result<(), Failure> {
     let handovers = cluster.sometimes.count(Situation::HandedOverStalled);
     match cluster.world.handovers_max {

@@ -1,8 +1,8 @@
-//! A majority whose members all reach each other serves clients, whatever the other members send and receive.
+//! Checks that a fully connected majority serves clients, whatever the other members send and receive.
 //!
-//! In the recovery phase some links are cut for a while, each direction for itself, so that a majority keeps all links
-//! among its members. The others may receive its messages or not, and the leader may be one of them. Then clients ask
-//! each member of the majority, and one of them must write something.
+//! In the recovery phase, some links are cut for a while, with each direction treated separately, but a majority keeps
+//! all links among its members. The remaining members may or may not receive its messages, and the leader may be one of
+//! them. Clients then send writes to each member of the majority, and at least one write must succeed.
 
 use std::cell::Cell;
 use std::fmt;
@@ -35,11 +35,11 @@ struct Topology {
 /// How the links of a member outside the majority are cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CutLinks {
-    /// Each is open or not.
+    /// Each link is open or cut at random.
     AtRandom,
-    /// Others receive its messages, and it receives none.
+    /// The member can send messages but receives none.
     Deaf,
-    /// It reaches some members, in both directions.
+    /// The member is connected to only some members, in both directions.
     WithFew,
 }
 

@@ -1,7 +1,7 @@
-//! A leader that has too many proposals says so, also to the clients of its followers.
+//! Checks that a leader with too many proposals rejects the excess, and that the clients of its followers are told.
 //!
-//! In the recovery phase of worlds with a small limit, each of two followers gets as many writes at once as one member takes. No
-//! fault is active, so none may be left to time out.
+//! In the recovery phase of worlds with a small proposal limit, two followers each receive as many concurrent writes as
+//! one member accepts. No fault is active, so no write may time out.
 
 use std::rc::Rc;
 
@@ -16,8 +16,9 @@ use super::world::World;
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
 
-/// The clients of each follower. None where the limit is out of reach, or a request may time out without a fault: on slow
-/// links, and where so few request numbers are remembered that a message that was overtaken counts as a duplicate.
+/// The number of clients per follower. It is 0 if the limit is too high to reach, or if a request could time out
+/// without a fault. That can happen on slow links, and when so few request numbers are remembered that a reordered
+/// message is mistaken for a duplicate.
 pub(crate) fn clients(world: &World) -> u64 {
     match world.limits().proposals_max as u64 {
         limit if limit <= 10 && world.message_ms_max <= 5 && world.constants_seed == 0 => limit,

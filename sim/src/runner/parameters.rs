@@ -1,4 +1,4 @@
-//! The parameters of a world by name. A run can set them on the command line, and a scenario fixes them.
+//! The parameters of a world, by name. The command line can set them, and a scenario pins them.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use crate::runner::world::World;
 pub(crate) struct Parameter {
     /// The name of the field in `World`.
     pub(crate) name: &'static str,
-    /// The least value, if a lower value makes a simpler world.
+    /// The minimum value, for parameters where a lower value makes the world simpler.
     pub(crate) min: Option<u64>,
     pub(crate) get: fn(&World) -> u64,
     pub(crate) set: fn(&mut World, u64),
-    /// The value as Rust source.
+    /// Formats a value as Rust source.
     pub(crate) source: fn(u64) -> String,
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn with_parameters(mut world: World, asked: &[(&'static str, u64)]) -
 /// Parses `NAME=N`.
 ///
 /// # Errors
-/// Which names or values there are.
+/// Returns a message that lists the valid names or values.
 pub(crate) fn parse(word: &str) -> Result<(&'static str, u64), String> {
     let (name, value) = word.split_once('=').unwrap_or((word, ""));
     let Some(Parameter { name, min, .. }) = named(name) else {
@@ -137,7 +137,7 @@ pub(crate) fn parse(word: &str) -> Result<(&'static str, u64), String> {
     }
 }
 
-/// A number with its thousands grouped, as clippy requires for long ones.
+/// Formats a number with separators between its thousands, as clippy requires for long literals.
 pub(crate) fn grouped(value: u64) -> String {
     let digits = value.to_string();
     if digits.len() < 5 {

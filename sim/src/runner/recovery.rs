@@ -1,5 +1,5 @@
-//! The membership in the recovery phase: changes that clients left unfinished are completed, and then every member
-//! takes part.
+//! Repairs the membership in the recovery phase. It completes the changes that clients left unfinished, and checks that
+//! every member then participates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -96,7 +96,8 @@ async fn newest_voter_leads(cluster: &Rc<Cluster>, client: &mut Client) -> Resul
     Err(Failure::new("liveness", details))
 }
 
-/// Restarts all removed members, and waits until they are told, if they know enough of the others to ask.
+/// Restarts all removed members, and waits until they learn of their removal. Members that know too few of the current
+/// voters to find out are exempt.
 pub(crate) async fn check_removed_are_told(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     for id in cluster.nodes.borrow().in_state(NodeState::Removed) {
         cluster.restart_removed(id);

@@ -1,8 +1,8 @@
-//! Seeded random numbers. The world, the faults, each disk and each client have a stream of their own.
+//! Seeded random numbers. The world, the faults, each disk and each client have their own stream.
 
-/// A stream of random numbers that depends only on a seed and a name, in every version of every library.
+/// A stream of random numbers that depends only on a seed and a name, and not on the version of any library.
 ///
-/// The streams of a seed are independent: more draws from one, for a longer workload say, leave the others as they are.
+/// The streams of a seed are independent, so drawing more numbers from one of them does not change the others.
 pub(crate) struct Rng(u64);
 
 impl Rng {
@@ -18,7 +18,7 @@ impl Rng {
         rng
     }
 
-    /// Any number.
+    /// Returns a uniformly distributed number.
     pub(crate) fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(GOLDEN);
         let mut mixed = self.0;
@@ -39,7 +39,7 @@ impl Rng {
         usize::try_from(self.next_u64() % length as u64).expect("a length fits into a usize")
     }
 
-    /// True in `cases` of a thousand cases.
+    /// Returns `true` with a probability of `cases` in 1,000.
     pub(crate) fn permille(&mut self, cases: u64) -> bool {
         self.next_u64() % 1000 < cases
     }

@@ -1,5 +1,6 @@
-//! Long runs: one cluster in many rounds of both phases. After each round all members agree, so the history can be
-//! checked and forgotten. A run of many hours needs no more memory than a short one.
+//! Long runs, in which one cluster goes through many rounds of the fault and recovery phases. All members agree after
+//! each round, so its history can be checked and discarded. A run of many hours therefore needs no more memory than a
+//! short one.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use metastore_checkers::Failure;
 /// Waits until all clients have finished.
 ///
 /// # Errors
-/// If one does not finish.
+/// Fails if a client does not finish in time.
 pub(crate) async fn wait_for_clients(cluster: &Cluster) -> Result<(), Failure> {
     let enough = now() + TIMEOUT;
     while cluster.active_clients.get() > 0 {
@@ -32,7 +33,7 @@ pub(crate) async fn wait_for_clients(cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Forgets the last round and begins the next, with new faults, on the state of the members.
+/// Discards the history of the last round, and starts the next round with new faults. The members keep their state.
 pub(crate) fn begin_next(cluster: &Rc<Cluster>) {
     discard(cluster);
     cluster.checkers.borrow_mut().forget();

@@ -1,5 +1,5 @@
-//! One seed from its start to its result. In the fault phase anything may fail. In the recovery phase the cluster must
-//! recover.
+//! Runs one seed from start to result. Anything may fail in the fault phase, and the cluster must recover in the
+//! recovery phase.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,8 +35,8 @@ use metastore_checkers::{
     waste, watches,
 };
 
-/// Runs a world. Prints it first and the result last. Returns whether all checks passed. `replay` are the arguments
-/// that repeat the run.
+/// Runs a world, printing the world first and the result last. Returns whether all checks passed. `replay` holds the
+/// arguments that reproduce the run.
 pub(crate) fn run(world: World, telling: Telling, replay: &str) -> bool {
     println!("{world}");
     constants::lower(world.constants_seed);
@@ -547,7 +547,7 @@ fn keep_first_panic() {
     }));
 }
 
-/// Begins the line of each fault of a later round in a report.
+/// The prefix of the report lines that list the faults of a later round.
 pub(crate) const SCHEDULED: &str = "    scheduled: ";
 
 /// When a run ended, and its result.

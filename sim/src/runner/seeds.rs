@@ -1,4 +1,4 @@
-//! Many seeds, each in a child process, and the commands that need several processes.
+//! Runs many seeds, each in a child process, and implements the other commands that need several processes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,15 +22,17 @@ pub(crate) enum Limit {
 }
 
 impl Limit {
-    /// As many as fit into this time. None if it is zero.
+    /// Runs as many seeds as fit into `time`. Returns `None` if `time` is zero.
     pub(crate) fn lasting(time: Duration) -> Option<Self> {
         (!time.is_zero()).then_some(Limit::Time(time))
     }
 }
 
-/// Runs seeds from `first` on, on all cores, until a check fails. Prints the progress and the rate. With `meets_all`,
-/// or after many seeds, a situation that never occurred is a failure, too. With `tells`, a failing seed is
-/// shrunk for its story.
+/// Runs seeds from `first` onwards on all cores, until the limit is reached or a check fails. Prints the progress and
+/// the rate.
+///
+/// With `meets_all`, or after many seeds without options, a situation that never occurred is also a failure. With
+/// `tells`, a failing seed is shrunk and its story is printed.
 pub(crate) fn swarm(
     first: u64,
     limit: Limit,

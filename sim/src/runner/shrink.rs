@@ -1,6 +1,6 @@
-//! Shrinks a failing seed: it leaves out scheduled faults and lowers the numbers of clients, members and keys, the
-//! fault rates and the duration, as long as the same checker fails in the same way. Then it tells the story of the rest,
-//! and writes it as a scenario.
+//! Shrinks a failing seed. It removes scheduled faults and lowers the fault rates, the duration and the numbers of
+//! clients, members and keys, for as long as the same checker fails in the same way. It then prints the story of the
+//! smallest failing world, and formats that world as a scenario.
 
 use std::io;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::runner::run::SCHEDULED;
 use crate::runner::world::{Options, World};
 use crate::scenarios::source;
 
-/// Prints the smallest failing run, its story and its scenario. Returns false, as any failing run.
+/// Prints the smallest failing run, its story and its scenario. Returns `false`, like any failing run.
 pub(crate) fn shrink(seed: u64, options: &Options) -> io::Result<bool> {
     let run = |options: &Options| brief_report(seed, options);
     let Some(found) = Shrinking::begin(seed, options, &run)? else {

@@ -1,8 +1,8 @@
-//! "Sometimes" assertions: counters of the situations that the worlds are there for.
+//! "Sometimes" assertions, which count the situations that the worlds are designed to reach.
 //!
-//! A checker that never saw a torn tail says nothing about torn tails. So each run counts the situations that it
-//! reached, and the counts of many seeds are added up. If one never occurred in many seeds, the worlds have become too
-//! tame, and the command fails.
+//! A passing run says nothing about torn WAL tails unless a tail was actually torn. Each run therefore counts the
+//! situations that it reached, and the counts of many seeds are added up. If a situation never occurs in many seeds,
+//! the worlds no longer cover it, and the command fails.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -200,17 +200,17 @@ impl Default for Sometimes {
 }
 
 impl Sometimes {
-    /// A situation occurred.
+    /// Counts one occurrence of a situation.
     pub(crate) fn saw(&self, situation: Situation) {
         self.saw_times(situation, 1);
     }
 
-    /// As [`Sometimes::saw`], if `holds`.
+    /// Counts one occurrence of a situation if `holds` is true.
     pub(crate) fn saw_if(&self, holds: bool, situation: Situation) {
         self.saw_times(situation, u64::from(holds));
     }
 
-    /// A situation occurred this many times.
+    /// Counts `times` occurrences of a situation.
     pub(crate) fn saw_times(&self, situation: Situation, times: u64) {
         let count = &self.0[situation as usize];
         count.set(count.get() + times);
@@ -221,7 +221,7 @@ impl Sometimes {
         self.0[situation as usize].get()
     }
 
-    /// One line for each, which [`Tally::take`] parses.
+    /// Formats one line per situation, in the form that [`Tally::take`] parses.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> + '_ {
         let all = Situation::ALL.iter().zip(&self.0);
         all.map(|((_, words), count)| line(count.get(), words))
@@ -262,7 +262,7 @@ impl Tally {
         names.filter(|words| self.times(words) == 0).collect()
     }
 
-    /// One line for each, the rarest first.
+    /// Formats a table with one line per situation, the rarest first.
     pub(crate) fn table(&self) -> String {
         let row = |words: &'static str| {
             let (times, runs) = self.seen.get(words).copied().unwrap_or_default();

@@ -10,18 +10,18 @@ use madsim::time::TimeHandle;
 
 use crate::story::event::{Event, Kind};
 
-/// What a run says beside its world and its result.
+/// What a run prints in addition to its world and its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Telling {
     /// The last important events before a failure.
     Brief,
-    /// Every event, at once.
+    /// Every event, as it happens.
     Full,
     /// The story of a failure.
     Story,
 }
 
-/// Prints or keeps events, as the [`Telling`] needs them. The last important ones are kept in any case.
+/// Prints or stores events, depending on the [`Telling`]. The last important events are always stored.
 pub(crate) struct Trace(RefCell<Inner>);
 
 struct Inner {
@@ -33,7 +33,7 @@ struct Inner {
 }
 
 impl Trace {
-    /// What a second cluster of the same run tells. It has no story of its own.
+    /// The output mode for a second cluster in the same run. Such a cluster has no story of its own.
     pub(crate) fn telling_beside(&self) -> Telling {
         match self.0.borrow().out {
             Some(_) => Telling::Full,
@@ -66,8 +66,8 @@ impl Trace {
         ordinal
     }
 
-    /// Records one of the many events that only the full trace has. Returns its number. It is formatted only if it is
-    /// printed: to format every message would take longer than to send it.
+    /// Records one of the many minor events that appear only in the full trace, and returns its number. The event is
+    /// formatted only if it is printed, because formatting every message would take longer than sending it.
     pub(crate) fn detail(&self, event: fmt::Arguments<'_>) -> u64 {
         let ordinal = self.count();
         if let Some(out) = &mut self.0.borrow_mut().out {
@@ -77,7 +77,7 @@ impl Trace {
         ordinal
     }
 
-    /// Records an important event, which a story has in the same words. Returns its number.
+    /// Records an important event, and adds it to the story with the same text. Returns its number.
     pub(crate) fn tell(
         &self,
         member: impl Into<Option<u64>>,
@@ -89,8 +89,8 @@ impl Trace {
         ordinal
     }
 
-    /// Keeps an event for the story, if one is to be told. Only then is it made. It has no number of its own, so the
-    /// trace is the same with and without it.
+    /// Adds an event to the story only. `event` is called only if a story is being collected. The event gets no number
+    /// of its own, so the trace is the same with and without a story.
     pub(crate) fn keep(
         &self,
         member: impl Into<Option<u64>>,
@@ -109,14 +109,14 @@ impl Trace {
         }
     }
 
-    /// Forgets the events of a round that has passed, except those from which the state of the members follows.
+    /// Discards the events of a finished round, except those that determine the current state of the members.
     pub(crate) fn forget_round(&self) {
         if let Some(story) = &mut self.0.borrow_mut().story {
             story.retain(|event| event.kind.is_turning_point());
         }
     }
 
-    /// The events for the story. None if none is to be told.
+    /// Takes the events for the story. Returns `None` if no story is being collected.
     pub(crate) fn take_story(&self) -> Option<Vec<Event>> {
         self.0.borrow_mut().story.take()
     }
@@ -137,7 +137,7 @@ impl Trace {
         self.0.borrow().last.iter().cloned().collect()
     }
 
-    /// Writes out what is buffered.
+    /// Flushes the buffered output.
     pub(crate) fn flush(&self) {
         if let Some(out) = &mut self.0.borrow_mut().out {
             out.flush().expect("standard output takes the trace");

@@ -1,11 +1,13 @@
-//! A write is truncated on the leader that appended it, and is committed all the same: figure 8 of the Raft paper.
+//! Scripts a write that is truncated on the leader that appended it, but is committed anyway, as in figure 8 of the
+//! Raft paper:
 //!
-//! 1. A follower forwards the write. The leader replicates it to one member only.
-//! 2. The others elect a second leader. It reaches only the first, which truncates the write and tells the follower.
+//! 1. A follower forwards the write. The leader replicates it to only one member.
+//! 2. The others elect a second leader. It reaches only the first leader, which truncates the write and tells the
+//!    follower.
 //! 3. The member that has the write becomes the third leader, and commits it.
 //!
-//! Neither the follower nor its client may have taken the write for lost. The check of the history decides that. Chance hardly
-//! ever brings these steps about, so the recovery phase does.
+//! Neither the follower nor its client may conclude that the write was lost, which the check of the client history
+//! verifies. Random faults almost never produce this sequence, so the recovery phase sets it up.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,7 +26,7 @@ use crate::cluster::Cluster;
 use crate::cluster::network::Route;
 use crate::story::event::Kind;
 
-/// Runs the steps, where five members vote and two elections fit into the timeout of a request.
+/// Runs the steps if the cluster has five voters and two elections fit into the request timeout.
 pub(super) async fn run(cluster: &Rc<Cluster>) {
     let mut others = voters(cluster);
     let is_possible = others.len() >= 5 && cluster.world.election_ms <= ELECTION_MS_MAX;

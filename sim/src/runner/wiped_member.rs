@@ -1,9 +1,9 @@
-//! A member loses its disk and is started again under its old id, while the other voters that have an acknowledged write
-//! are down and the rest are slow to answer.
+//! Restarts a member with an empty disk and its old id. Meanwhile, the other voters that hold an acknowledged write are
+//! down, and the remaining voters are slow to answer.
 //!
-//! If the voters that are up have heard of the old disk, they must refuse the member and keep the write. If they have
-//! not, nothing can keep them from electing a leader without it. Then a voter that returns with the write must keep it,
-//! and the members must not go on as if nothing had happened.
+//! If the running voters knew the member's old disk, they must refuse the member and preserve the write. If they did
+//! not, nothing can stop them from electing a leader that lacks the write. In that case, a voter that returns with the
+//! write must keep it, and the members must not continue as if nothing had happened.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -26,7 +26,7 @@ use crate::clients::client::Client;
 use crate::cluster::Cluster;
 use crate::story::event::Kind;
 
-/// Wipes a voter of a cluster that agrees, and checks that it is refused and can be replaced.
+/// Wipes one voter of a cluster whose members agree, and checks that it is refused and can be replaced.
 pub(super) async fn is_refused(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let mut rng = Rng::new(cluster.world.seed, "wiped member");
     let mut quorum = voters(cluster);
@@ -94,8 +94,8 @@ async fn wipe(
     replace(&mut Client::new(Rc::clone(cluster), OPERATOR), wiped).await
 }
 
-/// In a new cluster beside the simulated one, m1 and m2 acknowledge a write before m3 has ever run. Then m2 is wiped,
-/// and goes on with m3 until m1 returns.
+/// Runs a separate new cluster in which m1 and m2 acknowledge a write before m3 has ever run. Then m2 is wiped, and
+/// continues with m3 until m1 returns.
 pub(super) async fn loses_no_write_silently(outer: &Cluster) -> Result<(), Failure> {
     let world = World {
         members: 3,

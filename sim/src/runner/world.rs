@@ -1,4 +1,4 @@
-//! The world: everything that a seed decides before anything happens. It is printed first.
+//! The world, which is everything that a seed decides before the run starts. Each run prints its world first.
 
 use std::fmt;
 use std::time::Duration;
@@ -35,32 +35,34 @@ pub(crate) struct World {
     pub(crate) watch_resume_clients: u64,
     /// Clients that read from one member only.
     pub(crate) sticky_read_clients: u64,
-    /// Administrators, each with a user whose rights change.
+    /// Administrators, each with a user whose permissions change.
     pub(crate) auth_clients: u64,
-    /// The quota of the store. None for no quota.
+    /// The quota of the store in bytes, or `None` for no quota.
     pub(crate) quota_bytes: Option<u64>,
-    /// Odds that a member starts with other, higher limits on space, in thousandths.
+    /// The probability that a member starts with different, higher limits on space, in thousandths.
     pub(crate) other_quota_permille: u64,
-    /// Odds that a member starts with the previous release, in thousandths. Unless this is 0, the cluster begins with it.
+    /// The probability that a member starts with the previous release, in thousandths. Unless this is 0, the cluster
+    /// initially runs that release.
     pub(crate) older_release_permille: u64,
-    /// Leases that each client of a storm grants and lets expire together.
+    /// The number of leases that each client of a lease storm grants and lets expire together.
     pub(crate) lease_storm_size: u64,
-    /// Odds of a transaction that reads a past revision and writes, or that changes a key twice, before each other
-    /// request of key clients, in thousandths.
+    /// The probability, in thousandths, that a key client precedes a request with a transaction that reads a past
+    /// revision and writes, or that changes a key twice.
     pub(crate) mixed_txn_permille: u64,
-    /// Odds of a read-only transaction or a filtered range, before each other request of key clients, in thousandths.
+    /// The probability, in thousandths, that a key client precedes a request with a read-only transaction or a filtered
+    /// range.
     pub(crate) read_txn_permille: u64,
     /// A compaction keeps at most this many revisions before the newest that its client knows.
     pub(crate) compaction_back_max: u64,
-    /// Odds that a watch client reads slowly, in thousandths.
+    /// The probability that a watch client reads slowly, in thousandths.
     pub(crate) slow_permille: u64,
-    /// Bytes of events from which on responses are fragmented, for watchers that allow it.
+    /// The size in bytes from which watch responses are fragmented, for watchers that allow it.
     pub(crate) fragment_bytes: usize,
-    /// The longest response time, in worlds without faults.
+    /// The longest allowed response time, in worlds without faults.
     pub(crate) latency_max: Option<Duration>,
-    /// The most leaders that may hand over because of their disks, in worlds whose disks are equally slow.
+    /// The maximum number of leader handovers caused by slow disks, in worlds whose disks are all equally slow.
     pub(crate) handovers_max: Option<u64>,
-    /// Counts the situation of a scenario, which the result then shows.
+    /// Counts the situation that a scenario is meant to reach. The count is printed with the result.
     pub(crate) coverage: Option<fn(&Cluster) -> u64>,
     /// Clients that watch.
     pub(crate) watch_clients: u64,
@@ -70,73 +72,74 @@ pub(crate) struct World {
     pub(crate) fault_phase: Duration,
     /// The longest pause of a client between two requests.
     pub(crate) pause_ms_max: u64,
-    /// Odds that a client stalls for seconds between two requests, in thousandths.
+    /// The probability that a client stalls for seconds between two requests, in thousandths.
     pub(crate) stall_permille: u64,
-    /// The longest sync of a log batch. The shortest is a millisecond, the resolution of the runtime's timers.
+    /// The longest fsync of a WAL batch. The shortest takes 1 ms, which is the resolution of the runtime's timers.
     pub(crate) sync_ms_max: u64,
-    /// Odds of a crash at each disk write, in thousandths.
+    /// The probability of a crash at each disk write, in thousandths.
     pub(crate) crash_permille: u64,
-    /// Odds of a crash during a start, in thousandths.
+    /// The probability of a crash during a start, in thousandths.
     pub(crate) start_crash_permille: u64,
     /// The longest time that a member stays down.
     pub(crate) down_ms_max: u64,
-    /// The longest latency of a message. The shortest is a millisecond, and a slow link takes ten times as long.
+    /// The longest latency of a message on a normal link. The shortest is 1 ms, and a slow link takes ten times as
+    /// long.
     pub(crate) message_ms_max: u64,
-    /// Odds that a message is lost, in thousandths.
+    /// The probability that a message is lost, in thousandths.
     pub(crate) loss_permille: u64,
-    /// Odds that a message is duplicated, in thousandths.
+    /// The probability that a message is duplicated, in thousandths.
     pub(crate) duplicate_permille: u64,
     /// Whether messages are lost silently. Otherwise a loss breaks the connection, as a transport would.
     pub(crate) silent_loss: bool,
-    /// If not 0, messages take the server's queues and frames, over streams that keep their order.
+    /// If not 0, messages pass through the server's queues and framing, over ordered streams.
     pub(crate) connections: u64,
-    /// Restarts on a disk beside the cluster, see `cluster/disk/restarts.rs`.
+    /// The number of restarts on a disk outside the cluster. See `cluster/disk/restarts.rs`.
     pub(crate) disk_restarts: u64,
-    /// Size of a log segment.
+    /// The size of a WAL segment.
     pub(crate) segment_bytes: usize,
-    /// Bytes of log after which a checkpoint is written.
+    /// The number of WAL bytes after which a checkpoint is written.
     pub(crate) checkpoint_log_bytes: u64,
     /// Entries between snapshots in memory.
     pub(crate) snapshot_entries: u64,
     /// Entries that are kept in memory behind a snapshot.
     pub(crate) catch_up_entries: u64,
-    /// The seed of the members' limits that are constants on a server. 0 leaves them at those constants.
+    /// The seed for lowering the members' limits, which are constants on a server. 0 keeps the server's values.
     pub(crate) size_seed: u64,
-    /// The seed of the sizes that not even the configuration of a member has. 0 leaves them as they are.
+    /// The seed for lowering the sizes that are not part of a member's configuration. 0 keeps the server's values.
     pub(crate) constants_seed: u64,
     /// The election timeout. The heartbeat interval is a tenth of it.
     pub(crate) election_ms: u64,
     /// The scheduled faults.
     pub(crate) schedule: Vec<Fault>,
-    /// The most by which a clock runs fast or slow, in millionths.
+    /// The maximum clock drift, in parts per million.
     pub(crate) clock_rate_ppm_max: u64,
-    /// Odds of a fault exactly when a snapshot is sent or installed, in thousandths.
+    /// The probability of a fault at the moment a snapshot is sent or installed, in thousandths.
     pub(crate) targeted_fault_permille: u64,
-    /// For how long one disk hangs in the recovery phase. Only in worlds whose links and disks are fast.
+    /// How long one disk hangs in the recovery phase. It is 0 unless links and disks are fast.
     pub(crate) hung_disk_ms: u64,
-    /// Odds of three faults at once when a member has entered a new state, in thousandths.
+    /// The probability of three simultaneous faults after a member has entered a new state, in thousandths.
     pub(crate) coincidence_permille: u64,
-    /// Operators who raise alarms. More than one count as one.
+    /// If not 0, one operator raises alarms.
     pub(crate) alarm_clients: u64,
     /// Clients that take backups and restore them.
     pub(crate) backup_clients: u64,
     /// If not 0, each process is recorded, and replayed when it ends.
     pub(crate) flight_recorder: u64,
-    /// Clients whose requests are mostly wrong.
+    /// Clients whose requests are mostly invalid.
     pub(crate) invalid_clients: u64,
-    /// Tenants whose prefixes have quotas. More than one count as one.
+    /// If not 0, there is one tenant whose prefixes have quotas.
     pub(crate) tenant_clients: u64,
-    /// If not 0, the final phase bounds what the cluster spends. Only in worlds whose links are fast.
+    /// If not 0, the final phase checks the cluster's costs. This applies only to worlds with fast links.
     pub(crate) measures_costs: u64,
-    /// Members that get another state in the final phase. More than one count as one.
+    /// If not 0, the state of one member is corrupted in the final phase.
     pub(crate) corrupt_members: u64,
-    /// Members that lose their disks in the final phase. More than one count as one.
+    /// If not 0, one member loses its disk in the final phase.
     pub(crate) wiped_members: u64,
     /// The features that this seed omits.
     pub(crate) omitted: OmittedFeatures,
-    /// The least duration of the run, in as many rounds as that takes. Zero for one round.
+    /// The minimum duration of the run, which repeats rounds until it is reached. Zero means one round.
     pub(crate) duration: Duration,
-    /// Numbers of faults that are left out, also in later rounds.
+    /// The numbers of the scheduled faults to skip, including those of later rounds.
     pub(crate) without: Vec<u64>,
     /// Whether the membership never changes.
     pub(crate) fixed: bool,
@@ -188,7 +191,7 @@ fn injected_fault(name: &str) -> Result<InjectedFault, String> {
 const HOURS_MAX: u64 = 1000;
 
 impl Options {
-    /// The arguments for these options.
+    /// The command-line arguments that reproduce these options.
     pub(crate) fn words(&self) -> Vec<String> {
         let mut words = Vec::new();
         if let Some(injected_fault) = self.injected_fault {
@@ -223,7 +226,7 @@ impl Options {
 }
 
 impl World {
-    /// The world of this seed. Parts with random streams of their own leave the rest of it as it is.
+    /// Generates the world for a seed. Parts that have their own random stream do not affect the rest of the world.
     pub(crate) fn draw(seed: u64, options: &Options) -> Self {
         let mut rng = Rng::new(seed, "world");
         let members = first_members(seed, [1, 3, 3, 5][rng.index(4)], options);
@@ -358,7 +361,7 @@ impl World {
         !unwanted && !self.omitted.holds(fault.kind.feature())
     }
 
-    /// The members' limits. Each is either the constant of a server, or so small that the few values of a world exceed
+    /// The members' limits. Each is either the server's constant, or so small that the little data in a world exceeds
     /// it.
     pub(crate) fn limits(&self) -> MemberLimits {
         let usual = MemberLimits::default();
@@ -410,7 +413,7 @@ impl World {
         drawn.filter(|_| self.size_seed > 0)
     }
 
-    /// Whether the membership changes, if only to replace a node.
+    /// Whether the membership can change, even if only to replace a node.
     pub(crate) fn membership_changes(&self) -> bool {
         let rots =
             |fault: &Fault| matches!(fault.kind, FaultKind::BitRot(_) | FaultKind::LostFiles(_));

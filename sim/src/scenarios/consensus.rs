@@ -1,4 +1,4 @@
-//! Bugs of elections, forwarded proposals, linearizable reads and membership changes.
+//! Scenarios for bugs in elections, forwarded proposals, linearizable reads and membership changes.
 
 use std::time::Duration;
 

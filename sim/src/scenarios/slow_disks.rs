@@ -1,4 +1,4 @@
-//! Disks that are slow or hang.
+//! Scenarios with slow or hung disks.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Writes a world as a row of a scenario table. The row fixes all that is drawn, so it stays the same when seeds draw
-//! other worlds.
+//! Formats a world as Rust source for a scenario table. The row pins every generated value, so it stays the same when a
+//! later change makes seeds generate different worlds.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Bugs of the log, checkpoints, snapshots and compaction.
+//! Scenarios for bugs in the WAL, checkpoints, snapshots and compaction.
 
 use std::time::Duration;
 

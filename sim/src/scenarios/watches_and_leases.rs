@@ -1,4 +1,4 @@
-//! Bugs of watches and leases.
+//! Scenarios for bugs in watches and leases.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

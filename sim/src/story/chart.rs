@@ -1,4 +1,5 @@
-//! The chart of a page: a bar for each member over time, the faults below, and a mark for each event of the timeline.
+//! Draws the chart on a story's page: a bar per member over time, the faults below them, and a mark for each event of
+//! the timeline.
 
 use std::fmt::Write as _;
 use std::time::Duration;

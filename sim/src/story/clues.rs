@@ -1,7 +1,8 @@
-//! Finds the events that a failure is about.
+//! Finds the events that a failure message refers to.
 //!
-//! Checkers and assertions say what they saw in the same few terms: `m2`, `client 3`, `revision 17`, `entry 20`, `term 4`,
-//! `lease 9`, the number of an event, a value that only one request writes. So a story needs no help from a checker.
+//! Checkers and assertions all use the same few forms in their messages: `m2`, `client 3`, `revision 17`, `entry 20`,
+//! `term 4`, `lease 9`, an event number, or a value that only one request writes. This module parses those forms, so
+//! checkers need no extra code to support stories.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ enum Clue<'a> {
 /// The events of a failure, by their positions among all events.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Evidence {
-    /// The events up to the moment in which the promise was broken. Checkers of the client history notice it much later.
+    /// The number of events up to the moment of the violation. Checkers of the client history notice a violation much
+    /// later.
     pub(super) len: usize,
     pub(super) named: BTreeSet<usize>,
 }

@@ -1,4 +1,4 @@
-//! What there is in a world, in words.
+//! Describes the members, clients and faults of a world in words.
 
 use std::iter;
 
@@ -30,7 +30,7 @@ pub(super) fn of(world: &World) -> Vec<String> {
     lines
 }
 
-/// What the world that the seed draws has, and this one lacks.
+/// Lists what the original world (`drawn`) has and the shrunk `world` lacks.
 pub(super) fn left_out(world: &World, drawn: &World) -> Vec<String> {
     let mut words = Vec::new();
     let faults = drawn.schedule.len().saturating_sub(world.schedule.len()) as u64;

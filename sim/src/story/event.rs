@@ -1,4 +1,4 @@
-//! The events that a story is made of. Only a run that tells its story keeps them.
+//! The events that make up a story. A run collects them only when asked for a story.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -8,32 +8,32 @@ use crate::faults::schedule::FaultKind;
 /// Something that happened in a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Event {
-    /// Its number in the trace, or that of the last event before it, if the trace does not have it.
+    /// The event's number in the trace. If the trace omits this event, it is the number of the preceding one.
     pub(crate) ordinal: u64,
     pub(crate) at: Duration,
-    /// Where it happened. None for the network and the run as a whole.
+    /// The member on which the event happened. `None` for events of the network or of the run as a whole.
     pub(crate) member: Option<u64>,
     pub(crate) kind: Kind,
     /// What happened, as a sentence.
     pub(crate) text: String,
 }
 
-/// What a story needs to know of an event.
+/// The kind of an event, with the details that a story needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A process starts.
     Started,
-    /// It has read its disk, and is at this revision.
+    /// The process has recovered from its disk, and is at this revision.
     Recovered(i64),
-    /// A process ends without a warning, or a start fails.
+    /// A process dies without warning, or a start fails.
     Crashed,
-    /// A process ends gracefully.
+    /// A process stops gracefully.
     Stopped,
     /// A member was removed, or its node was destroyed.
     Left,
-    /// A member takes itself for the leader of this term.
+    /// A member becomes the leader of this term.
     Elected(u64),
-    /// It no longer does.
+    /// A member stops being the leader.
     Deposed,
     /// A member writes its vote in this term.
     Voted(u64),
@@ -81,7 +81,8 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Whether this changes what a member is, or what happens to it. Such events are few, and each may be the cause.
+    /// Whether the event changes a member's role or condition. Such events are rare, and any of them may be the cause
+    /// of a failure.
     pub(crate) fn is_turning_point(&self) -> bool {
         matches!(
             self,

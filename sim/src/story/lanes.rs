@@ -1,4 +1,4 @@
-//! The state of each member after each event: the lanes of a timeline.
+//! Tracks the state of each member after each event. These states form the lanes of a timeline.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,14 @@ pub(super) struct Lane {
     splits: u32,
 }
 
-/// What a member takes itself for.
+/// The role that a member believes it has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Role {
     #[default]
     Down,
-    /// Or a learner, or a candidate.
+    /// A follower, a learner or a candidate.
     Follower,
-    /// Of this term.
+    /// The leader of this term.
     Leader(u64),
 }
 
@@ -50,7 +50,7 @@ impl Lanes {
         self.0.keys().copied()
     }
 
-    /// Goes on to the state after an event.
+    /// Updates the lanes with an event.
     pub(super) fn advance(&mut self, event: &Event) {
         match (&event.kind, event.member) {
             (Kind::FaultBegan(fault), _) => self.count(fault, 1),

@@ -1,4 +1,5 @@
-//! A story as one HTML file. It has no script and loads nothing, so it can be attached to an issue.
+//! Renders a story as a single HTML file. It has no scripts and no external resources, so it can be attached to an
+//! issue.
 
 use std::fmt::Write as _;
 
@@ -106,7 +107,7 @@ pub(super) fn lane_classes(lane: Option<Lane>) -> String {
     format!("{role}{paused}{cut_off}")
 }
 
-/// A text for an element or an attribute.
+/// Escapes text for use in an HTML element or attribute.
 pub(super) fn escaped(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('\'', "&#39;");
     text.replace('<', "&lt;").replace('>', "&gt;")

@@ -1,4 +1,4 @@
-//! What each checker promises, in the words of somebody who uses the store.
+//! The guarantee that each checker verifies, phrased for a user of the store.
 
 /// The promise that is broken if this checker fails.
 pub(super) fn of(checker: &str) -> Option<&'static str> {

@@ -1,4 +1,4 @@
-//! Puts into words what members and watchers do, and keeps it for the story. The trace has none of these events.
+//! Describes the actions of members and watchers in sentences for the story. These events do not appear in the trace.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -13,13 +13,13 @@ use super::event::Kind;
 use crate::cluster::Process;
 use crate::runner::trace::Trace;
 
-/// A process has read its disk.
+/// Records that a process has recovered from its disk.
 pub(crate) fn recovered(trace: &Trace, id: u64, revision: i64) {
     let words = format_args!("m{id} runs, at revision {revision}");
     trace.keep(id, || (Kind::Recovered(revision), words.to_string()));
 }
 
-/// A member becomes the leader, or ceases to be.
+/// Records that a member gained or lost leadership.
 pub(crate) fn leads(trace: &Trace, id: u64, term: u64, leads: bool) {
     trace.keep(id, || match leads {
         true => (Kind::Elected(term), format!("m{id} leads term {term}")),
@@ -27,7 +27,7 @@ pub(crate) fn leads(trace: &Trace, id: u64, term: u64, leads: bool) {
     });
 }
 
-/// A member writes a vote. A committed one only names the leader.
+/// Records that a member wrote a vote. A committed vote only names the leader.
 pub(crate) fn voted(trace: &Trace, id: u64, vote: &Vote) {
     let (term, candidate) = (vote.leader_id.term, vote.leader_id.voted_for);
     let words = format_args!("m{id} votes for m{candidate} in term {term}");
@@ -36,7 +36,7 @@ pub(crate) fn voted(trace: &Trace, id: u64, vote: &Vote) {
     }
 }
 
-/// A member writes these records. Some take back or replace entries of its log.
+/// Records whether these WAL records truncate or replace entries of a member's log.
 pub(crate) fn log_cut(trace: &Trace, id: u64, records: &[Record]) {
     for record in records {
         let (verb, index) = match record {
@@ -50,7 +50,7 @@ pub(crate) fn log_cut(trace: &Trace, id: u64, records: &[Record]) {
     }
 }
 
-/// A process is about to publish this.
+/// Records the view that a process is about to publish.
 pub(crate) fn applied(trace: &Trace, process: &Process, published: &Published) {
     let (id, before) = (process.id, process.published.borrow());
     let entries = before.applied + 1..=published.applied;
@@ -67,7 +67,7 @@ pub(crate) fn applied(trace: &Trace, process: &Process, published: &Published) {
     });
 }
 
-/// The first member has applied a membership.
+/// Records that a membership was applied for the first time.
 pub(crate) fn committed(trace: &Trace, committed: &Committed) {
     let (id, what) = match committed.step {
         Step::Added { id, .. } => (id, "is added"),
@@ -80,7 +80,7 @@ pub(crate) fn committed(trace: &Trace, committed: &Committed) {
     trace.keep(None, || (Kind::Membership, words.to_string()));
 }
 
-/// A client creates a watcher on a member.
+/// Records that a client created a watcher on a member.
 pub(crate) fn watches(trace: &Trace, (client, id): (u64, u64), create: &WatchCreateRequest) {
     trace.keep(id, || {
         let (key, end) = (create.key.escape_ascii(), create.range_end.escape_ascii());
@@ -93,7 +93,7 @@ pub(crate) fn watches(trace: &Trace, (client, id): (u64, u64), create: &WatchCre
     });
 }
 
-/// A client receives a response of a watch stream.
+/// Records that a client received a response on a watch stream.
 pub(crate) fn received(trace: &Trace, (client, id): (u64, u64), response: &WatchResponse) {
     let records = response.events.iter().filter_map(|event| event.kv.as_ref());
     let mut revisions = records.map(|record| record.mod_revision);

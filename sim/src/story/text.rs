@@ -1,4 +1,4 @@
-//! A story as text.
+//! Renders a story as plain text.
 
 use std::fmt::Write as _;
 

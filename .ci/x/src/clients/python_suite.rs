@@ -18,7 +18,7 @@ pub(super) fn etcd3(place: &Place) -> Result<Vec<Ended>, Failure> {
     })
 }
 
-/// Runs the tests of `aetcd`, including those that need a cluster. Those fail here, and are listed as expected failures.
+/// Runs the tests of `aetcd`, including those that need a cluster. Those are listed as expected failures.
 pub(super) fn aetcd(place: &Place) -> Result<Vec<Ended>, Failure> {
     run(place, "aetcd-1.0.0", |child, url| {
         child

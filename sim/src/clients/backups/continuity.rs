@@ -1,5 +1,5 @@
-//! The history of the simulated cluster never forks. So whatever crashes, compactions and snapshots a member goes through,
-//! it must keep its series of backups, and a restore must not ask.
+//! Checks that members continue their series of backups. The history of the simulated cluster never forks, so crashes,
+//! compactions and snapshots must never start a new series, and a restore must never ask which history is meant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,10 +27,10 @@ const NOW: Clocks = Clocks {
 pub(super) struct Continuity(BTreeMap<u64, (Option<Bookmark>, Folder)>);
 
 impl Continuity {
-    /// Plans one backup of a member, as after a restart.
+    /// Plans one backup of a member, as the server would after a restart.
     ///
     /// # Errors
-    /// If the member or a restore takes it for another history.
+    /// Fails if the member or a restore mistakes the backups for those of a different history.
     pub(super) fn back_up(&mut self, id: u64, state: &StateView) -> Result<(), Failure> {
         let wrong = |details| Err(Failure::new("backup-histories", details));
         let (bookmark, folder) = self.0.entry(id).or_default();

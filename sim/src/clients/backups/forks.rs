@@ -1,6 +1,8 @@
-//! A member with backups whose history forks. It starts from a state of the simulated cluster and lives on beside it, with
-//! a time of its own. Its data directory is copied, rolled back, wiped and forced into a new cluster, and its clock jumps
-//! by a year. The bucket damages uploads and may forbid deletes, and the process dies between any two requests.
+//! Tests the backups of a member whose history forks. The member starts from a state of the simulated cluster, and then
+//! runs separately with its own clock.
+//!
+//! Its data directory is copied, rolled back, wiped and forced into a new cluster, and its clock jumps by a year. The
+//! bucket damages uploads and may forbid deletes, and the process can die between any two requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,8 +60,10 @@ struct Drill<'a> {
     checker: BackupHistories,
 }
 
+/// Runs one such member, starting from `state`.
+///
 /// # Errors
-/// What the checkers find.
+/// Returns the first failure that the checkers report.
 pub(super) fn run(cluster: &Cluster, mut state: StateView, rng: &mut Rng) -> Result<(), Failure> {
     state.cluster.alarms.clear();
     if state.cluster.history_id == 0 || rng.permille(300) {

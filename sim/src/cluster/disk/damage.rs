@@ -1,4 +1,4 @@
-//! Damage to synced data: flipped bits, and files that are truncated, lost or swapped.
+//! Damages data that was already fsynced, by flipping bits or by truncating, deleting or swapping files.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::runner::rng::Rng;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Damage {
     pub(crate) kind: DamageKind,
-    /// What the error has to name.
+    /// The text that the member's error message must contain.
     pub(crate) named: String,
 }
 
@@ -30,8 +30,8 @@ pub(crate) enum DamageKind {
 }
 
 impl Disk {
-    /// Flips a bit in old data: in the checkpoint, or in the log before its last batch. A damaged last batch could not
-    /// be told from one that was never synced. Returns where, or nothing if there is no old data.
+    /// Flips a bit in old data: in the checkpoint, or in the WAL before its last batch. A damaged last batch would be
+    /// indistinguishable from one that was never fsynced. Returns the location, or `None` if there is no old data.
     pub(crate) fn flip_bit(&mut self, rng: &mut Rng) -> Option<String> {
         let segments = self.settled_segments()?;
         let (path, inode, old_bytes, kind) = match self.checkpoints().pop() {
@@ -73,7 +73,8 @@ impl Disk {
         })
     }
 
-    /// Whether a start may still read the damage. If its file was removed or replaced, that becomes durable.
+    /// Whether a start may still read the damage. If the damaged file was removed or replaced, this makes that change
+    /// durable.
     pub(crate) fn is_damaged(&mut self) -> bool {
         let is_damaged = self.readable_damage().is_some();
         if !is_damaged && self.damage.take().is_some() {
@@ -82,8 +83,10 @@ impl Disk {
         is_damaged
     }
 
-    /// Truncates, removes or swaps files while the member is down. Returns what it did. A file that a checkpoint covers
-    /// may be missing, and so may a segment that is not proved to have been in use. Those are truncated instead.
+    /// Truncates, deletes or swaps files while the member is down, and returns a description of the damage.
+    ///
+    /// Recovery accepts the absence of a file that a checkpoint covers, and of a segment that it cannot prove was in
+    /// use. Such files are truncated instead of deleted.
     pub(crate) fn lose_files(&mut self, rng: &mut Rng) -> Option<String> {
         let segments = self.settled_segments()?;
         let (count, place) = (segments.len(), rng.index(segments.len()));
@@ -151,7 +154,7 @@ impl Disk {
         }
     }
 
-    /// Removes segments, whether a checkpoint covers them or not.
+    /// Removes segments whether or not a checkpoint covers them.
     pub(crate) fn drop_at_once(&mut self, index: u64) {
         self.drop_covered(index);
         self.open_files().segments.work();

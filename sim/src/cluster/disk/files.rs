@@ -1,4 +1,5 @@
-//! The simulated file system as the server's code sees it, with errors and with an end between any two operations.
+//! The simulated file system as the server's code sees it. Operations can fail, and the process can die between any two
+//! of them.
 
 use std::io::{self, Cursor, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -36,8 +37,8 @@ impl SimulatedFiles {
         work(&mut self.state().cache)
     }
 
-    /// Does the work, and takes back its operations from a random one on. Half of the time that is a sync, since syncs
-    /// take longest. Returns the result of the whole work, the operations that stay, and all operations.
+    /// Runs `work`, then undoes its file operations from a random one onwards. Half of the time the cut is at an fsync,
+    /// because fsyncs take longest. Returns the result of `work`, the number of operations kept, and the total number.
     pub(super) fn interrupt<T>(&self, work: impl FnOnce() -> T) -> (T, usize, usize) {
         let before = self.state().cache.clone();
         self.state().journal = Some(Vec::new());
@@ -56,7 +57,8 @@ impl SimulatedFiles {
         (result, done, journal.len())
     }
 
-    /// Does the work. One of its operations may fail, each with this chance. Returns whether one did, too.
+    /// Runs `work`, letting at most one of its file operations fail with `error`. Each has a chance of `permille` in
+    /// 1,000. Returns the result of `work` and whether an operation failed.
     pub(super) fn fail<T>(
         &self,
         error: DiskError,

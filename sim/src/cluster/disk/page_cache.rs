@@ -1,7 +1,7 @@
-//! Files and names as a process sees them, and as they are on the disk.
+//! Models files and directory entries twice: as a process sees them in the page cache, and as they are on disk.
 //!
-//! It promises more than POSIX in two places: a sync of a directory makes up for a failed one, and a page whose sync has failed
-//! stays in the cache until the power fails.
+//! The model promises more than POSIX in two places. A successful fsync of a directory makes up for an earlier failed
+//! one, and a page whose fsync failed stays in the cache until the power fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -27,14 +27,14 @@ pub(super) struct PageCache {
 /// By the bytes of their paths, which are many times faster to compare than components. So a path has one spelling.
 type Names = BTreeMap<OsString, Node>;
 
-/// What a name stands for.
+/// What a directory entry refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Node {
     Dir,
     File(u64),
 }
 
-/// One step of a process. It may end between any two.
+/// One file operation. A process can die between any two.
 #[derive(Debug, Clone)]
 pub(super) enum Operation {
     Name(NameChange),
@@ -44,7 +44,7 @@ pub(super) enum Operation {
     SyncDir(PathBuf),
 }
 
-/// A node gets a name, loses one, or both at once. Both are in one directory.
+/// The creation, removal or renaming of a directory entry. A rename stays within one directory.
 #[derive(Debug, Clone)]
 pub(super) struct NameChange {
     pub(super) node: Node,
@@ -94,12 +94,12 @@ impl PageCache {
             .push(offset / SECTOR_BYTES..end.div_ceil(SECTOR_BYTES));
     }
 
-    /// A sync fails. As in Linux, what was not written can still be read, and no later sync writes it.
+    /// Fails an fsync. As in Linux, the unwritten data remains readable, but no later fsync writes it.
     pub(super) fn fail_sync(&mut self, inode: u64, rng: &mut Rng) {
         self.inode_mut(inode).write_some(rng);
     }
 
-    /// Of what is not synced, any names and any sectors stay.
+    /// Simulates a power loss, which keeps a random subset of the unsynced directory entries and sectors.
     pub(super) fn lose_power(&mut self, rng: &mut Rng) {
         let kept_permille = [0, 500, 1000][rng.index(3)];
         self.unsynced_names.retain(|_| rng.permille(kept_permille));
@@ -126,14 +126,14 @@ impl PageCache {
         }
     }
 
-    /// Changes a file behind the back of the system, in the cache and on the disk.
+    /// Changes a file directly, both in the cache and on disk.
     pub(super) fn damage(&mut self, inode: u64, change: impl Fn(&mut Vec<u8>)) {
         let inode = self.inode_mut(inode);
         change(&mut inode.cached);
         change(&mut inode.durable);
     }
 
-    /// Everything becomes durable, as it does after a while.
+    /// Makes everything durable, as the kernel's writeback eventually does.
     pub(super) fn write_back(&mut self) {
         self.sync_names(|_| true);
         for inode in self.inodes.values_mut().map(Arc::make_mut) {
@@ -147,7 +147,7 @@ impl PageCache {
         named.or_else(|| path.parent().is_none().then_some(Node::Dir))
     }
 
-    /// What is in a directory, by name.
+    /// The entries of a directory, sorted by name.
     pub(super) fn children(&self, dir: &Path) -> Vec<(PathBuf, Node)> {
         let start = dir.join("").into_os_string().into_encoded_bytes();
         let inside = self.names.iter().filter(|(path, _)| {

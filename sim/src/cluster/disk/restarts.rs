@@ -1,5 +1,6 @@
-//! A disk without a cluster, whose processes end after a few writes. In a cluster an error rarely hits one of
-//! the few operations that begin a segment, and is rarely followed by the right crashes.
+//! Stress-tests a disk outside any cluster, with processes that die after a few writes. In a cluster, an I/O error
+//! rarely hits one of the few operations that start a segment, and is rarely followed by the crashes that would expose
+//! a bug.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,10 +19,10 @@ use crate::runner::rng::Rng;
 /// A new disk is taken after so many, so that first starts are frequent, too.
 const RESTARTS_OF_A_DISK: u64 = 25;
 
-/// Runs so many processes. Returns how often the last write of one was kept.
+/// Runs about `restarts` processes, one after the other. Returns how often an unacknowledged last write survived.
 ///
 /// # Errors
-/// If a start is refused, or finds less than was acknowledged or found before.
+/// Fails if a start is refused, or if it finds less than was acknowledged or found before.
 pub(crate) fn run(restarts: u64, rng: &mut Rng) -> Result<u64, String> {
     let mut kept = 0;
     for _ in 0..restarts.div_ceil(RESTARTS_OF_A_DISK) {
@@ -106,7 +107,7 @@ fn replace_checkpoints(disk: &mut Disk, rng: &mut Rng) -> Result<(), String> {
     Ok(())
 }
 
-/// Begins a batch of up to three sectors, with a vote in this term.
+/// Starts a batch of up to three sectors that contains a vote for `term`.
 pub(super) fn begin_batch(disk: &mut Disk, term: u64) {
     let copies_max = [1, 20, 120][(term % 3) as usize];
     let votes =

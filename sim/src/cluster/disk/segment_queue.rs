@@ -1,4 +1,4 @@
-//! The work of the server's thread `wal-segments`. Here it is done when the simulator says so.
+//! The work of the server's `wal-segments` thread, which runs here only when the simulator triggers it.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,7 +8,7 @@ use metastore_disk::segment_files::{Background, SegmentRequest, SegmentWorker, S
 
 use super::files::SimulatedFiles;
 
-/// The log has one clone, and its disk another.
+/// The queue of segment requests. The WAL and its disk each hold a clone.
 #[derive(Clone)]
 pub(super) struct SegmentQueue(Arc<Mutex<State>>);
 
@@ -42,7 +42,7 @@ impl SegmentQueue {
         }
     }
 
-    /// Executes a part of the requests, and drops the others. The log gets no spare from them.
+    /// Executes some of the requests and drops the rest. The WAL gets no spare segment from them.
     pub(super) fn interrupt(&self, files: &SimulatedFiles) {
         let ready = self.state().spare.take();
         files.interrupt(|| self.work());

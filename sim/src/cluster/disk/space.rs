@@ -1,4 +1,4 @@
-//! Checks that a member gives back the space that it no longer needs.
+//! Checks that a member frees the disk space that it no longer needs.
 
 use std::path::Path;
 
@@ -9,10 +9,10 @@ use super::damage::decode;
 use super::{DATA_DIR, Disk, number_of};
 
 impl Disk {
-    /// Call it after a checkpoint was written without any error.
+    /// Checks that the checkpoint at `index` is the only one. Call it after a checkpoint was written without any error.
     ///
     /// # Errors
-    /// The files that are left beside it.
+    /// Names the files that were left behind.
     pub(crate) fn check_only_checkpoint(&self, index: u64) -> Result<(), String> {
         let dir = Path::new(DATA_DIR).join(SNAP_DIR);
         let (files, checkpoints) = (
@@ -27,8 +27,8 @@ impl Disk {
         }
     }
 
-    /// A segment grows while the next one is prepared, but only to four times its size and one batch. Call it if no
-    /// batch is larger than two segments.
+    /// Checks the size of segments. A segment grows while the next one is being prepared, but only to four times its
+    /// nominal size plus one batch. Call it only if no batch is larger than two segments.
     pub(super) fn check_segment_length(&self) -> Result<(), String> {
         let (path, inode) = self.segments().pop().expect("a log has a segment");
         let bytes = self.files.with_cache(|it| it.contents(inode).len()) as u64;
@@ -38,11 +38,11 @@ impl Disk {
         }
     }
 
-    /// Does the waiting work on segments. Call it after [`Disk::drop_covered`]. Only if that has `requested` a removal,
-    /// those that failed earlier are tried again.
+    /// Runs the pending work on segments, and checks that the covered ones are gone. Call it after
+    /// [`Disk::drop_covered`]. Removals that failed earlier are retried only if that call `requested` a new one.
     ///
     /// # Errors
-    /// The oldest segment, if it is not needed.
+    /// Names the oldest segment if it is no longer needed.
     pub(crate) fn check_dropped(&mut self, index: u64, requested: bool) -> Result<(), String> {
         self.open_files().segments.work();
         let segments = self.segments();

@@ -1,4 +1,4 @@
-//! What the simulated disk keeps and may lose, and what the server's code makes of it without a cluster around it.
+//! Tests what the simulated disk keeps and may lose, and how the server's code handles it outside a cluster.
 
 use std::collections::BTreeSet;
 use std::path::Path;

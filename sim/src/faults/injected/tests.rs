@@ -1,4 +1,4 @@
-//! The list of injected faults is complete and agrees with its documentation.
+//! Tests that the list of injected faults is complete and matches its documentation.
 
 use std::collections::BTreeSet;
 

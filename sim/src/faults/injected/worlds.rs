@@ -1,4 +1,4 @@
-//! The parameters of the worlds that show the faults which few other worlds would.
+//! Parameter overrides for the injected faults that few random worlds would expose.
 
 pub(super) const LEASES_RETURN: &[(&str, u64)] = &[
     ("key_clients", 12),
@@ -9,7 +9,7 @@ pub(super) const LEASES_RETURN: &[(&str, u64)] = &[
     ("watch_clients", 0),
 ];
 
-/// These faults show in the final phase, so the phase before it is short.
+/// These faults show up in the final phase, so the fault phase is kept short.
 pub(super) const WIPES: &[(&str, u64)] =
     &[("wiped_members", 1), ("members", 3), ("fault_phase", 2000)];
 pub(super) const CORRUPTS: &[(&str, u64)] = &[
@@ -22,7 +22,7 @@ pub(super) const CORRUPTS: &[(&str, u64)] = &[
 pub(super) const MANY_KEYS: &[(&str, u64)] =
     &[("keys", 150), ("pause_ms_max", 10), ("size_seed", 3)];
 
-/// Few writes and many lost messages, so that a removed member has a long log and does not hear of its removal.
+/// Few writes and many lost messages, so that a removed member has a long log and does not learn of its removal.
 pub(super) const LEADERS_LEAVE: &[(&str, u64)] = &[
     ("membership_clients", 5),
     ("key_clients", 1),
