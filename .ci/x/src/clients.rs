@@ -55,16 +55,16 @@ pub(crate) fn clients(arguments: &[String]) -> Outcome {
 
 /// The tests of one client.
 struct Suite {
-    /// Also the folder under `.ci/clients/` and under `target/clients/`.
+    /// The suite's name, which is also its folder in `.ci/clients/` and in `target/clients/`.
     name: &'static str,
     run: fn(&Place) -> Result<Vec<Ended>, Failure>,
 }
 
-/// What a suite is run with.
+/// The paths that a suite runs with.
 struct Place {
     /// The server to start.
     program: PathBuf,
-    /// What the repository keeps for this suite.
+    /// The suite's files in the repository.
     kept: PathBuf,
     /// Where the suite is unpacked, built and run.
     built: PathBuf,
@@ -79,7 +79,7 @@ impl Place {
         }
     }
 
-    /// Tells tests that start their own members which program that is.
+    /// Passes the path of the server binary to tests that start their own members.
     fn with_program(&self, tests: Child) -> Child {
         let program = std::path::absolute(&self.program).unwrap_or_else(|_| self.program.clone());
         tests.variable("METASTORE_CLIENTS_PROGRAM", program.display().to_string())
@@ -163,7 +163,7 @@ const SUITES: &[Suite] = &[
     },
 ];
 
-/// What the repository keeps, from the root.
+/// The folder with the suites' files, relative to the repository root.
 const KEPT: &str = ".ci/clients";
 /// Where suites are unpacked, built and run, from the root.
 const BUILT: &str = "target/clients";

@@ -173,7 +173,7 @@ pub(crate) fn at_root(path: &str) -> PathBuf {
     root().join(path)
 }
 
-/// The code a shell would give: the child's own, or 128 and the signal that killed it.
+/// The exit code as a shell reports it: the child's own code, or 128 plus the signal that killed it.
 fn exit_code(status: ExitStatus) -> u8 {
     let code = status
         .code()
@@ -181,7 +181,7 @@ fn exit_code(status: ExitStatus) -> u8 {
     u8::try_from(code).unwrap_or(1).max(1)
 }
 
-/// What a shell answers when there is no such program.
+/// The exit code with which a shell reports a missing program.
 const NOT_FOUND: u8 = 127;
 
 #[cfg(test)]

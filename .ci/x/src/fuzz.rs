@@ -34,7 +34,7 @@ pub(crate) fn fuzz(arguments: &[String]) -> Outcome {
     }
 }
 
-/// Which targets, and for how long each.
+/// Parses the arguments into the target's name and the time per target.
 fn task(arguments: &[String]) -> Result<(&str, Duration), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match words.as_slice() {
@@ -46,7 +46,7 @@ fn task(arguments: &[String]) -> Result<(&str, Duration), Failure> {
     }
 }
 
-/// Each target has a processor of its own while it runs, and a log; the failure of one leaves the others alone.
+/// Runs the targets in parallel, each on its own core and with its own log. A failing target does not stop the others.
 fn all(bin: &Path, targets: &[&str], each: Duration) -> Outcome {
     cargo_fuzz(bin, "build --target-dir target/fuzz").run()?;
     std::fs::create_dir_all(at_root(LOGS))
@@ -80,7 +80,7 @@ fn all(bin: &Path, targets: &[&str], each: Duration) -> Outcome {
     }
 }
 
-/// Runs a target into its log and prints the log's last word, or what there is to know of its failure.
+/// Runs a target with its output in a log. Prints the summary line, or the end of the log if the target failed.
 fn in_background(bin: &Path, target: &str, each: Duration) -> bool {
     let log = at_root(LOGS).join(target).with_extension("log");
     let outcome = run(bin, target, each).run_into(&log);
@@ -98,7 +98,7 @@ fn in_background(bin: &Path, target: &str, each: Duration) -> bool {
     outcome.is_ok()
 }
 
-/// How many inputs were run, as libFuzzer says it at the end.
+/// Returns libFuzzer's final line, which says how many inputs were run.
 fn last_word(log: &str) -> &str {
     let done = log.lines().rev().find(|line| line.starts_with("Done "));
     done.unwrap_or("ended without a word")
@@ -118,8 +118,8 @@ fn run(bin: &Path, target: &str, each: Duration) -> Child {
         .argument(format!("-max_total_time={}", each.as_secs()))
 }
 
-/// Cargo-fuzz on the nightly toolchain; without one, on the pinned toolchain told to accept
-/// nightly's flags.
+/// Runs cargo-fuzz on the nightly toolchain if there is one. Otherwise it uses the pinned toolchain with
+/// `RUSTC_BOOTSTRAP`, which enables nightly's flags.
 fn cargo_fuzz(bin: &Path, verb: &str) -> Child {
     let (word, rest) = verb.split_once(' ').unwrap_or((verb, ""));
     let bin = bin.display().to_string();
@@ -142,11 +142,11 @@ fn parse_seconds(text: &str) -> Result<Duration, Failure> {
     }
 }
 
-/// How long a target runs unless told.
+/// The default time per target.
 const SECONDS: Duration = Duration::from_secs(60);
-/// Where the output of targets goes that run beside each other.
+/// The folder for the logs of targets that run in parallel.
 const LOGS: &str = "target/fuzz/logs";
-/// Lines of a failed target that are printed.
+/// How many lines of a failed target's log are printed.
 const LINES_SHOWN: usize = 60;
 
 #[cfg(test)]

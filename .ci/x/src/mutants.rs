@@ -19,22 +19,23 @@ use crate::verbs::{misuse, words};
 use patch::Patch;
 
 const TREE: &str = "target/mutants/tree";
-/// That of the simulator, so that its dependencies are built once. The program has a name of its own.
+/// The simulator's target directory, shared so that dependencies are built only once. The binary has a different name.
 const BUILD: &str = "target/sim";
 const PROGRAM: &str = "\n[[bin]]\nname = \"mutants\"\npath = \"src/main.rs\"\n";
 /// What the simulator is built from.
 const COPIED: [&str; 5] = ["Cargo.toml", "core", "proto", "shell/disk", "sim"];
 
 const SEEDS: u64 = 100;
-/// Half of the mutants must be found within fewer seeds than these.
+/// The median number of seeds needed to find a mutant must be below this.
 const MEDIAN_SEEDS: u64 = 100;
-/// Of all mutants, so many must be found.
+/// The percentage of all mutants that must be found.
 const FOUND_PERCENT_MIN: usize = 90;
 
-/// A mutant may loop or allocate without end. These are many times what a seed needs: seconds of a processor, and KiB.
+/// Limits on CPU seconds and on memory in KiB, because a mutant may loop or allocate forever. Both are many times what
+/// a seed needs.
 const LIMITS: &str = "ulimit -t 15; ulimit -v 4000000; ulimit -c 0";
 
-/// What came of a mutant.
+/// The result for one mutant.
 enum Verdict {
     /// The mutant was found with this seed, by this checker.
     Found(u64, String),
@@ -112,7 +113,7 @@ fn build(patches: &[Patch]) -> Outcome {
         .run()
 }
 
-/// Copies a file or a folder. What is there already is left alone, so that cargo does not build it again.
+/// Copies a file or a folder. Unchanged files are not rewritten, so that cargo does not rebuild them.
 fn copy(path: &str, contents: &dyn Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<()> {
     let (from, to) = (at_root(path), at_root(TREE).join(path));
     if from.is_dir() {
@@ -130,7 +131,8 @@ fn copy(path: &str, contents: &dyn Fn(&str) -> io::Result<Vec<u8>>) -> io::Resul
     fs::write(to, bytes)
 }
 
-/// The mutants whose code a seed reaches. It has to pass without any: otherwise it would find them all.
+/// Returns the mutants whose code a seed reaches. The seed must pass without mutants, or it would appear to find them
+/// all.
 fn reached_by(seed: u64) -> Result<BTreeSet<usize>, Failure> {
     let (text, failed) = run(seed, None)?;
     if let Some(checker) = failed {
@@ -144,7 +146,7 @@ fn reached_by(seed: u64) -> Result<BTreeSet<usize>, Failure> {
     Ok(numbers.filter_map(|number| number.parse().ok()).collect())
 }
 
-/// A seed that does not reach a mutant is the same run with it, and is left out.
+/// Searches for a seed that finds the mutant. Seeds that do not reach its code would run unchanged, and are skipped.
 fn search(number: usize, reached: &[BTreeSet<usize>]) -> Result<Verdict, Failure> {
     let seeds = (1..).zip(reached).filter(|(_, it)| it.contains(&number));
     for (seed, _) in seeds.clone() {

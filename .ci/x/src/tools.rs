@@ -89,8 +89,8 @@ pub(crate) fn etcd() -> Result<Etcd, Failure> {
     Ok(programs)
 }
 
-/// Whether there is a Go that can build these modules. Asked inside their folder, where a Go that fetches newer ones by
-/// itself has done so.
+/// Checks that the installed Go can build these modules. It runs inside their folder, so that a Go that downloads newer
+/// toolchains by itself reports the version that it will really use.
 fn check_go(modules: &Path, go_mod: &str) -> Outcome {
     let wanted = go_mod
         .lines()

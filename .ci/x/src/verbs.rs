@@ -138,7 +138,7 @@ pub(crate) fn deny(arguments: &[String]) -> Outcome {
     };
     let bin = tools::CARGO_DENY.path()?.display().to_string();
     let main = std::iter::once(("Cargo.toml", ""));
-    // Beside the product, what only the product needs is not missed.
+    // The other workspaces need only some of the allowed licences, so unused entries are not an error there.
     let unmissed = "--allow license-not-encountered --allow license-exception-not-encountered";
     for (manifest, options) in main.chain(OTHERS.map(|it| (it, unmissed))) {
         Child::new(bin.clone(), "--all-features --manifest-path")
@@ -229,8 +229,8 @@ fn lint_workspace() -> Outcome {
     Child::cargo("clippy --workspace --all-targets -- -D warnings").run()
 }
 
-/// Cargo on the simulator: its own workspace and target directory, and the flag that turns its
-/// libraries into simulated ones, so that none of the three ever reaches a build of the product.
+/// Prepares a cargo call for the simulator. It has a separate workspace, target directory and `--cfg madsim`, so that
+/// its simulated libraries never end up in a build of the product.
 fn in_sim(verb: &str) -> Child {
     Child::cargo(verb)
         .arguments(&words("--target-dir target/sim --manifest-path"))
@@ -238,8 +238,8 @@ fn in_sim(verb: &str) -> Child {
         .variable("RUSTFLAGS", "--cfg madsim")
 }
 
-/// The simulator is built with flags of its own. Flags of the caller would either replace them,
-/// and a simulator that does not simulate would run, or be dropped without a word: so neither.
+/// Fails if the caller has set compiler flags. They would either be dropped silently or replace `--cfg madsim`, which
+/// the simulator needs.
 fn no_foreign_flags(is_set: &dyn Fn(&str) -> bool) -> Outcome {
     match FOREIGN_FLAGS.iter().find(|name| is_set(name)) {
         None => Ok(()),

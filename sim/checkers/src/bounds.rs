@@ -99,7 +99,7 @@ pub fn check_collection(name: &str, excess: usize) -> Result<(), Failure> {
     }
 }
 
-/// Far more than a member needs. During a compaction it is woken two thousand times a second.
+/// The limit on wake-ups per second. A member needs far fewer: about 2,000 during a compaction.
 const WAKEUPS_MAX: u64 = 10_000;
 const PURGE_ENTRIES: u64 = 256;
 /// The longest value of a client, with its key and frame.

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use super::Failure;
 
-/// Messages are remembered for so many later ones, since they may arrive twice.
+/// How many finished messages are remembered, because a message may arrive twice.
 const ENDED_MAX: usize = 1 << 14;
 
 /// Tracks the messages of one send queue across all its connections. A message is identified by a hash of its bytes.
 #[derive(Default)]
 pub struct MessageOrder {
-    /// Neither received nor returned, with the time when they were queued.
+    /// The messages that were neither received nor returned, each with the time at which it was queued.
     open: VecDeque<(u64, Duration)>,
     ended: VecDeque<u64>,
 }

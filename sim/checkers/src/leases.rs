@@ -186,8 +186,8 @@ fn seconds(seconds: i64) -> Duration {
     Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 
-/// An end that was noticed at a time happened no later. So that time must not be before the lease's certain lifetime is
-/// over.
+/// Checks that a lease did not disappear early. It was gone by the time `noticed`, so that time must not fall within
+/// its guaranteed lifetime.
 fn check_not_early(
     id: i64,
     lease: &LeaseHistory<'_>,
@@ -224,8 +224,8 @@ fn check_gone(
     Ok(())
 }
 
-/// A response that says that a lease exists needs a grant with that TTL, whose end was not known before the request:
-/// linearizable responses come from a state that has everything committed before.
+/// Checks a response which says that a lease exists. There must be a grant with that TTL that was not known to be gone
+/// before the request, because a linearizable response reflects everything committed earlier.
 fn check_alive(
     histories: &BTreeMap<i64, LeaseHistory<'_>>,
     record: &Record,
@@ -278,8 +278,8 @@ fn check_alive(
     }
 }
 
-/// The remaining time of a lease is not less than its client knows, and not more than its TTL and what a new leader
-/// adds.
+/// Checks the remaining time of a lease. It must be at least what the client can be sure of, and at most the TTL plus
+/// the extension that a new leader grants.
 fn check_remaining(
     histories: &BTreeMap<i64, LeaseHistory<'_>>,
     record: &Record,
@@ -436,7 +436,7 @@ fn wrong(id: i64, details: String) -> Failure {
 
 /// What a new leader adds to the remaining time.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// The election timeout, and the time to commit and publish an end, on slow disks and clocks.
+/// Covers an election timeout plus the time to commit and publish an expiry, on slow disks and clocks.
 const GRACE: Duration = Duration::from_secs(3);
 /// Longer than the request timeout of a member.
 const WAIT_MAX: Duration = Duration::from_secs(10);

@@ -61,7 +61,7 @@ impl Configuration {
     }
 }
 
-/// Without the URLs.
+/// Formats the membership without its URLs.
 impl fmt::Display for Configuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (place, voters) in self.voters.iter().enumerate() {
@@ -282,7 +282,7 @@ impl Memberships {
         self.check_caught_up(observation, &newest, holds)
     }
 
-    /// A member has applied this membership.
+    /// Records and checks a membership that a member has applied.
     fn committed_by(
         &mut self,
         configuration: Configuration,
@@ -331,7 +331,7 @@ impl Memberships {
         Ok(())
     }
 
-    /// A member has become the leader of a term.
+    /// Checks a member that has become the leader of a term.
     fn check_elected(
         &self,
         observation: &Observation<'_>,
@@ -345,8 +345,9 @@ impl Memberships {
             .rev()
             .find(|committed| committed.term < term);
         let stale = earlier.filter(|it| it.configuration.index > newest.index);
-        // The removal of the leader may be in its log without being known to be committed. Then the cluster may still
-        // need it (Ongaro's thesis, 4.2.2). Its voters must not know that either, which is checked with each vote.
+        // A leader's log may contain its own removal before it knows that the removal is committed. The cluster may
+        // then still need it as the leader (Ongaro's thesis, 4.2.2). Its voters must not know of the commit either,
+        // which is checked for each vote.
         let has_left = observation.applied_index >= newest.index;
         let why = if !newest.is_voter(id) && has_left {
             "it has applied that it left".to_owned()

@@ -111,7 +111,7 @@ fn only_overwrites(view: &View, txn: &TxnRequest) -> bool {
         })
 }
 
-/// A transaction is charged its dearer branch.
+/// The bytes charged to a prefix for a transaction, which are those of its more expensive branch.
 fn charge(txn: &TxnRequest, prefix: &[u8]) -> u64 {
     let of_operation = |operation: &RequestOp| match &operation.request {
         Some(Op::RequestPut(put)) if put.key.starts_with(prefix) => {
@@ -128,7 +128,7 @@ fn wrong(details: String) -> Result<(), Failure> {
     Err(Failure::new("prefix-quota", details))
 }
 
-/// What a put is charged beside its key and value.
+/// The bytes charged for a put in addition to its key and value.
 const PUT_BYTES: u64 = 256;
 
 #[cfg(test)]

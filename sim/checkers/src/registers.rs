@@ -135,7 +135,8 @@ fn cut(steps: &mut Vec<Step>) -> bool {
     let Some(cut) = steps.get(OPERATIONS_MAX).map(|step| step.begun) else {
         return false;
     };
-    // Later operations cannot come before. Those that had ended by then must be explained by the kept ones alone.
+    // The dropped operations started later, so the kept ones alone must explain every operation that had completed by
+    // then.
     steps.truncate(OPERATIONS_MAX);
     for step in steps.iter_mut() {
         step.ended = step.ended.filter(|ended| *ended < cut);

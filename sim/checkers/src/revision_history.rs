@@ -14,7 +14,7 @@ use crate::model::{KeyChange, Keys, changes_in_words, fold};
 
 /// All revisions that any member has published.
 pub struct RevisionHistory {
-    /// The revision before the first that is kept. 1, that of the empty store, until something is forgotten.
+    /// The revision before the first one that is kept. It is 1, the empty store, until revisions are discarded.
     base: i64,
     base_keys: Keys,
     /// The revisions after the base, in order.
@@ -24,7 +24,7 @@ pub struct RevisionHistory {
 }
 
 impl Default for RevisionHistory {
-    /// Of an empty store.
+    /// The history of an empty store.
     fn default() -> Self {
         Self {
             base: 1,

@@ -19,11 +19,11 @@ use super::monotonic::LastPublished;
 /// All hashes so far.
 #[derive(Default)]
 pub struct StateHashes {
-    /// Of the keys, by revision and compact revision.
+    /// Hashes of the keys, by revision and compact revision.
     by_revision: BTreeMap<(i64, i64), u32>,
-    /// Of the keys, by the index of the last applied entry.
+    /// Hashes of the keys, by applied index.
     by_index: BTreeMap<u64, u32>,
-    /// Of the full state, by the index of the last applied entry.
+    /// Hashes of the full state, by applied index.
     full_state: BTreeMap<u64, u64>,
 }
 

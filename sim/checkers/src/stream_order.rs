@@ -103,7 +103,7 @@ fn check_answers(responses: &[WatchResponse], notes: &Notes) -> Result<(), Strin
             RequestKind::Cancel(_) => continue,
             RequestKind::Progress => request.was_idle && are_started(&ids, responses, request),
         };
-        // Progress may have no answer. Then that to a later request must not be taken for it.
+        // A progress request may go unanswered. The answer to a later request must then not be mistaken for its answer.
         let next_idle = notes.requests[number + 1..].iter().find(|it| it.was_idle);
         let in_time = request.received..next_idle.map_or(usize::MAX, |it| it.received);
         let answer =
@@ -185,12 +185,12 @@ fn answers_request(answer: &WatchResponse, request: &StreamRequest) -> bool {
             .is_some_and(|it| it.revision == request.revision)
 }
 
-/// Between two silences no watcher is behind, if little came, in revisions of one change, and no watcher began or ended.
-/// Then the revisions come in order across all watchers. Returns the number of such stretches with several watchers and
-/// revisions.
+/// Checks that revisions arrive in order across all watchers while no watcher is behind. That is certain between two
+/// silences if little data arrived, each revision had a single change, and no watcher was created or cancelled. Returns
+/// the number of such periods that had several watchers and revisions.
 ///
-/// Revisions without an event on this stream count, too. If one has too many events for other streams, all watchers of the
-/// hub read it from the history.
+/// The condition of a single change also applies to revisions without an event on this stream. If a revision has too
+/// many events for other streams, all watchers of the hub read it from the history.
 fn check_live_order(
     responses: &[WatchResponse],
     notes: &Notes,
@@ -223,7 +223,7 @@ fn check_live_order(
     Ok(stretches)
 }
 
-/// At least what a response takes in the buffer of its stream.
+/// An upper bound on the bytes that a response takes in the buffer of its stream.
 fn buffered_bytes(response: &WatchResponse) -> usize {
     let records = response
         .events
@@ -255,7 +255,7 @@ fn describe(response: &WatchResponse) -> String {
 
 /// The buffer of every stream holds this much.
 const KEEPS_UP_BYTES: usize = 1500;
-/// More than a buffered response takes beside its events, and a record beside its key and its value.
+/// Upper bounds on the overhead of a buffered response beyond its events, and of a record beyond its key and value.
 const RESPONSE_BYTES: usize = 100;
 const RECORD_BYTES: usize = 40;
 

@@ -114,7 +114,7 @@ pub fn check_idle(idle: &IdlePeriod, intervals: Intervals) -> Result<(), Failure
     let times = |interval: Duration| {
         u64::try_from(length.as_micros() / interval.as_micros() + 1).unwrap_or(u64::MAX)
     };
-    // A record may be an eighth early, so that leases can share an entry.
+    // A lease's TTL may be recorded an eighth of the interval early, so that several leases can share an entry.
     let entries_max = leases * times(intervals.lease_record * 7 / 8);
     if entries > entries_max {
         return wrong(format!(
@@ -146,7 +146,7 @@ fn wrong(details: String) -> Result<(), Failure> {
     Err(Failure::new("waste", details))
 }
 
-/// One with the entry, and one that says that it is committed.
+/// One message carries the entry, and another announces that it is committed.
 const MESSAGES_PER_ENTRY: u64 = 2;
 
 #[cfg(test)]

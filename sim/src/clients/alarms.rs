@@ -42,7 +42,7 @@ pub(crate) async fn disarm_all(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     if alarms.is_empty() {
         return Ok(());
     }
-    // After that no earlier request is under way.
+    // After this wait, no earlier request can still be in flight.
     sleep(TIMEOUT).await;
     let mut client = Client::new(Rc::clone(cluster), OPERATOR);
     let enough = now() + 10 * TIMEOUT;

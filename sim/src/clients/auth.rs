@@ -67,7 +67,7 @@ fn new_name(admin: &mut Client) -> String {
     String::from_utf8_lossy(&admin.unique_word()).into_owned()
 }
 
-/// Auth can be enabled as soon as root has its role. Otherwise nothing else here would ever be checked.
+/// Enables auth, which must succeed once root has its role. A silent failure here would disable all other auth checks.
 async fn enable(admin: &mut Client) -> Result<(), Failure> {
     let mut has_root = false;
     while admin.is_active() {
@@ -96,7 +96,7 @@ pub(super) async fn add_user(admin: &mut Client, name: &str) -> Option<u64> {
     Some(change(admin, grant_role(name)).await?.0)
 }
 
-/// Returns the auth revision at which the user has the right.
+/// Returns the auth revision from which the user has the permission.
 async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
     add_user(admin, name).await?;
     let mut auth_revision = None;
@@ -264,7 +264,7 @@ async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
     try_change(admin, change).await?.ok()
 }
 
-/// The same with the error. None without a response.
+/// Like [`change`], but also returns the error of a rejected change. Returns `None` if there was no response.
 async fn try_change(
     admin: &mut Client,
     change: AuthChange,

@@ -99,9 +99,10 @@ fn bytes_of(export: Export<'_>) -> Vec<u8> {
     bytes
 }
 
-/// Restores the files and compares the result with the state. Then does one of three more restores, in turn: of a
-/// snapshot of the same state, with another compact revision, and without the leases, as a snapshot of etcd may be.
-/// Returns the checkpoint of the first restore.
+/// Restores the files, compares the result with `state`, and returns the checkpoint of that restore.
+///
+/// It then runs one of three further restores, in rotation: of a full snapshot of the same state, with a different
+/// compact revision, or without the leases, which a snapshot from etcd may lack.
 fn check(
     files: &[Vec<u8>],
     state: &StateView,
@@ -129,7 +130,7 @@ fn check(
     Ok(checkpoint)
 }
 
-/// What a member starts with after a restore of these files, whose newest metadata are changed first, and its
+/// Restores these files after applying `change` to their newest metadata. Returns the restored state and its
 /// checkpoint.
 fn restore(
     files: &[Vec<u8>],

@@ -95,7 +95,7 @@ impl Client {
             let op = Op::put(b"k00".to_vec(), self.value());
             match self.perform(op).await {
                 Ending::Wrote(_) => return true,
-                // The member may have been removed without knowing it. Then it does not know either that there is space
+                // The member may have been removed without knowing it, and would then never learn that there is space
                 // again.
                 Ending::NoSpace => self.pick_member(),
                 _ => {}
@@ -183,7 +183,7 @@ impl Client {
         ordinal
     }
 
-    /// Returns the number of the event. `asked` is that of the request.
+    /// Traces a response, and returns the number of the event. `asked` is the number of the request's event.
     fn trace_response(&self, op: &Op, asked: u64, ending: &Ending) -> u64 {
         let (trace, client, member) = (&self.cluster.trace, self.number, self.member);
         let words = format_args!("client {client} gets from m{member}: {ending}");

@@ -23,7 +23,7 @@ pub(crate) async fn run(mut client: Client) {
                 _ => range_query(&client, &mut read_rng),
             };
             client.perform(op).await;
-            // See below.
+            // The response may have taken until after the fault phase.
             if !client.is_active() {
                 return;
             }
@@ -35,7 +35,7 @@ pub(crate) async fn run(mut client: Client) {
                 _ => read_and_put(&mut client, &mut mixed_rng),
             };
             client.perform(op).await;
-            // The response may have taken long.
+            // The response may have taken until after the fault phase.
             if !client.is_active() {
                 return;
             }

@@ -85,8 +85,8 @@ async fn keep_alive(client: &mut Client, id: i64, ttl_seconds: i64) -> LeaseStat
     LeaseState::RunsOut(runs_out)
 }
 
-/// Sometimes deletes the keys of a lease as a range, and attaches a new one. The range has a key without a lease, too: then no
-/// checker can take the delete for an expiry.
+/// Sometimes deletes the keys of a lease with a range request, and attaches a new one. The range also contains a key
+/// without a lease, so that no checker can mistake the delete for an expiry.
 async fn delete_keys(client: &mut Client, id: i64) {
     let mut rng = Rng::new(client.cluster.world.seed, &format!("range {id}"));
     if !client.is_active() || !rng.permille(250) {
@@ -127,8 +127,8 @@ async fn grant_again(client: &mut Client, id: i64, state: LeaseState) {
         LeaseState::Unknown => return,
         LeaseState::Gone => client.perform(grant).await,
         LeaseState::RunsOut(at) => {
-            // The grant is sent when the lessor is about to propose the revocation, right behind a revocation of the
-            // client's own. Without faults that takes some ten milliseconds.
+            // Send the grant just when the lessor is about to propose the revocation, directly after the client's own
+            // revocation. Without faults, that takes some tens of milliseconds.
             let at = (at + Duration::from_millis(10))
                 .saturating_sub(Duration::from_millis(rng.between(0, 60)));
             sleep(at.saturating_sub(now())).await;

@@ -257,5 +257,5 @@ pub(crate) fn can_lose(cluster: &Cluster, id: u64) -> bool {
 
 /// Clients add no more members than this.
 const MEMBERS_MAX: usize = 7;
-/// Tries, a tenth of a second apart: longer than a change takes at most.
+/// The number of attempts, 100 ms apart. Together they take longer than any membership change.
 const QUIET_TRIES: u64 = 60;

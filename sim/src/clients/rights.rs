@@ -28,7 +28,7 @@ const REQUESTS: usize = 30;
 pub(super) struct Rights {
     caller: Caller,
     sections: [Option<permission::Type>; SECTIONS],
-    /// From this auth revision on the user has them all.
+    /// The auth revision from which the user has all its permissions.
     auth_revision: u64,
 }
 
@@ -96,7 +96,8 @@ impl Rights {
         }
     }
 
-    /// As in etcd, previous values need the right to read, and a transaction needs the rights of both branches.
+    /// Generates an operation, and whether it is allowed. As in etcd, previous values need read permission, and a
+    /// transaction needs the permissions for both branches.
     fn operation(&self, rng: &mut Rng, depth: u64) -> (Op, bool) {
         let (first, prev_kv) = (rng.index(SECTIONS), rng.permille(500));
         let (kind, more) = (rng.index(if depth > 0 { 5 } else { 3 }), rng.index(3));

@@ -18,7 +18,8 @@ use crate::cluster::Process;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 
-/// Nested ones, one beside them, and one that other clients write, delete and compact under. Its quota is never reached.
+/// Three nested prefixes, a sibling, and one under which other clients write, delete and compact. The quota of the last
+/// one is never reached.
 const PREFIXES: [&str; 5] = ["q", "q/a", "q/a/", "q/b", "k0"];
 /// The tenant writes all but the last.
 const KEYS: [&str; 6] = ["q/a", "q/ab", "q/a/1", "q/b1", "q/c", "k01"];

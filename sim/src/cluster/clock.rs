@@ -9,7 +9,7 @@ use crate::runner::rng::Rng;
 #[derive(Debug)]
 pub(crate) struct Clock {
     offset_nanos: i128,
-    /// By how many millionths it runs fast. Negative if it runs slow.
+    /// The drift in parts per million. Positive if the clock runs fast.
     rate_ppm: i128,
     /// Since when it is stopped, and for how long it was stopped before.
     stands_since: Cell<Option<Duration>>,

@@ -340,7 +340,7 @@ async fn acknowledge(connection: Rc<Connection>, stream: Rc<Stream>, frames: u64
     }
 }
 
-/// Nothing of this stream arrives any more, and nobody says so. The queue must give it up in time.
+/// Handles a stream that has gone silent without any error. The queue must abandon it in time.
 async fn notice_silence(cluster: &Cluster, connection: &Connection, stream: &Rc<Stream>) {
     let election_timeout = Duration::from_millis(cluster.world.election_ms);
     let (began, mut acknowledged) = (now(), (now(), stream.acknowledged.get()));

@@ -19,13 +19,13 @@ use crate::story::event::Kind;
 /// The directory ids that members send in their handshakes, and the members that were refused.
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    /// That of the newest process of each member.
+    /// The handshake data of each member's newest process.
     senders: RefCell<BTreeMap<u64, Sender>>,
     /// By receiver and sender: the incarnations of both at their last handshake.
     done: RefCell<BTreeMap<(u64, u64), (u32, u32)>>,
     /// The members whose disks were wiped.
     pub(super) wiped: RefCell<BTreeSet<u64>>,
-    /// Those of them that have found it out.
+    /// The wiped members that have found out that they were wiped.
     refused: RefCell<BTreeSet<u64>>,
 }
 

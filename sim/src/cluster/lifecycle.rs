@@ -142,8 +142,8 @@ impl Cluster {
         missed
     }
 
-    /// A member refuses to start from its disk. That is correct only if the disk is damaged, and the error has to say
-    /// where. Then the node is of no more use.
+    /// Handles a member that refuses to start from its disk. That is correct only if the disk is damaged and the error
+    /// says where. The node is unusable afterwards.
     fn start_refused(self: &Rc<Self>, id: u64, fault: &str) {
         let damage = self.disk(id).borrow().readable_damage();
         if let Some(Damage { kind, named }) = damage {

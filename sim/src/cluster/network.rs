@@ -96,7 +96,7 @@ impl Network {
 
     /// Draws whether a stream breaks at its next frame, and whether its sender replaces it although it still works.
     pub(crate) fn draw_stream_faults(&mut self) -> (bool, bool) {
-        // Each takes all frames with it that are on their way.
+        // Each of these faults affects all frames in transit, so the rates are reduced to a quarter.
         let mut draw = |permille: u64| self.rng.permille(permille.div_ceil(4));
         (draw(self.loss_permille), draw(self.duplicate_permille))
     }

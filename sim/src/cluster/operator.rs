@@ -168,5 +168,6 @@ impl Cluster {
     }
 }
 
-/// Tries, a fifth of a second apart: longer than a lost proposal takes to time out and be repeated.
+/// The number of attempts, 200 ms apart. Together they take longer than a lost proposal needs to time out and be
+/// retried.
 const TRIES: u64 = 50;

@@ -137,8 +137,8 @@ fn replay_panic(segment: &Segment) -> Result<Option<(Option<Position>, Position)
     Ok(Some((replay.applied().zip(digest), recorded)))
 }
 
-/// The status after that step, and its place. Steps that receive entries are left out: a replay has to guess whether the
-/// member has accepted those.
+/// Returns the position of the last step that applied entries, and the status after it. Steps that receive entries are
+/// skipped, because a replay would have to guess whether the member accepted them.
 fn last_applying_step(events: &[Event]) -> Option<(usize, Status)> {
     let (mut found, mut before, mut has_entries) = (None, None::<Status>, false);
     for (place, event) in events.iter().enumerate() {

@@ -50,7 +50,7 @@ enum CrashPoint {
 /// Writes the WAL of one process, as the server's WAL thread does.
 pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) -> Option<()> {
     let disk = cluster.disk(process.id);
-    // Those in the batch.
+    // The votes in the current batch.
     let mut votes = Vec::new();
     while process.alive.get() {
         let (deadline, is_full) = {
@@ -110,7 +110,7 @@ fn drop_covered(cluster: &Rc<Cluster>, process: &Process, index: u64) {
     cluster
         .trace
         .detail(format_args!("m{id} drops {dropped} segments up to {index}"));
-    // The check does the removal at once. Mostly it has to wait, so that a crash can interrupt it.
+    // The check performs the removal immediately. It usually does not run, so that a crash can interrupt the removal.
     if cluster.fault_rng.borrow_mut().permille(200) {
         let checked = disk.borrow_mut().check_dropped(index, dropped > 0);
         report_space(cluster, id, checked);
@@ -132,7 +132,7 @@ async fn commit(cluster: &Rc<Cluster>, process: &Rc<Process>, votes: &mut Vec<Vo
     }
     disk.borrow_mut().begin_commit();
     let up_to = disk.borrow().writer().last_ticket();
-    // That votes are not durable is a fault of its own.
+    // Votes that are not durable are a separate injected fault.
     let early =
         cluster.world.injected_fault == Some(InjectedFault::AckBeforeSync) && votes.is_empty();
     if early {

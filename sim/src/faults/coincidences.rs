@@ -53,13 +53,13 @@ impl Coincidences {
 pub(crate) fn entered(cluster: &Rc<Cluster>, id: u64, trigger: Trigger) {
     let (world, coincidences) = (&cluster.world, &cluster.coincidences);
     let rng = &mut *coincidences.rng.borrow_mut();
-    // Rare states would hardly ever get their turn.
+    // Rare triggers get higher odds, because they would otherwise hardly ever start a coincidence.
     let is_rare = matches!(trigger, Trigger::InstalledSnapshot | Trigger::TruncatedLog);
     let (odds, early) = match is_rare {
         true => (3 * world.coincidence_permille, PAUSE / 2),
         false => (world.coincidence_permille, Duration::ZERO),
     };
-    // Its steps need a cluster that works, which is most likely after the first election.
+    // The scripted sequence needs a working cluster, which is most likely right after the first election.
     let is_first = coincidences.not_before.get().is_zero() && trigger == Trigger::Elected;
     let loses_answer = odds > 0
         && lost_answer::is_possible(cluster)

@@ -165,7 +165,7 @@ async fn replace(client: &mut Client, id: u64) {
 /// The number of the first of these clients.
 const FIRST_CLIENT: u64 = 500;
 const PAUSE: Duration = Duration::from_millis(100);
-/// Tries: together longer than a change takes at most.
+/// The number of attempts. Together they take longer than any membership change.
 const QUIET_TRIES: u64 = 60;
 /// Longer than a leader transfer takes at most.
 const TIMEOUT: Duration = Duration::from_secs(4);

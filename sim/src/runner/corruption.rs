@@ -81,7 +81,7 @@ async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
         is_named.map_err(|time| format!("it does not find out within {time:?}"))?;
         some.saw_if(has_led, Situation::CorruptLeaderFound);
     } else if !cluster.divergence.reports.borrow().has(member) {
-        // Of two voters the healthy one has given way. Nobody can know better.
+        // With two voters, the healthy one has declared itself corrupt. No member can tell which state is correct.
         return Ok(());
     }
     let mut client = Client::new(Rc::clone(cluster), OPERATOR);
@@ -147,7 +147,8 @@ async fn diverge(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
     Err("the command is not acknowledged".into())
 }
 
-/// Waits for so many checks of one leader. The error is the time that has passed.
+/// Waits until `is_done`, for at most `checks` corruption checks under one leader. On a timeout, returns the elapsed
+/// time.
 async fn reported(
     cluster: &Cluster,
     checks: u32,
@@ -178,7 +179,8 @@ async fn refuses(client: &mut Client, member: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// All other members serve, also those that had given way, and one of them leads.
+/// Checks that all other members serve, including those that had declared themselves corrupt, and that one of them
+/// leads.
 async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
     let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
     for id in members(&cluster).into_iter().filter(|id| *id != member) {
@@ -280,13 +282,13 @@ impl Plan {
 
 /// The number of this client.
 const OPERATOR: u64 = 1200;
-/// The first check may still be of the state before.
+/// The number of checks within which corruption must be detected. The first may still cover the earlier state.
 const CHECKS: u32 = 2;
-/// A follower gives way when it is contradicted for the third time.
+/// Without a majority, a follower declares itself corrupt when its leader contradicts it for the third time.
 const CHECKS_WITHOUT_MAJORITY: u32 = CHECKS + 2;
 /// Two messages on the slowest links.
 const MESSAGES_MAX: Duration = Duration::from_secs(1);
-/// After so many times the bound, new leaders are no excuse any more.
+/// After this multiple of the time limit, a leader change no longer extends the limit.
 const LEADERS_MAX: u32 = 5;
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 const TRIES: u64 = 50;

@@ -37,7 +37,7 @@ enum Stop {
     Failed(String),
 }
 
-/// Sends commands to the leader. They pass no admission, as if that had seen an empty store.
+/// Sends commands directly to the leader. They bypass admission, as if admission had seen an empty store.
 struct Filler<'a> {
     cluster: &'a Cluster,
     leader: u64,
@@ -99,7 +99,8 @@ impl Filler<'_> {
         }
     }
 
-    /// These requests were tiny when they were admitted. Each writes the value again that has grown since.
+    /// Sends puts that keep the existing value. They are tiny at admission, but each rewrites a value that has since
+    /// grown.
     async fn repeat_grown_value(&self, bytes: usize) -> Result<(), Stop> {
         self.must_fit("a put", Request::Put(put("s/grown", bytes)))
             .await?;
@@ -206,7 +207,8 @@ impl Filler<'_> {
 
     async fn empty(&self) -> Result<(), Stop> {
         self.delete_all().await?;
-        // A compaction keeps the tombstones of its own revision, so it needs a later one. Kubernetes makes that so.
+        // A compaction keeps the tombstones of its own revision, so a later revision is needed. Kubernetes writes one
+        // too.
         self.must_fit(
             "the write before a compaction",
             txn(put("compact_rev_key", 1)),

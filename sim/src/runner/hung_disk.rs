@@ -168,7 +168,8 @@ async fn read(mut client: Client, hang: Hang) -> Result<(), String> {
 const WRITER: u64 = 1006;
 const READER: u64 = 1007;
 const PAUSE: Duration = Duration::from_millis(50);
-/// Four messages and two syncs on the slowest links and disks of these worlds take half of this.
+/// The limit for a write: twice the time of four messages and two fsyncs on the slowest links and disks of these
+/// worlds.
 const WRITE_MAX: Duration = Duration::from_millis(200);
-/// Four messages take half of this.
+/// The limit for a read: twice the time of four messages.
 const READ_MAX: Duration = Duration::from_millis(100);

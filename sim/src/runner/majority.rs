@@ -211,7 +211,8 @@ impl fmt::Display for Topology {
 
 /// The numbers of these clients.
 const FIRST_CLIENT: u64 = 1010;
-/// A leader without a quorum whose messages arrive is silent twice within this time, for two election timeouts each.
+/// The time within which the majority must serve. In this time, a leader that can send but has no quorum goes silent
+/// twice, for two election timeouts each.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
 #[cfg(test)]

@@ -108,9 +108,9 @@ fn discard(cluster: &Rc<Cluster>) {
     }
 }
 
-/// Far more than a round has faults.
+/// Far more than the number of faults in a round.
 const NUMBERS_PER_ROUND: u64 = 1000;
-/// Far more than all processes have, with the messages in flight.
+/// Far more than the tasks of all processes and all messages in flight.
 const TASKS_MAX: usize = 10_000;
 /// Longer than any client waits for a response, and any watcher for quiescence.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -9,7 +9,7 @@ use crate::command::{Child, Failure};
 pub(super) struct Servers<'a> {
     tls: &'a Tls,
     lasting: Cluster,
-    /// Its tokens expire after three seconds without use at the latest.
+    /// A cluster whose tokens expire after at most three seconds without use.
     expiring: Cluster,
 }
 
@@ -59,7 +59,7 @@ pub(super) fn with_each_token(
     Ok(ended)
 }
 
-/// The kind, its flags, and what is appended to them to make tokens expire soon.
+/// Each kind of token, its flags, and the suffix for those flags that makes tokens expire quickly.
 const TOKENS: [(&str, &str, &str); 2] = [
     ("simple", "--auth-token=simple", " --auth-token-ttl=2"),
     (

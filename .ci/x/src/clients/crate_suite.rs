@@ -49,7 +49,7 @@ pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {
     Ok(ended)
 }
 
-/// The crate as it was published, in a folder of ours, with the one change it needs.
+/// Returns a copy of the published crate with [`EDITS`] applied.
 fn sources(place: &Place) -> Result<PathBuf, Failure> {
     let folder = place.built.join(format!("{CRATE}-{VERSION}"));
     let complete = folder.join("ready-to-build");
@@ -70,7 +70,7 @@ fn sources(place: &Place) -> Result<PathBuf, Failure> {
     Ok(folder)
 }
 
-/// Where cargo keeps the sources of the crate, fetched now if they are not there.
+/// Returns the folder where cargo keeps the crate's sources, and fetches them first if necessary.
 fn fetch(place: &Place) -> Result<PathBuf, Failure> {
     let folder = place.built.join("fetch");
     fs::create_dir_all(folder.join("src"))
@@ -96,7 +96,7 @@ fn fetch(place: &Place) -> Result<PathBuf, Failure> {
         .ok_or_else(|| Failure::new(format!("cargo does not say where {wanted} is")))
 }
 
-/// Replaces every `from` by its `to`. One that is not there means that the crate is another one.
+/// Replaces every `from` with its `to`. Fails if a `from` is missing, which means that the crate has changed.
 fn edit(path: &Path, edits: &[(&str, &str)]) -> Outcome {
     let mut text = fs::read_to_string(path)
         .map_err(|error| Failure::new(format!("{}: {error}", path.display())))?;
@@ -109,8 +109,8 @@ fn edit(path: &Path, edits: &[(&str, &str)]) -> Outcome {
     write(path, &text)
 }
 
-/// The compiler of the API's files, which the build of the crate starts: the one in a Python
-/// package, so that no package of the system is needed.
+/// Returns the protobuf compiler that the crate's build needs. It comes from a Python package, so that no system
+/// package is required.
 fn protoc(place: &Place) -> Result<PathBuf, Failure> {
     let requirements = place.kept.join("requirements.txt");
     let python = Python::with(&place.built.join("python"), &requirements)?.child(None);
@@ -122,7 +122,7 @@ fn protoc(place: &Place) -> Result<PathBuf, Failure> {
     Ok(script)
 }
 
-/// Builds one file of tests and answers the program.
+/// Builds one test target and returns the path of its binary.
 fn build(place: &Place, sources: &Path, protoc: &Path, target: &str) -> Result<String, Failure> {
     let messages = Child::cargo("test --quiet --locked --no-run --message-format=json --test")
         .argument(target)
@@ -142,8 +142,7 @@ fn build(place: &Place, sources: &Path, protoc: &Path, target: &str) -> Result<S
         .ok_or_else(|| Failure::new(format!("cargo built no program of the tests {target}")))
 }
 
-/// The tests of authentication want a user `root` to be there. A server that has no
-/// authentication refuses, and they fail.
+/// Adds the user `root`, which the authentication tests expect. If the server refuses, those tests fail.
 fn add_root(etcdctl: &Path, endpoint: &str) {
     for words in ["user add root:rootpwd", "user grant-role root root"] {
         let added = Child::new(etcdctl.display().to_string(), words)
@@ -162,23 +161,23 @@ fn write(path: &Path, text: &str) -> Outcome {
 
 const CRATE: &str = "etcd-client";
 const VERSION: &str = "0.21.1";
-/// The files of tests.
+/// The test targets of the crate.
 const TARGETS: &[&str] = &["client", "namespace"];
-/// The settings the tests are written for. One removes a member that it has just added, which etcd refuses by default until
-/// that one has been connected for five seconds.
+/// The server flags that the tests assume. One test removes a member that it has just added, which etcd refuses by
+/// default until that member has been connected for five seconds.
 const FLAGS: &[&str] = &[
     "--auth-token-ttl=2",
     "--max-request-bytes=10240",
     "--strict-reconfig-check=false",
 ];
-/// Longer than the slowest, which waits for six tokens to expire.
+/// The timeout per test. The slowest test waits for six tokens to expire.
 const TEST_SECONDS: &str = "45";
 /// The variable that tells a test where the server is.
 const ENDPOINT: &str = "METASTORE_CLIENTS_ENDPOINT";
 /// The test that adds a member, and the variable that tells it where that one is.
 const JOINED: &str = "test_cluster";
 const NODE4: &str = "METASTORE_CLIENTS_NODE4";
-/// The crate is no member of our workspace, and its tests know one fixed port.
+/// Edits to the crate. They keep it out of our workspace, and replace the fixed port in its tests.
 const EDITS: &[(&str, &[(&str, &str)])] = &[
     (
         "Cargo.toml",

@@ -43,7 +43,7 @@ fn installed(place: &Place, module: &str) -> Result<Child, Failure> {
         .arguments(&["--timeout=60", "--pyargs", module].map(str::to_owned)))
 }
 
-/// The root is the kept folder, so that no name of a test says where its package is installed.
+/// Prepares pytest. Its root is the suite's folder, so that test names do not depend on where a package is installed.
 fn pytest(place: &Place) -> Result<Child, Failure> {
     let requirements = at_root(".ci/clients/pytest/gateway_requirements.txt");
     let shared = place.built.with_file_name("gateway-python");

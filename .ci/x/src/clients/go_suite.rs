@@ -23,7 +23,7 @@ pub(super) fn drain(place: &Place) -> Result<Vec<Ended>, Failure> {
 }
 
 fn build_with_client(place: &Place, names: &[&str]) -> Outcome {
-    // Files that are named are built with the module of the current folder: that of etcd, which is compiled already.
+    // Go builds explicitly named files with the module in the current folder, here etcd's, which is already compiled.
     let file = |name| format!("{}/{name}_test.go", place.kept.display());
     Child::new("go", "test -c -vet=off -mod=readonly -o")
         .argument(tests(place))
@@ -108,7 +108,7 @@ fn runner(place: &Place) -> Child {
     Child::new(tests(place), "-test.v -test.parallel=8 -test.timeout=4m")
 }
 
-/// Every test that the program lists has failed unless it says that it passed.
+/// Runs the tests. Every test that the binary lists counts as failed unless it reports that it passed.
 fn ends(place: &Place, runner: Child) -> Result<Vec<Ended>, Failure> {
     let listed = Child::new(tests(place), "-test.list=.").output()?;
     let path = place.built.join("tests.log");
@@ -123,7 +123,7 @@ fn ends(place: &Place, runner: Child) -> Result<Vec<Ended>, Failure> {
     Ok(listed.lines().map(end).collect())
 }
 
-/// There is no main API server to ask, so what needs one is off.
+/// The flags of the API server. Features that would need a main API server are turned off.
 const API_SERVER: &str = "--bind-address=127.0.0.1 --tls-cert-file=server.crt --tls-private-key-file=server.key \
     --client-ca-file=ca.crt --etcd-cafile=ca.crt --etcd-certfile=root.crt --etcd-keyfile=root.key \
     --kubeconfig=kubeconfig --authentication-kubeconfig=kubeconfig --authorization-kubeconfig=kubeconfig \

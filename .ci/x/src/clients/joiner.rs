@@ -86,7 +86,7 @@ impl Starter {
         }
     }
 
-    /// None when it cannot be started now; the test then fails for want of the member.
+    /// Returns `None` if the member cannot be started. The test then fails because the member is missing.
     fn spawn(&self) -> Option<Process> {
         let [client, peer] = self.addresses;
         let log = File::options()
@@ -114,5 +114,5 @@ impl Starter {
     }
 }
 
-/// Between two looks whether it still runs.
+/// The interval between checks of whether the process is still running.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -54,7 +54,7 @@ fn scenarios(
     Ended::read_all(&ends)
 }
 
-/// Node looks for packages beside the file that wants them, so the scenarios go to the packages.
+/// Installs the packages. Node looks for them next to the importing file, so the scenarios are copied there too.
 fn install(place: &Place) -> Result<(), Failure> {
     for program in ["node", "npm"] {
         if !Child::new(program, "--version").succeeds() {

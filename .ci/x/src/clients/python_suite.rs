@@ -58,7 +58,7 @@ fn run(
     Ended::read_all(&ends)
 }
 
-/// The sources as they were published, with the tests, which the installed package has not.
+/// Returns the published sources, which include the tests that the installed package lacks.
 fn sources(place: &Place, release: &str) -> Result<PathBuf, Failure> {
     let folder = place.built.join(release);
     if folder.join("PKG-INFO").is_file() {

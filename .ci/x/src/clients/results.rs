@@ -154,7 +154,7 @@ pub(super) fn got_through(outcome: Outcome) -> Outcome {
     }
 }
 
-/// As pytest and node say it.
+/// The exit code with which pytest and node report failed tests.
 const TESTS_FAILED: u8 = 1;
 
 fn read(path: &Path) -> Result<String, Failure> {

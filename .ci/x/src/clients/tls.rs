@@ -138,7 +138,7 @@ pub(super) fn broken(path: &Path) -> impl Fn(std::io::Error) -> Failure {
 
 /// No user is called `nobody`: it is for clients that log in with a password.
 const COMMON_NAMES: [&str; 4] = ["server", "root", "carol", "nobody"];
-/// Kubernetes allows this group everything. To etcd it means nothing.
+/// Kubernetes grants this group all permissions. It has no meaning to etcd.
 const GROUP: &str = "system:masters";
 const REQUEST: &str =
     "req -x509 -config /dev/null -days 2 -noenc -newkey ec -pkeyopt ec_paramgen_curve:P-256";

@@ -128,7 +128,8 @@ impl Patch {
     }
 }
 
-/// Added to the copy of the core. `MUTANT` has the number of the active one. Without it, a run says which it reaches.
+/// Code that is added to the copy of the core. The variable `MUTANT` holds the number of the active mutant. If it is
+/// unset, a run prints which mutants it reaches.
 const SWITCH: &str = r#"
 extern crate self as metastore_core;
 

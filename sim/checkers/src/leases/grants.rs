@@ -217,7 +217,7 @@ fn add_grant_or_end<'a>(
     }
 }
 
-/// Adds until when a lease certainly lives by a response, if only one grant can be meant.
+/// Records how long a response guarantees that its lease lives, if the response can refer to only one grant.
 fn add_lifetime(histories: &mut BTreeMap<i64, LeaseHistory<'_>>, record: &Record, rate_ppm: u64) {
     let (Op::Renew { id } | Op::TimeToLive { id, .. }, Some((heard, ending))) =
         (&record.op, &record.ended)
@@ -235,7 +235,7 @@ fn add_lifetime(histories: &mut BTreeMap<i64, LeaseHistory<'_>>, record: &Record
     let places: Vec<usize> = lease.indices_during(record).collect();
     if let [place] = places[..] {
         let grant = &mut lease.grants[place];
-        // Another check is for responses with a TTL that was not granted.
+        // A separate check reports responses with a TTL that was never granted.
         let seconds = seconds.min(grant.ttl_seconds);
         let until = record.begun.time + min_lifetime(seconds, rate_ppm);
         grant.lifetimes.push((*heard, until));

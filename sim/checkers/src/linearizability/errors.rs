@@ -32,7 +32,7 @@ pub(super) fn check_error(
         // The newest revision can always be read, and a request without a revision cannot name a missing one.
         _ if at == 0 => false,
         KvError::Compacted if matches!(record.op, Op::Compact { .. }) => {
-            // Not by this request itself: then it would have been applied twice.
+            // The request itself must not be the cause, because it would then have been applied twice.
             compact_revision(at + 1)
                 || revision_history.compacted_before(at, record.begun.time)
                 || compact_revision(at) && compactions.other_may_have(record, at)

@@ -24,7 +24,8 @@ pub(super) struct PageCache {
     unsynced_names: Vec<NameChange>,
 }
 
-/// By the bytes of their paths, which are many times faster to compare than components. So a path has one spelling.
+/// Directory entries, keyed by the bytes of their paths, which compare many times faster than path components. Each
+/// path must therefore always be written the same way.
 type Names = BTreeMap<OsString, Node>;
 
 /// What a directory entry refers to.

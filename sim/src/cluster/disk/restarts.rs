@@ -16,7 +16,7 @@ use metastore_disk::files::Files;
 use super::{DATA_DIR, Disk, ERRORS};
 use crate::runner::rng::Rng;
 
-/// A new disk is taken after so many, so that first starts are frequent, too.
+/// The number of restarts after which a new disk is used, so that first starts are frequent too.
 const RESTARTS_OF_A_DISK: u64 = 25;
 
 /// Runs about `restarts` processes, one after the other. Returns how often an unacknowledged last write survived.
