@@ -1,13 +1,13 @@
-//! Picks ports for servers that are stopped and restarted.
+//! Ports for servers that come and go.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// Binds `count` free loopback ports. A process never gets the same port twice.
+/// Listeners on `count` ports of the loopback address that are free now; no port is answered twice by one process.
 ///
-/// The ports are below the kernel's ephemeral range. Otherwise, a client that tries to reach a stopped server could be
-/// assigned the server's port as its own, connect to itself, and prevent the server from restarting.
+/// They lie below those the kernel gives to outgoing connections: while a server is down, a client that tries to reach
+/// it could otherwise be given the very port as its own, be connected to itself, and keep the server from coming back.
 pub(crate) fn reserve(count: usize) -> io::Result<Vec<TcpListener>> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")?;
     let outgoing = range.split_whitespace().next().map(str::parse);

@@ -77,7 +77,7 @@ fn check_revision(
     Err(Failure::new("space", details))
 }
 
-/// The number of bytes by which overwrites may exceed a quota of `quota` bytes.
+/// The number of bytes by which overwrites may exceed a quota of `quota` bytes. See `docs/operating/quotas.md`.
 pub fn reserve_bytes(quota: u64) -> u64 {
     (quota / 20).max((quota / 4).min(256 << 10))
 }

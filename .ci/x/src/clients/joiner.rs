@@ -1,4 +1,4 @@
-//! A member that joins a server's cluster as soon as a test has added it to that cluster.
+//! A member that joins the cluster of a server, as soon as a test has asked that cluster to take it.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -12,8 +12,7 @@ use std::time::Duration;
 use super::server::{Server, blank, free_addresses};
 use crate::command::Failure;
 
-/// A member process that is restarted in a loop, because it exits until the cluster has added it. Dropping this value
-/// stops the process.
+/// A program that is started again and again, since it ends while the cluster does not know it. Dropping it ends it.
 pub(super) struct Joiner {
     peer: SocketAddr,
     done: Arc<AtomicBool>,
@@ -29,7 +28,7 @@ struct Starter {
 }
 
 impl Joiner {
-    /// Starts the restart loop for `program`, with its data in `folder`. The folder is emptied first.
+    /// Begins to start `program` with its data in `folder`, which is emptied first.
     pub(super) fn start(program: &Path, folder: &Path, server: &Server) -> Result<Self, Failure> {
         let broken = |error| Failure::new(format!("{}: {error}", folder.display()));
         if folder.exists() {
@@ -52,7 +51,7 @@ impl Joiner {
         })
     }
 
-    /// The peer URL of the member.
+    /// Where the member is reached by the others, as a URL.
     pub(super) fn peer_url(&self) -> String {
         format!("http://{}", self.peer)
     }
@@ -86,7 +85,7 @@ impl Starter {
         }
     }
 
-    /// Returns `None` if the member cannot be started. The test then fails because the member is missing.
+    /// None when it cannot be started now; the test then fails for want of the member.
     fn spawn(&self) -> Option<Process> {
         let [client, peer] = self.addresses;
         let log = File::options()
@@ -114,5 +113,5 @@ impl Starter {
     }
 }
 
-/// The interval between checks of whether the process is still running.
+/// Between two looks whether it still runs.
 const PAUSE: Duration = Duration::from_millis(100);
