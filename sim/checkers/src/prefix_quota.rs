@@ -1,5 +1,5 @@
 //! Checks prefix quotas. They must apply on all members and survive restarts, and a write must be rejected exactly when
-//! it would exceed one of them.
+//! it would exceed one of them. See `docs/operating/quotas.md`.
 
 use std::collections::BTreeMap;
 
