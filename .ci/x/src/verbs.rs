@@ -1,4 +1,4 @@
-//! What each verb does, as the children it runs one after the other.
+//! The implementations of the verbs, most of which run a sequence of child processes.
 
 use crate::command::{Child, Failure, Outcome, at_root};
 use crate::tools;
@@ -10,7 +10,8 @@ pub(crate) fn check(arguments: &[String]) -> Outcome {
     Child::cargo("test --package metastore-core --package metastore-model --lib").run()
 }
 
-/// The tests of the product. Those of this package are the rules of the house: `tidy` runs them.
+/// Runs the tests of the product. The tests of this package check the project's conventions, and are run by `tidy`
+/// instead.
 pub(crate) fn test(arguments: &[String]) -> Outcome {
     Child::cargo("test --workspace --exclude x --no-fail-fast")
         .arguments(arguments)
@@ -37,7 +38,7 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
     Ok(())
 }
 
-/// The long rounds of what `.ci/run` does briefly. Each draws fresh seeds and prints them.
+/// Runs longer versions of the randomized tests in `.ci/run`. Each picks random seeds and prints them.
 pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     none(arguments)?;
     sim(&words("--seeds 10000"))?;
@@ -127,8 +128,8 @@ pub(crate) fn docs(arguments: &[String]) -> Outcome {
         .run()
 }
 
-/// The advisory database is fetched from a git server, which not every machine that builds can
-/// reach: it is asked only on request.
+/// Runs cargo-deny. Advisories are checked only on request, because their database is on a git server that not every
+/// build machine can reach.
 pub(crate) fn deny(arguments: &[String]) -> Outcome {
     let checks = match arguments {
         [] => "bans licenses sources",
@@ -137,7 +138,7 @@ pub(crate) fn deny(arguments: &[String]) -> Outcome {
     };
     let bin = tools::CARGO_DENY.path()?.display().to_string();
     let main = std::iter::once(("Cargo.toml", ""));
-    // Beside the product, what only the product needs is not missed.
+    // The other workspaces need only some of the allowed licences, so unused entries are not an error there.
     let unmissed = "--allow license-not-encountered --allow license-exception-not-encountered";
     for (manifest, options) in main.chain(OTHERS.map(|it| (it, unmissed))) {
         Child::new(bin.clone(), "--all-features --manifest-path")
@@ -170,7 +171,7 @@ pub(crate) fn tools(arguments: &[String]) -> Outcome {
     Ok(())
 }
 
-/// The one on the PATH, or else that of conda-forge.
+/// Links the Prometheus on the `PATH` into `target/`, or installs it from conda-forge if there is none.
 pub(crate) fn prometheus(arguments: &[String]) -> Outcome {
     none(arguments)?;
     let script = r#"to=$PWD/target/prometheus
@@ -228,8 +229,8 @@ fn lint_workspace() -> Outcome {
     Child::cargo("clippy --workspace --all-targets -- -D warnings").run()
 }
 
-/// Cargo on the simulator: its own workspace and target directory, and the flag that turns its
-/// libraries into simulated ones, so that none of the three ever reaches a build of the product.
+/// Prepares a cargo call for the simulator. It has a separate workspace, target directory and `--cfg madsim`, so that
+/// its simulated libraries never end up in a build of the product.
 fn in_sim(verb: &str) -> Child {
     Child::cargo(verb)
         .arguments(&words("--target-dir target/sim --manifest-path"))
@@ -237,8 +238,8 @@ fn in_sim(verb: &str) -> Child {
         .variable("RUSTFLAGS", "--cfg madsim")
 }
 
-/// The simulator is built with flags of its own. Flags of the caller would either replace them,
-/// and a simulator that does not simulate would run, or be dropped without a word: so neither.
+/// Fails if the caller has set compiler flags. They would either be dropped silently or replace `--cfg madsim`, which
+/// the simulator needs.
 fn no_foreign_flags(is_set: &dyn Fn(&str) -> bool) -> Outcome {
     match FOREIGN_FLAGS.iter().find(|name| is_set(name)) {
         None => Ok(()),

@@ -1,6 +1,9 @@
-//! Membership changes as clients see them: every acknowledged change was applied once before it was acknowledged, a
-//! rejected one never and for a reason, no other change was applied, and a member list is no older than what was
-//! committed before the request.
+//! Checks membership changes as clients see them:
+//!
+//! - An acknowledged change was applied exactly once, before it was acknowledged.
+//! - A rejected change was never applied, and there was a reason to reject it.
+//! - No change was applied that nobody requested.
+//! - A linearizable member list includes everything that was committed before the request.
 
 use std::collections::BTreeSet;
 

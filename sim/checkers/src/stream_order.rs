@@ -1,8 +1,8 @@
-//! The order of one watch stream as a whole, across all its watchers, as its client sees it.
+//! Checks the order of responses on a watch stream across all its watchers, as the client sees it.
 //!
-//! `watches.rs` checks what each watcher received. That says nothing about where the responses of one watcher lie among those
-//! of the others, or about the answers to requests. Clients rely on both: they join fragments without a look at their watch
-//! id, and they match creations with their requests by order.
+//! `watches.rs` checks what each watcher received. It does not check how the responses of different watchers are
+//! interleaved, or how requests are answered. Clients rely on both: they join fragments without looking at the watch
+//! id, and they match create responses to their requests by order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,36 +16,38 @@ use super::watches::{Notes, is_progress};
 /// A request on a stream.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamRequest {
-    /// What it asks for.
+    /// The kind of request.
     pub kind: RequestKind,
-    /// The number of responses that the client had received by then.
+    /// The number of responses that the client had received when it sent the request.
     pub received: usize,
-    /// The revision that the member had published then.
+    /// The revision that the member had published at that time.
     pub revision: i64,
     /// Whether the stream had nothing to send at that revision.
     pub was_idle: bool,
 }
 
-/// What a request on a stream asks for.
+/// The kinds of requests on a watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// A watcher.
+    /// Creates a watcher.
     Create {
         /// Its id. 0 lets the member choose.
         watch_id: i64,
         /// Its first revision. 0 for the next one.
         start_revision: i64,
     },
-    /// The end of the watcher with this id.
+    /// Cancels the watcher with this id.
     Cancel(i64),
-    /// The progress of the stream.
+    /// Requests a progress notification for the stream.
     Progress,
 }
 
-/// Checks one stream of a client to a member. Returns in how many stretches the events of several watchers had to be in order.
+/// Checks one watch stream. Returns the number of periods in which the events of several watchers had to arrive in
+/// order, as a measure of coverage.
 ///
 /// # Errors
-/// If fragments are apart, requests are not answered once and in order, or a client that keeps up sees revisions go back.
+/// Fails if the fragments of a response are separated, if requests are not answered exactly once and in order, or if a
+/// client that keeps up sees revisions decrease.
 pub fn check(
     (client, member): (u64, u64),
     responses: &[WatchResponse],
@@ -101,7 +103,7 @@ fn check_answers(responses: &[WatchResponse], notes: &Notes) -> Result<(), Strin
             RequestKind::Cancel(_) => continue,
             RequestKind::Progress => request.was_idle && are_started(&ids, responses, request),
         };
-        // Progress may have no answer. Then that to a later request must not be taken for it.
+        // A progress request may go unanswered. The answer to a later request must then not be mistaken for its answer.
         let next_idle = notes.requests[number + 1..].iter().find(|it| it.was_idle);
         let in_time = request.received..next_idle.map_or(usize::MAX, |it| it.received);
         let answer =
@@ -183,12 +185,12 @@ fn answers_request(answer: &WatchResponse, request: &StreamRequest) -> bool {
             .is_some_and(|it| it.revision == request.revision)
 }
 
-/// Between two silences no watcher is behind, if little came, in revisions of one change, and no watcher began or ended.
-/// Then the revisions come in order across all watchers. Returns the number of such stretches with several watchers and
-/// revisions.
+/// Checks that revisions arrive in order across all watchers while no watcher is behind. That is certain between two
+/// silences if little data arrived, each revision had a single change, and no watcher was created or cancelled. Returns
+/// the number of such periods that had several watchers and revisions.
 ///
-/// Revisions without an event on this stream count, too. If one has too many events for other streams, all watchers of the
-/// hub read it from the history.
+/// The condition of a single change also applies to revisions without an event on this stream. If a revision has too
+/// many events for other streams, all watchers of the hub read it from the history.
 fn check_live_order(
     responses: &[WatchResponse],
     notes: &Notes,
@@ -221,7 +223,7 @@ fn check_live_order(
     Ok(stretches)
 }
 
-/// At least what a response takes in the buffer of its stream.
+/// An upper bound on the bytes that a response takes in the buffer of its stream.
 fn buffered_bytes(response: &WatchResponse) -> usize {
     let records = response
         .events
@@ -253,7 +255,7 @@ fn describe(response: &WatchResponse) -> String {
 
 /// The buffer of every stream holds this much.
 const KEEPS_UP_BYTES: usize = 1500;
-/// More than a buffered response takes beside its events, and a record beside its key and its value.
+/// Upper bounds on the overhead of a buffered response beyond its events, and of a record beyond its key and value.
 const RESPONSE_BYTES: usize = 100;
 const RECORD_BYTES: usize = 40;
 

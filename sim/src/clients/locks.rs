@@ -1,5 +1,5 @@
-//! Clients that compete for locks, as etcd's locks and elections do. They create a key with a lease, wait in the queue
-//! on one member after the other, write while they own the lock, and release it or let the lease expire.
+//! Clients that compete for locks the way etcd's locks and elections do. They create a key with a lease, wait in the
+//! queue on one member after another, write while they own the lock, and then release it or let the lease expire.
 //! Some abandon a call at any point and repeat it with the same lease, while the first member cleans up their key.
 
 use std::rc::Rc;

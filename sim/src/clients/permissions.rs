@@ -1,4 +1,5 @@
-//! A user who may read some keys and write others. Each member must allow exactly the requests that these rights cover.
+//! A user who may read some keys and write others. Each member must allow exactly the requests that these permissions
+//! cover.
 
 use std::ops::Range;
 
@@ -23,16 +24,16 @@ const BOUNDS: &[u8] = b"abcdef";
 const SECTIONS: usize = BOUNDS.len() - 1;
 const REQUESTS: usize = 30;
 
-/// The user, and the right to each section.
+/// The user, and its permission for each section of the keys.
 pub(super) struct Permissions {
     caller: Caller,
     sections: [Option<permission::Type>; SECTIONS],
-    /// From this auth revision on the user has them all.
+    /// The auth revision from which the user has all its permissions.
     auth_revision: u64,
 }
 
 impl Permissions {
-    /// Adds a user with random rights. None if the outcome of a change is unknown.
+    /// Adds a user with random permissions. Returns `None` if the outcome of a change is unknown.
     pub(super) async fn grant(admin: &mut Client, name: &str) -> Option<Self> {
         use permission::Type::{Read, Readwrite, Write};
         let kinds = [
@@ -56,7 +57,7 @@ impl Permissions {
         })
     }
 
-    /// Shows random requests to the client's member, if that has applied the rights.
+    /// Runs random requests through the permission check of the client's member, if that member has applied the grants.
     pub(super) fn check(&self, client: &mut Client) -> Result<(), Failure> {
         let Some(process) = client.cluster.process(client.member) else {
             return Ok(());
@@ -95,7 +96,8 @@ impl Permissions {
         }
     }
 
-    /// As in etcd, previous values need the right to read, and a transaction needs the rights of both branches.
+    /// Generates an operation, and whether it is allowed. As in etcd, previous values need read permission, and a
+    /// transaction needs the permissions for both branches.
     fn operation(&self, rng: &mut Rng, depth: u64) -> (Op, bool) {
         let (first, prev_kv) = (rng.index(SECTIONS), rng.permille(500));
         let (kind, more) = (rng.index(if depth > 0 { 5 } else { 3 }), rng.index(3));

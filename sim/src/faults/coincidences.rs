@@ -1,6 +1,7 @@
-//! Coincidences: three faults within one election timeout, just when a member has entered a new state.
+//! Injects coincidences: three faults within one election timeout, right after a member has entered a new state.
 //!
-//! Scheduled faults are spread over the whole fault phase, so three of them rarely meet, and hardly ever at such a moment.
+//! Scheduled faults are spread over the whole fault phase, so three of them rarely overlap, and almost never at such a
+//! moment.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -38,7 +39,7 @@ pub(crate) struct Coincidences {
 }
 
 impl Coincidences {
-    /// Of a world.
+    /// Creates the state for the world with this seed.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             rng: RefCell::new(Rng::new(seed, "coincidences")),
@@ -48,17 +49,17 @@ impl Coincidences {
     }
 }
 
-/// A member has entered a state. Sometimes faults follow.
+/// Called when a member has entered a state. Sometimes starts a coincidence.
 pub(crate) fn entered(cluster: &Rc<Cluster>, id: u64, trigger: Trigger) {
     let (world, coincidences) = (&cluster.world, &cluster.coincidences);
     let rng = &mut *coincidences.rng.borrow_mut();
-    // Rare states would hardly ever get their turn.
+    // Rare triggers get higher odds, because they would otherwise hardly ever start a coincidence.
     let is_rare = matches!(trigger, Trigger::InstalledSnapshot | Trigger::TruncatedLog);
     let (odds, early) = match is_rare {
         true => (3 * world.coincidence_permille, PAUSE / 2),
         false => (world.coincidence_permille, Duration::ZERO),
     };
-    // Its steps need a cluster that works, which is most likely after the first election.
+    // The scripted sequence needs a working cluster, which is most likely right after the first election.
     let is_first = coincidences.not_before.get().is_zero() && trigger == Trigger::Elected;
     let loses_answer = odds > 0
         && lost_answer::is_possible(cluster)
@@ -95,7 +96,7 @@ pub(crate) fn entered(cluster: &Rc<Cluster>, id: u64, trigger: Trigger) {
     }
 }
 
-/// A fault of any origin begins.
+/// Records the start of any fault, to count how often faults coincide.
 pub(super) fn count(cluster: &Cluster, kind: &FaultKind) {
     let mut recent = cluster.coincidences.recent.borrow_mut();
     let since = now().saturating_sub(Duration::from_millis(cluster.world.election_ms));

@@ -1,9 +1,9 @@
-//! One member silently gets another state. It must find that out and refuse clients, the others must go on, and an
-//! operator must be able to replace it.
+//! Silently corrupts the state of one member. The member must detect this and refuse clients, the others must keep
+//! serving, and an operator must be able to replace it.
 //!
-//! In some worlds so many voters are cut off at first that the healthy ones are no majority. Then a follower must give way
-//! to its leader, and the verdict must be corrected when the others are back. In others the leader is corrupt while a
-//! follower needs a snapshot, which must not spread the leader's state.
+//! In some worlds, so many voters are cut off at first that the healthy ones are not a majority. A follower that
+//! disagrees with its leader must then declare itself corrupt, and this must be corrected when the others return. In
+//! other worlds, the leader is corrupt while a follower needs a snapshot, which must not spread the leader's state.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -40,7 +40,7 @@ struct Plan {
     lagging: Option<u64>,
 }
 
-/// Corrupts a member of a cluster that agrees, and checks all that follows.
+/// Corrupts one member of a cluster whose members agree, and checks the consequences.
 pub(super) async fn is_contained(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let Some(plan) = Plan::draw(cluster) else {
         return Ok(());
@@ -81,7 +81,7 @@ async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
         is_named.map_err(|time| format!("it does not find out within {time:?}"))?;
         some.saw_if(has_led, Situation::CorruptLeaderFound);
     } else if !cluster.divergence.reports.borrow().has(member) {
-        // Of two voters the healthy one has given way. Nobody can know better.
+        // With two voters, the healthy one has declared itself corrupt. No member can tell which state is correct.
         return Ok(());
     }
     let mut client = Client::new(Rc::clone(cluster), OPERATOR);
@@ -147,7 +147,8 @@ async fn diverge(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
     Err("the command is not acknowledged".into())
 }
 
-/// Waits for so many checks of one leader. The error is the time that has passed.
+/// Waits until `is_done`, for at most `checks` corruption checks under one leader. On a timeout, returns the elapsed
+/// time.
 async fn reported(
     cluster: &Cluster,
     checks: u32,
@@ -178,7 +179,8 @@ async fn refuses(client: &mut Client, member: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// All other members serve, also those that had given way, and one of them leads.
+/// Checks that all other members serve, including those that had declared themselves corrupt, and that one of them
+/// leads.
 async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
     let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
     for id in members(&cluster).into_iter().filter(|id| *id != member) {
@@ -199,7 +201,7 @@ async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// What the documents tell an operator: remove the member, delete its data, and add it anew.
+/// Follows the documented procedure for operators: removes the member, deletes its data, and adds it again.
 pub(super) async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
     let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
     let pause = async |what: &str| {
@@ -280,13 +282,13 @@ impl Plan {
 
 /// The number of this client.
 const OPERATOR: u64 = 1200;
-/// The first check may still be of the state before.
+/// The number of checks within which corruption must be detected. The first may still cover the earlier state.
 const CHECKS: u32 = 2;
-/// A follower gives way when it is contradicted for the third time.
+/// Without a majority, a follower declares itself corrupt when its leader contradicts it for the third time.
 const CHECKS_WITHOUT_MAJORITY: u32 = CHECKS + 2;
 /// Two messages on the slowest links.
 const MESSAGES_MAX: Duration = Duration::from_secs(1);
-/// After so many times the bound, new leaders are no excuse any more.
+/// After this multiple of the time limit, a leader change no longer extends the limit.
 const LEADERS_MAX: u32 = 5;
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
 const TRIES: u64 = 50;

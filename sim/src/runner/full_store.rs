@@ -1,5 +1,8 @@
-//! A store or a prefix is filled in the ways in which clients have got past a quota, and must still let Kubernetes out.
-//! The checker of space sees every revision meanwhile. Here it is checked what has to pass, and what that one cannot see.
+//! Fills the store or a prefix using the request patterns that once bypassed a quota, and checks that Kubernetes can
+//! still free the space.
+//!
+//! The `space` checker sees every revision meanwhile. This module checks the writes that must succeed, and the
+//! properties that the checker cannot see.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,12 +32,12 @@ use crate::story::event::Kind;
 
 /// Why the steps end early.
 enum Stop {
-    /// An outcome is unknown, so nothing more can be said.
+    /// The outcome of a request is unknown, so the remaining steps cannot be checked.
     Unknown,
     Failed(String),
 }
 
-/// Sends commands to the leader. They pass no admission, as if that had seen an empty store.
+/// Sends commands directly to the leader. They bypass admission, as if admission had seen an empty store.
 struct Filler<'a> {
     cluster: &'a Cluster,
     leader: u64,
@@ -96,7 +99,8 @@ impl Filler<'_> {
         }
     }
 
-    /// These requests were tiny when they were admitted. Each writes the value again that has grown since.
+    /// Sends puts that keep the existing value. They are tiny at admission, but each rewrites a value that has since
+    /// grown.
     async fn repeat_grown_value(&self, bytes: usize) -> Result<(), Stop> {
         self.must_fit("a put", Request::Put(put("s/grown", bytes)))
             .await?;
@@ -203,7 +207,8 @@ impl Filler<'_> {
 
     async fn empty(&self) -> Result<(), Stop> {
         self.delete_all().await?;
-        // A compaction keeps the tombstones of its own revision, so it needs a later one. Kubernetes makes that so.
+        // A compaction keeps the tombstones of its own revision, so a later revision is needed. Kubernetes writes one
+        // too.
         self.must_fit(
             "the write before a compaction",
             txn(put("compact_rev_key", 1)),

@@ -1,8 +1,8 @@
-//! One disk that hangs holds up no client.
+//! Checks that one hung disk does not block clients.
 //!
-//! In the recovery phase the disk of one voter hangs, mostly that of the leader. Another member must lead within an election
-//! timeout. Writes through the others must be as fast as before, and reads on that member must end at once, with a response
-//! or an error. The times hold only for worlds with fast links.
+//! In the recovery phase, the disk of one voter hangs, usually the leader's. Another member must lead within an
+//! election timeout. Writes through the other members must be as fast as before, and reads on the affected member must
+//! promptly return a response or an error. The time limits apply only to worlds with fast links.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ struct Hang {
     over: Duration,
 }
 
-/// Lets one disk hang, and checks that nobody waits for it.
+/// Makes one disk hang, and checks that no client waits for it.
 pub(crate) async fn others_serve(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     let (world, voters) = (&cluster.world, voters(cluster));
     let leader = cluster.leader().filter(|id| voters.contains(id));
@@ -94,7 +94,7 @@ pub(crate) async fn others_serve(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     })
 }
 
-/// In a world whose disks are equally slow, leadership does not go round.
+/// Checks that leadership does not keep moving in a world whose disks are all equally slow.
 pub(crate) fn check_handovers(cluster: &Cluster) -> Result<(), Failure> {
     let handovers = cluster.sometimes.count(Situation::HandedOverStalled);
     match cluster.world.handovers_max {
@@ -168,7 +168,8 @@ async fn read(mut client: Client, hang: Hang) -> Result<(), String> {
 const WRITER: u64 = 1006;
 const READER: u64 = 1007;
 const PAUSE: Duration = Duration::from_millis(50);
-/// Four messages and two syncs on the slowest links and disks of these worlds take half of this.
+/// The limit for a write: twice the time of four messages and two fsyncs on the slowest links and disks of these
+/// worlds.
 const WRITE_MAX: Duration = Duration::from_millis(200);
-/// Four messages take half of this.
+/// The limit for a read: twice the time of four messages.
 const READ_MAX: Duration = Duration::from_millis(100);
