@@ -5,7 +5,7 @@
 
 mod bookmark;
 pub(crate) mod location;
-pub(crate) mod names;
+pub mod names;
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;

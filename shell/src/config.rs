@@ -13,11 +13,9 @@ mod environment;
 mod error;
 mod feature_gates;
 pub mod flag_table;
-mod generate;
 mod help;
 mod security;
 mod support;
-mod url;
 mod value;
 mod yaml_file;
 
@@ -34,10 +32,10 @@ pub use backup::BackupConfig;
 pub use discovery::{Discovery, DiscoveryService};
 pub use error::{ConfigError, Setting, SettingOrigin};
 pub use feature_gates::{FEATURES, FeatureGates};
-pub use help::{ETCD_CLUSTER_VERSION, ETCD_VERSION, usage, version_text};
+pub use help::{ETCD_CLUSTER_VERSION, ETCD_VERSION, SOURCES, description, usage, version_text};
+pub use metastore_client::url::{Endpoint, Scheme, Url, UrlError};
 pub use metastore_core::config::AutoCompaction;
 pub use security::Side;
-pub use url::{Endpoint, Scheme, Url, UrlError};
 
 /// The result of reading the configuration.
 #[derive(Debug)]
@@ -55,8 +53,10 @@ pub enum Action {
     Run(Box<Config>),
     /// Check that a member could start, and exit.
     Check(Box<Config>),
-    /// Print this text about the flags on stdout and exit with 0.
-    Help(String),
+    /// Print the [`usage`] of this group of flags, or the overview, and exit with 0.
+    Help(Option<String>),
+    /// Print the man page or the completions for a shell, as this value of `--generate` says, and exit with 0.
+    Generate(String),
     /// Print this version on stdout and exit with 0.
     Version(String),
 }
@@ -422,16 +422,14 @@ pub fn parse(
         })
     };
     let flags = match command_line::read(args)? {
-        command_line::CommandLine::Help(group) => {
-            return at_once(Action::Help(usage(group.as_deref())));
-        }
+        command_line::CommandLine::Help(group) => return at_once(Action::Help(group)),
         command_line::CommandLine::Flags(settings) => settings,
     };
     if flags.bool("version") {
         return at_once(Action::Version(version_text()));
     }
-    if let Some(text) = generate::text(&flags.text("generate")) {
-        return at_once(Action::Help(text));
+    if !flags.text("generate").is_empty() {
+        return at_once(Action::Generate(flags.text("generate")));
     }
     let action = if flags.bool("check-config") {
         Action::Check

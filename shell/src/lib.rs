@@ -2,7 +2,7 @@
 //!
 //! | folder | what is in it | may use |
 //! |---|---|---|
-//! | `commands` | the commands, which serve no client | all but `server` |
+//! | `tooling` | what the commands in `shell/cli/` need besides the configuration | all but `server` |
 //! | `server` | start and stop, the threads, the connections of clients | all |
 //! | `grpc`, `http` | the services for clients | all below but `backup` |
 //! | `backup` | backups by interval | `member`, `snapshot` |
@@ -25,13 +25,13 @@
 
 #![forbid(unsafe_code)]
 
-pub mod commands;
 pub mod config;
 pub mod disk;
 pub mod logging;
 pub mod notify;
 pub mod server;
 pub mod signals;
+pub mod tooling;
 pub mod transport;
 
 mod access_log;

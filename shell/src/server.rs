@@ -441,7 +441,8 @@ fn open_data(
     tls: Option<&Tls>,
 ) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
     let fresh = data.identity().is_none();
-    let discover = || discovery::resolve(config).map_err(StartError::Bootstrap);
+    let discover =
+        || discovery::resolve(config).map_err(|it| StartError::Bootstrap(format!("{it:#}")));
     let config = if fresh { &discover()? } else { config };
     let mut bootstrap = bootstrap(config, data.identity(), tls)
         .map_err(|error| StartError::Bootstrap(error.to_string()))?;

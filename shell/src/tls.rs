@@ -22,8 +22,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::either::Either;
 
 pub(crate) use self::certificate::Names;
-use self::files::{Configs, Files};
-use crate::config::{Config, Endpoint, Side, TlsConfig, Url};
+use self::files::{Configs, DialFlags, Files};
+use crate::config::{Config, Endpoint, SecurityConfig, Side, TlsConfig, Url};
 use crate::logging::rate_limit::LogRateLimit;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
@@ -57,28 +57,20 @@ impl Tls {
         if settings.cert_file.is_none() && settings.trusted_ca_file.is_none() {
             return Ok(None);
         }
-        Self::with_settings(config, side, settings).map(Some)
-    }
-
-    /// The same with other files than those of the flags of that side.
-    pub(crate) fn with_settings(
-        config: &Config,
-        side: Side,
-        settings: TlsConfig,
-    ) -> Result<Self, String> {
         let uses_names = match side {
             Side::Client => settings.client_cert_auth,
             Side::Peer => !settings.skip_client_san_verification,
         };
-        let files = Files::load(side, settings, protocol::Protocol::new(&config.security)?)?;
+        let protocol = protocol::Protocol::new(&config.security)?;
+        let files = Files::load(side, DialFlags::of(side), settings, protocol)?;
         let handshakes =
             spawn_thread(side).map_err(|error| format!("cannot start a thread: {error}"))?;
-        Ok(Self(Arc::new(Shared {
+        Ok(Some(Self(Arc::new(Shared {
             side,
             files: Mutex::new(files),
             handshakes,
             uses_names,
-        })))
+        }))))
     }
 
     /// Shakes hands with a client. Returns the names of its verified certificate too, if they count. A failure is logged.
@@ -176,6 +168,26 @@ impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Tls").field(&self.0.side).finish()
     }
+}
+
+/// Reads the files with which a command or discovery connects to a cluster. The server's certificate is verified by the
+/// same rules as that of a peer. `security` restricts the TLS versions and cipher suites.
+///
+/// # Errors
+/// If a file cannot be used. The error names its flag: `flag_prefix`, followed by `cacert`, `cert` or `key`.
+pub fn client_config(
+    settings: TlsConfig,
+    security: Option<&SecurityConfig>,
+    flag_prefix: &str,
+) -> anyhow::Result<Arc<rustls::ClientConfig>> {
+    let [ca, cert, key] = ["cacert", "cert", "key"].map(|it| format!("{flag_prefix}{it}"));
+    let protocol = security.map_or_else(
+        || Ok(protocol::Protocol::default()),
+        protocol::Protocol::new,
+    );
+    let files = protocol
+        .and_then(|it| Files::load(Side::Client, DialFlags { ca, cert, key }, settings, it));
+    Ok(files.map_err(anyhow::Error::msg)?.reload().client)
 }
 
 /// Logs in etcd's words why a connection was closed. Most clients only report a timeout, so this is all that their

@@ -5,8 +5,8 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 use std::{iter, process, thread};
 
-use metastore::config::{self, Action};
-use metastore::server::{Server, Stopped};
+use metastore_server::config::{self, Action};
+use metastore_server::server::{Server, Stopped};
 use tempfile::TempDir;
 
 use crate::request::Request;

@@ -1,7 +1,7 @@
 //! A request, and its bytes in HTTP/1.1, in HTTP/2 or on a WebSocket. The framing is valid unless the input damages it.
 
 use arbitrary::Arbitrary;
-use metastore::methods::{METHODS, Method};
+use metastore_server::methods::{METHODS, Method};
 
 /// Headers that the server or its libraries read.
 #[rustfmt::skip]

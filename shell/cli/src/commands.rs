@@ -1,15 +1,11 @@
-//! The commands that work on data or on a running cluster, and run no member. Where etcdctl or etcdutl has the command, the flags are theirs.
-
-/// Prints a line on standard output. A reader that has left must not end a command halfway.
-macro_rules! say {
-    ($($text:tt)*) => {
-        drop(std::io::Write::write_all(&mut std::io::stdout(), (format!($($text)*) + "\n").as_bytes()))
-    };
-}
+//! The commands of the `metastore` binary. They work on files or on a running cluster, and do not serve clients.
+//!
+//! [`Command`] is the only list of them: the help, the man page and the completions are generated from it. Where etcdctl
+//! or etcdutl has the same command, the flags have the same names.
 
 mod backups;
 mod check;
-mod client;
+mod connection;
 mod drain;
 mod migrate;
 mod quota;
@@ -25,12 +21,12 @@ use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use metastore_server::config::{self, Action, Config};
 
-use crate::config::{self, Action, Config};
 use crate::snapshot::progress;
 
-/// How often a command looks for what it waits for.
+/// How often a command checks a condition that it is waiting for.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Parser)]
@@ -46,6 +42,8 @@ enum Command {
     Who(who::Who),
     Quota(quota::Quota),
     Drain(drain::Drain),
+    /// Print the version of MetaStore, and that of the etcd API it serves
+    Version,
 }
 
 #[derive(Subcommand)]
@@ -56,18 +54,23 @@ enum Snapshot {
     List(status::List),
 }
 
-/// Whether this first argument is the name of a command.
-pub fn is_command(argument: &OsStr) -> bool {
-    argument.to_str().is_some_and(Command::has_subcommand)
+/// The clap definition of all commands. clap adds `help` to it.
+pub(crate) fn definition() -> clap::Command {
+    Command::command()
 }
 
-/// Runs the command in the arguments of the process. Wrong arguments end the process with exit code 2.
-///
-/// # Errors
-/// What is wrong and what to do. `{:#}` prints it as one line.
-pub fn run() -> Result<()> {
-    let command = Command::parse();
-    // The others have nothing to clean up, so a signal may end them at once.
+/// Whether the first argument of the process names a command.
+pub(crate) fn is_command(argument: &OsStr) -> bool {
+    argument == "help" || argument.to_str().is_some_and(Command::has_subcommand)
+}
+
+/// Runs the command in the arguments of the process. Invalid arguments make the process exit with code 2.
+pub(crate) fn run() -> Result<()> {
+    let matches = definition()
+        .override_help(crate::help::overview())
+        .get_matches();
+    let command = Command::from_arg_matches(&matches)?;
+    // The other commands have nothing to clean up, so a signal may kill them immediately.
     if matches!(
         command,
         Command::Migrate(_)
@@ -91,11 +94,15 @@ pub fn run() -> Result<()> {
             Command::Who(it) => it.run().await,
             Command::Quota(it) => it.run().await,
             Command::Drain(it) => it.run().await,
+            Command::Version => {
+                say!("{}", config::version_text().trim_end());
+                Ok(())
+            }
         }
     })
 }
 
-/// Drops the work at SIGINT or SIGTERM.
+/// Runs `work`, but cancels it and returns an error on SIGINT or SIGTERM.
 async fn until_signal<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut work = std::pin::pin!(work);
     loop {
@@ -106,15 +113,15 @@ async fn until_signal<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     }
 }
 
-/// The value of a flag such as `--timeout 1m30s`.
+/// Parses the value of a flag such as `--timeout 1m30s`.
 fn positive_duration(text: &str) -> Result<Duration> {
     match u64::try_from(config::duration::parse_nanoseconds(text)?) {
         Ok(nanoseconds @ 1..) => Ok(Duration::from_nanos(nanoseconds)),
-        _ => bail!("it has to be above zero"),
+        _ => bail!("the duration must be greater than zero"),
     }
 }
 
-/// The configuration of a member with these flags and variables.
+/// Parses the configuration that a member would have with these flags and environment variables.
 fn member_config(
     flags: &[String],
     variables: impl IntoIterator<Item = (String, String)>,
@@ -127,16 +134,14 @@ fn member_config(
     .action
     {
         Action::Run(config) => Ok(*config),
-        _ => bail!("these flags start no member"),
+        _ => bail!("these flags do not start a member"),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     #[test]
     fn the_flags_of_all_commands_fit_together() {
-        super::Command::command().debug_assert();
+        super::definition().debug_assert();
     }
 }

@@ -1,55 +1,64 @@
-//! The `metastore` binary: reads the configuration, runs the server, and returns its exit code.
+//! The `metastore` binary. It runs a command if the first argument names one, and a member otherwise.
 
 #![forbid(unsafe_code)]
 
+/// Prints a line on standard output. Unlike `println!`, it does not panic if the reader has closed the pipe.
+macro_rules! say {
+    ($($text:tt)*) => {
+        drop(std::io::Write::write_all(&mut std::io::stdout(), (format!($($text)*) + "\n").as_bytes()))
+    };
+}
+
+mod commands;
+mod help;
+mod snapshot;
+
 use std::env;
-use std::error::Error;
 use std::fs;
 use std::io::{self, Write};
-use std::process::ExitCode;
+use std::process::{self, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use metastore::commands;
-use metastore::config::{
+use anyhow::{Context, Result, bail};
+use metastore_server::config::{
     self, Action, Config, ConfigError, LogConfig, LogFormat, LogLevel, LogOutput, Startup,
 };
-use metastore::logging;
-use metastore::notify;
-use metastore::server::{Server, Stopped};
-use metastore::signals;
+use metastore_server::server::{Server, Stopped};
+use metastore_server::{logging, notify, signals};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    if let Err(error) = ignore_file_size_signal() {
-        print_error(&format!("cannot handle signals: {error}"));
-        return ExitCode::FAILURE;
-    }
+    let Err(error) = run() else {
+        return ExitCode::SUCCESS;
+    };
+    print_error(&format!("{error:#}"));
+    ExitCode::FAILURE
+}
+
+fn run() -> Result<()> {
+    ignore_file_size_signal().context("cannot handle signals")?;
     if env::args_os()
         .nth(1)
         .is_some_and(|it| commands::is_command(&it))
     {
-        let result = commands::run().inspect_err(|error| print_error(&format!("{error:#}")));
-        return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        return commands::run();
     }
-    let startup = match read_config() {
-        Ok(startup) => startup,
-        Err(error) => {
-            print_error(&error.to_string());
-            return ExitCode::from(error.exit_code());
-        }
+    let Startup { action, warnings } = read_config().unwrap_or_else(|error| {
+        print_error(&error.to_string());
+        process::exit(error.exit_code().into())
+    });
+    let text = match action {
+        Action::Run(config) => return serve(&config, &warnings),
+        Action::Check(config) => return check(&config, &warnings),
+        Action::Help(group) => help::usage(group.as_deref()),
+        Action::Generate(kind) => help::generate(&kind),
+        Action::Version(text) => text,
     };
-    match startup.action {
-        Action::Help(text) | Action::Version(text) => {
-            // An error means that the reader has closed the pipe.
-            let _ = io::stdout().write_all(text.as_bytes());
-            ExitCode::SUCCESS
-        }
-        Action::Check(config) => check(&config, &startup.warnings),
-        Action::Run(config) => serve(&config, &startup.warnings),
-    }
+    say!("{}", text.trim_end());
+    Ok(())
 }
 
 fn read_config() -> Result<Startup, ConfigError> {
@@ -58,7 +67,7 @@ fn read_config() -> Result<Startup, ConfigError> {
     })
 }
 
-fn check(config: &Config, warnings: &[String]) -> ExitCode {
+fn check(config: &Config, warnings: &[String]) -> Result<()> {
     let log = LogConfig {
         level: LogLevel::Warn,
         format: LogFormat::Console,
@@ -68,22 +77,19 @@ fn check(config: &Config, warnings: &[String]) -> ExitCode {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    match Server::check(config) {
-        Ok(()) => {
-            let _ = writeln!(io::stdout(), "the configuration is valid");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            print_error(&error.to_string());
-            ExitCode::FAILURE
-        }
-    }
+    Server::check(config).map_err(without_sources)?;
+    say!("the configuration is valid");
+    Ok(())
 }
 
-/// Opens the log, and has SIGHUP reload its level. The files of TLS need no signal: every handshake reads them.
-fn start_log(config: &Config) -> Result<(), Box<dyn Error>> {
+/// Sets up logging, and a thread that reloads the log level on SIGHUP. TLS files need no signal, because they are read
+/// again for every handshake.
+fn start_log(config: &Config) -> Result<()> {
     let mut signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGHUP])?;
-    let (set_level, mut running) = (logging::init(&config.log)?, config.clone());
+    let (set_level, mut running) = (
+        logging::init(&config.log).map_err(without_sources)?,
+        config.clone(),
+    );
     std::thread::Builder::new().name("reload".into()).spawn(move || {
         for _ in signals.forever() {
             match read_config().map(|it| it.action) {
@@ -92,60 +98,48 @@ fn start_log(config: &Config) -> Result<(), Box<dyn Error>> {
                     set_level(new.log.level);
                     tracing::info!("reloaded the log level");
                     if *new != running {
-                        tracing::warn!("other changes of the configuration need a restart");
+                        tracing::warn!("the other configuration changes take effect only after a restart");
                     }
                 }
                 Ok(_) => unreachable!("the command line has not changed"),
-                Err(error) => tracing::error!(%error, "cannot reload the configuration; the old one stays"),
+                Err(error) => tracing::error!(%error, "cannot reload the configuration; keeping the previous one"),
             }
         }
     })?;
     Ok(())
 }
 
-fn serve(config: &Config, warnings: &[String]) -> ExitCode {
-    if let Err(error) = start_log(config) {
-        print_error(&error.to_string());
-        return ExitCode::FAILURE;
-    }
+fn serve(config: &Config, warnings: &[String]) -> Result<()> {
+    start_log(config)?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
     tracing::info!(name = config.name, data_dir = %config.data_dir.display(), "starting an etcd server");
-    let server = match Server::start(config) {
-        Ok(server) => server,
-        Err(error) => {
-            print_error(&error.to_string());
-            return ExitCode::FAILURE;
-        }
-    };
+    let server = Server::start(config).map_err(without_sources)?;
     report_ready(config);
     match server.run() {
         Stopped::Signal(signal) => {
             if let Err(error) = signals::end_by(signal) {
-                print_error(&format!("cannot end by signal {signal}: {error}"));
+                print_error(&format!("cannot re-raise signal {signal}: {error}"));
             }
-            ExitCode::SUCCESS
+            Ok(())
         }
-        // As in etcd, the end of a removed member is no failure.
-        Stopped::Removed => ExitCode::SUCCESS,
-        Stopped::DiskFailed(reason) => {
-            print_error(&format!("the disk failed: {reason}"));
-            ExitCode::FAILURE
-        }
-        Stopped::Diverged(reason) => {
-            print_error(&reason);
-            ExitCode::FAILURE
-        }
+        // As in etcd, a member that was removed from its cluster exits with 0.
+        Stopped::Removed => Ok(()),
+        Stopped::DiskFailed(reason) => bail!("the disk failed: {reason}"),
+        Stopped::Diverged(reason) => bail!("{reason}"),
         Stopped::Panicked => {
-            print_error("the member thread panicked, for the reason above; please report it");
-            ExitCode::FAILURE
+            bail!("the member thread panicked, for the reason above; please report it")
         }
     }
 }
 
-/// Reports that the server serves clients: it logs a line for each listener in etcd's words, for which scripts wait,
-/// and notifies the service manager.
+/// The messages of the server's errors include their causes, which anyhow would print a second time.
+fn without_sources(error: impl std::fmt::Display) -> anyhow::Error {
+    anyhow::anyhow!("{error}")
+}
+
+/// Logs etcd's readiness lines for each listener, because scripts wait for them, and notifies the service manager.
 fn report_ready(config: &Config) {
     let split = !config.listen_client_http_urls.is_empty();
     let grpc = if split { "grpc" } else { "grpc+http" };
@@ -168,15 +162,15 @@ fn report_ready(config: &Config) {
     }
 }
 
-/// A write beyond the limit of `ulimit -f` raises a signal, which ends a process without a message. With a handler the
-/// write fails instead, which is handled like a full disk.
+/// A write beyond `ulimit -f` raises SIGXFSZ, which would kill the process without a message. With a handler installed,
+/// the write returns an error instead and is treated like a full disk.
 fn ignore_file_size_signal() -> io::Result<()> {
     let unused = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(signal_hook::consts::SIGXFSZ, unused)?;
     Ok(())
 }
 
-/// Prints one line on standard error, whatever the outputs of the log are.
+/// Prints one line on standard error, regardless of `--log-outputs`.
 fn print_error(line: &str) {
     let _ = writeln!(io::stderr(), "metastore: {line}");
 }

@@ -1,4 +1,4 @@
-//! The URLs a member listens on and advertises: a scheme with `host:port`, or with a socket's path.
+//! The URLs at which members listen and clients connect: a scheme with `host:port`, or with a socket's path.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -157,7 +157,7 @@ impl PartialOrd for Url {
 }
 
 /// The URLs of a comma-separated list, sorted, each once. The error comes with the item that caused it.
-pub(super) fn parse_list(text: &str) -> Result<Vec<Url>, (String, UrlError)> {
+pub fn parse_list(text: &str) -> Result<Vec<Url>, (String, UrlError)> {
     let mut urls = Vec::new();
     for item in text
         .split(',')

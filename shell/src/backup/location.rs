@@ -35,7 +35,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const UNFINISHED: &str = "#1";
 
 /// A `folder` within it is empty, or ends with a slash.
-pub(crate) struct Location {
+pub struct Location {
     store: Arc<dyn ObjectStore>,
     /// `None` for a bucket. `object_store` would create files and directories that all users can read, so it only reads
     /// and deletes here.
@@ -44,7 +44,7 @@ pub(crate) struct Location {
 
 impl Location {
     /// A directory must exist.
-    pub(crate) fn open(url: &str) -> Result<Self> {
+    pub fn open(url: &str) -> Result<Self> {
         let store: Arc<dyn ObjectStore> = match url.split_once("://") {
             None if !std::path::Path::new(url).is_dir() => bail!("there is no directory {url}"),
             None => Arc::new(
@@ -94,7 +94,7 @@ impl Location {
     }
 
     /// The backups in all folders.
-    pub(crate) async fn catalog(&self) -> Result<Catalog> {
+    pub async fn catalog(&self) -> Result<Catalog> {
         let paths = self.store.list(None).map_ok(|it| it.location.to_string());
         let paths: Vec<_> = paths.try_collect().await.map_err(flatten)?;
         Ok(Catalog::new(&names::folders(&paths), Failpoints::default()))
@@ -119,7 +119,7 @@ impl Location {
     }
 
     /// When the storage got a file, by its own clock. `None` if there is no such file.
-    pub(crate) async fn stored_at(
+    pub async fn stored_at(
         &self,
         folder: &str,
         file: &BackupFile,
@@ -140,7 +140,7 @@ impl Location {
     ) -> Result<()> {
         let data = Object::Data(*file);
         self.put(&path(folder, &data)?, Some(chunks)).await?;
-        let mut check = HashCheck::new();
+        let mut check = HashCheck::default();
         let read = self.read(folder, file, |piece| {
             check.push(piece);
             Ok(())
@@ -178,7 +178,7 @@ impl Location {
     }
 
     /// Reads in ranges, because each request has a timeout.
-    pub(crate) async fn read(
+    pub async fn read(
         &self,
         folder: &str,
         file: &BackupFile,

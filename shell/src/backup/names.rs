@@ -19,7 +19,7 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 const MARKER: &str = ".verified";
 
 /// The time in the name of a file.
-pub(crate) fn time(file: &BackupFile) -> DateTime<Utc> {
+pub fn time(file: &BackupFile) -> DateTime<Utc> {
     DateTime::from_timestamp_millis(file.time_ms).expect("it came from a date")
 }
 
@@ -28,7 +28,8 @@ pub(super) fn number(file: &BackupFile) -> String {
     format!("{:010}", file.number)
 }
 
-pub(crate) fn of_file(file: &BackupFile) -> String {
+/// The name of a backup file, without its folder.
+pub fn of_file(file: &BackupFile) -> String {
     let Position {
         index,
         digest,
@@ -58,7 +59,7 @@ pub(super) fn of_object(object: &Object) -> String {
 }
 
 /// `None` for the name of any other file.
-pub(crate) fn parse_object(name: &str) -> Option<Object> {
+pub fn parse_object(name: &str) -> Option<Object> {
     let (stem, extension) = name.trim_end_matches(MARKER).rsplit_once('.')?;
     let [number, time, revision, checksum, index, digest, history_id] =
         match stem.split('-').collect::<Vec<_>>()[..] {

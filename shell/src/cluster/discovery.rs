@@ -1,31 +1,30 @@
-//! Finds the first members without `--initial-cluster`: in DNS, or in another cluster by etcd's protocol.
+//! Finds the initial members without `--initial-cluster`, either in DNS or with etcd's discovery protocol.
 //!
-//! In that protocol the operator puts the size under `/_etcd/registry/TOKEN/_config/size`. Each member puts its name and
-//! URLs under `members/` beside it. Those who came first are the cluster.
+//! That protocol uses another cluster as a registry. The operator stores the size of the new cluster under
+//! `/_etcd/registry/TOKEN/_config/size`, and each member stores its name and peer URLs under
+//! `/_etcd/registry/TOKEN/members/`. The members that register first form the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use metastore_proto::etcdserverpb::{
-    AuthenticateResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-};
-use prost::Message;
-use tokio::task::LocalSet;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use anyhow::{Context, Result, bail, ensure};
+use metastore_client::{CallError, Client, Options};
+use metastore_proto::etcdserverpb::{PutRequest, RangeRequest};
+use tokio::time::{Instant, sleep};
 
 use super::{ids, srv};
-use crate::config::{Config, Discovery, DiscoveryService, Side, Url};
+use crate::config::{Config, Discovery, DiscoveryService, Url};
 use crate::logging::rate_limit::LogRateLimit;
-use crate::peers::unary;
-use crate::tls::Tls;
+use crate::tls;
 
 pub(super) type Members = BTreeMap<String, Vec<Url>>;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const FLAG_PREFIX: &str = "--discovery-";
 
-/// The configuration with the members that were found. It waits for as long as some are missing.
-pub(crate) fn resolve(config: &Config) -> Result<Config, String> {
+/// Returns the configuration with the discovered members in it. With a discovery service, this blocks until all members
+/// have registered, and keeps retrying while the service is unavailable.
+pub(crate) fn resolve(config: &Config) -> Result<Config> {
     let mut resolved = config.clone();
     match &config.discovery {
         None => return Ok(resolved),
@@ -35,172 +34,109 @@ pub(crate) fn resolve(config: &Config) -> Result<Config, String> {
                 srv::name_members(urls, &config.name, &config.initial_advertise_peer_urls)
             });
             resolved.initial_cluster =
-                found.map_err(|error| format!("--discovery-srv {domain}: {error}"))?;
-            // All members must make the same id for this one.
+                found.with_context(|| format!("--discovery-srv {domain}"))?;
+            // The member ID is derived from these URLs, and all members must derive the same one.
             resolved.initial_advertise_peer_urls = resolved.initial_cluster[&config.name].clone();
         }
         Some(Discovery::Service(service)) => {
-            resolved.initial_cluster = ask_service(config, service)
-                .map_err(|error| format!("--discovery-endpoints: {error}"))?;
+            resolved.initial_cluster =
+                ask_service(config, service).context("--discovery-endpoints")?;
             resolved.initial_cluster_token.clone_from(&service.token);
         }
     }
     Ok(resolved)
 }
 
-fn ask_service(config: &Config, service: &DiscoveryService) -> Result<Members, String> {
-    let tls = Tls::with_settings(config, Side::Client, service.tls.clone())?;
+fn ask_service(config: &Config, service: &DiscoveryService) -> Result<Members> {
+    let options = Options {
+        tls: tls::client_config(service.tls.clone(), Some(&config.security), FLAG_PREFIX)?,
+        login: service.login.clone(),
+        connect_timeout: service.timeout,
+        flag_prefix: FLAG_PREFIX,
+    };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()
-        .map_err(|it| it.to_string())?;
-    LocalSet::new().block_on(&runtime, async {
+        .build()?;
+    runtime.block_on(async {
+        let client = Client::new(service.endpoints.clone(), options);
         let mut log_limit = LogRateLimit::default();
-        for url in service.endpoints.iter().cycle() {
-            let mut registry = Registry { service, url, tls: &tls, token: None };
-            match registry.join(config).await {
-                Ok(members) => return Ok(members),
-                Err(status) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Unauthenticated) => {
-                    if log_limit.allows(status.message(), Instant::now()) {
-                        tracing::warn!(%url, error = status.message(), "cannot use the discovery service; trying again");
-                    }
+        loop {
+            let error = match register(&client, config, service).await {
+                Err(error) if error.downcast_ref().is_some_and(CallError::is_transient) => {
+                    error.to_string()
                 }
-                Err(status) => return Err(status.message().to_owned()),
+                result => return result,
+            };
+            if log_limit.allows(&error, Instant::now()) {
+                tracing::warn!(error, "cannot use the discovery service; trying again");
             }
             sleep(POLL_INTERVAL).await;
         }
-        unreachable!("there is an endpoint")
     })
 }
 
-/// One endpoint of the other cluster.
-struct Registry<'a> {
-    service: &'a DiscoveryService,
-    url: &'a Url,
-    tls: &'a Tls,
-    token: Option<String>,
-}
-
-impl Registry<'_> {
-    async fn join(&mut self, config: &Config) -> Result<Members, Status> {
-        if let Some(login) = &self.service.login {
-            match self
-                .call::<AuthenticateResponse>("/etcdserverpb.Auth/Authenticate", login)
-                .await
-            {
-                // Auth is not enabled there.
-                Err(status) if status.code() == Code::FailedPrecondition => {}
-                response => self.token = Some(response?.token),
-            }
-        }
-        let (prefix, urls) = (
-            format!("/_etcd/registry/{}", self.service.token),
-            &config.initial_advertise_peer_urls,
-        );
-        let size = self.size(&format!("{prefix}/_config/size")).await?;
-        let own = PutRequest {
-            key: format!(
-                "{prefix}/members/{:x}",
-                ids::member_id(urls, &self.service.token)
-            )
-            .into(),
-            value: urls
-                .iter()
-                .map(|url| format!("{}={url}", config.name))
-                .collect::<Vec<_>>()
-                .join(",")
-                .into(),
-            ..PutRequest::default()
+/// Registers this member, unless it is registered already, and waits for the others.
+async fn register(client: &Client, config: &Config, service: &DiscoveryService) -> Result<Members> {
+    let range = async |key: String, end: String| {
+        let request = RangeRequest {
+            key: key.into(),
+            range_end: end.into(),
+            ..RangeRequest::default()
         };
-        tracing::info!(
-            size,
-            "waiting for the first members at the discovery service"
+        client.call_within(service.timeout, &request).await
+    };
+    let prefix = format!("/_etcd/registry/{}", service.token);
+    let size_key = format!("{prefix}/_config/size");
+    let size = range(size_key.clone(), String::new()).await?.kvs.pop();
+    let size = size.and_then(|it| String::from_utf8_lossy(&it.value).trim().parse().ok());
+    let Some(size @ 1_usize..) = size else {
+        bail!(
+            "the size of the cluster is not set; run `etcdctl put {size_key} 3` against the discovery service"
         );
-        loop {
-            let mut found = self
-                .range(&format!("{prefix}/members/"), &format!("{prefix}/members0"))
-                .await?
-                .kvs;
-            found.sort_by_key(|it| it.create_revision);
-            found.truncate(size);
-            match (
-                found.iter().any(|it| it.key == own.key),
-                found.len() == size,
-            ) {
-                (true, true) => return parse(found.iter().map(|it| &it.value[..])),
-                (true, false) => sleep(POLL_INTERVAL).await,
-                (false, false) => drop(
-                    self.call::<PutResponse>("/etcdserverpb.KV/Put", &own)
-                        .await?,
-                ),
-                (false, true) => {
-                    return Err(Status::aborted(
-                        "the cluster is full; use a new token, or `etcdctl member add`",
-                    ));
-                }
-            }
+    };
+    let urls = &config.initial_advertise_peer_urls;
+    let id = ids::member_id(urls, &service.token);
+    let pairs = Vec::from_iter(urls.iter().map(|url| format!("{}={url}", config.name)));
+    let own = PutRequest {
+        key: format!("{prefix}/members/{id:x}").into(),
+        value: pairs.join(",").into(),
+        ..PutRequest::default()
+    };
+    tracing::info!(
+        size,
+        "waiting for the initial members to register with the discovery service"
+    );
+    loop {
+        let members = range(format!("{prefix}/members/"), format!("{prefix}/members0"));
+        let mut found = members.await?.kvs;
+        found.sort_by_key(|it| it.create_revision);
+        found.truncate(size);
+        let is_registered = found.iter().any(|it| it.key == own.key);
+        match (is_registered, found.len() == size) {
+            (true, true) => return parse(found.iter().map(|it| &it.value[..])),
+            (true, false) => sleep(POLL_INTERVAL).await,
+            (false, false) => drop(client.call_within(service.timeout, &own).await?),
+            (false, true) => bail!("the cluster is full; use a new token, or `etcdctl member add`"),
         }
-    }
-
-    async fn size(&self, key: &str) -> Result<usize, Status> {
-        let found = self.range(key, "").await?.kvs.pop();
-        let size = found
-            .and_then(|it| String::from_utf8_lossy(&it.value).trim().parse().ok())
-            .filter(|it| *it > 0);
-        size.ok_or_else(|| {
-            Status::aborted(format!(
-                "the size of the cluster is missing; run `etcdctl put {key} 3` there"
-            ))
-        })
-    }
-
-    async fn range(&self, key: &str, end: &str) -> Result<RangeResponse, Status> {
-        self.call(
-            "/etcdserverpb.KV/Range",
-            &RangeRequest {
-                key: key.into(),
-                range_end: end.into(),
-                ..RangeRequest::default()
-            },
-        )
-        .await
-    }
-
-    async fn call<T: Message + Default>(
-        &self,
-        path: &str,
-        request: &impl Message,
-    ) -> Result<T, Status> {
-        let call = unary::call(
-            self.url,
-            Some(self.tls),
-            self.token.as_deref(),
-            path,
-            request,
-        );
-        timeout(self.service.timeout, call)
-            .await
-            .map_err(|_| Status::unavailable("no answer in time"))?
     }
 }
 
-fn parse<'a>(values: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<Members, Status> {
+fn parse<'a>(values: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<Members> {
     let (mut members, size) = (Members::new(), values.len());
     for value in values {
         for pair in String::from_utf8_lossy(value).trim().split(',') {
-            let parsed = pair
+            let (name, url) = pair
                 .split_once('=')
-                .and_then(|(name, url)| Some((name, url.parse().ok()?)));
-            let (name, url) = parsed.ok_or_else(|| {
-                Status::aborted(format!("{pair:?} is registered, which is not name=URL"))
-            })?;
+                .and_then(|(name, url)| Some((name, url.parse().ok()?)))
+                .with_context(|| {
+                    format!("the registration {pair:?} is not of the form name=URL")
+                })?;
             members.entry(name.to_owned()).or_default().push(url);
         }
     }
-    match members.len() == size {
-        true => Ok(members),
-        false => Err(Status::aborted(
-            "two members have the same --name; change one, and use a new token",
-        )),
-    }
+    ensure!(
+        members.len() == size,
+        "two members have the same --name; change one, and use a new token"
+    );
+    Ok(members)
 }

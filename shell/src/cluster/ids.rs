@@ -8,15 +8,16 @@ use crate::config::Url;
 
 /// The ids of a cluster and of its initial members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ClusterIds {
-    pub(crate) cluster_id: u64,
+pub struct ClusterIds {
+    /// Derived from the IDs of the members.
+    pub cluster_id: u64,
     /// By member name.
-    pub(crate) members: BTreeMap<String, u64>,
+    pub members: BTreeMap<String, u64>,
 }
 
 /// The ids of a new cluster. The id of a member is the head of the SHA-1 of its sorted peer URLs and the cluster token.
 /// The id of the cluster is the head of the SHA-1 of all member ids in ascending order, eight bytes each, big-endian.
-pub(crate) fn initial_ids(members: &BTreeMap<String, Vec<Url>>, token: &str) -> ClusterIds {
+pub fn initial_ids(members: &BTreeMap<String, Vec<Url>>, token: &str) -> ClusterIds {
     let members: BTreeMap<String, u64> = members
         .iter()
         .map(|(name, urls)| (name.clone(), member_id(urls, token)))

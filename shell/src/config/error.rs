@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::url::Url;
+use metastore_client::url::Url;
 
 /// The source of a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]

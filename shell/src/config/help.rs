@@ -16,7 +16,7 @@ const COMMON: [&str; 9] = [
 ];
 
 /// The flags of one group or of `all`. For anything else, one screen with the common ones.
-pub fn usage(group: Option<&str>) -> String {
+pub fn usage(group: Option<&str>, commands: &[&str]) -> String {
     let is_wanted =
         |name: &str| group.is_some_and(|it| it == "all" || it.eq_ignore_ascii_case(name));
     let mut text = String::new();
@@ -40,11 +40,12 @@ pub fn usage(group: Option<&str>) -> String {
         .iter()
         .map(|(name, _)| name.to_lowercase() + ", ")
         .collect();
-    format!("{USAGE}\n{common}\n{SOURCES}\nGroups: {groups}all.\n")
+    let commands = commands.join(", ");
+    format!("{USAGE}\n{common}\n{SOURCES}\nGroups: {groups}all.\nCommands: {commands}.\n")
 }
 
 /// What a flag does, with its default.
-pub(super) fn description(flag: &Flag) -> String {
+pub fn description(flag: &Flag) -> String {
     match (flag.support, flag.default) {
         (Support::Inert(why), _) => format!("No effect: {why}."),
         (Support::Supported, "") => flag.help.to_owned(),
@@ -85,12 +86,12 @@ const USAGE: &str = "\
 Usage:
   metastore [flags]                  start a member; the flags are etcd's
   metastore [flags] --check-config   check them, and start nothing
-  metastore snapshot|migrate|check   save, restore, move or check data; each has --help
-  metastore top|who|quota|drain      look at a running cluster, limit a tenant, or prepare a stop
+  metastore COMMAND [arguments]      run a command; `metastore help [COMMAND]` describes them
   metastore --help=GROUP|--version   list the flags of a group, or print the version
 ";
 
-pub(super) const SOURCES: &str = "\
+/// Explains how flags, environment variables and the configuration file combine.
+pub const SOURCES: &str = "\
 Each flag can be set by an environment variable instead: METASTORE_DATA_DIR or ETCD_DATA_DIR for --data-dir.
 METASTORE_ wins over ETCD_; a variable for a flag that is also on the command line is an error.
 With --config-file the YAML file holds alone.

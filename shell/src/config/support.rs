@@ -2,8 +2,8 @@
 
 use super::error::ConfigError;
 use super::flag_table::{Flag, Kind, Support};
-use super::url::Url;
 use super::value::{self, FlagValues, Value};
+use metastore_client::url::Url;
 
 /// Returns a warning for each flag that has no effect.
 pub(super) fn check(settings: &FlagValues) -> Result<Vec<String>, ConfigError> {

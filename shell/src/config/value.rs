@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::error::{ConfigError, Setting, SettingOrigin};
 use super::feature_gates::FeatureGates;
 use super::flag_table::{self, Flag, Kind};
-use super::url::{self, Url};
 use super::{LogOutput, duration};
+use metastore_client::url::{self, Url};
 
 /// A parsed value. The kind of the flag determines the variant.
 #[derive(Debug, Clone, PartialEq)]

@@ -30,11 +30,13 @@ pub(super) type SegmentWriter = PacedFile<'static, RealFiles>;
 
 /// The directory of one process.
 #[derive(Clone)]
-pub(crate) struct Recording {
-    pub(crate) path: PathBuf,
+pub struct Recording {
+    /// The path of the directory.
+    pub path: PathBuf,
     /// The zero of the member's time.
-    pub(crate) origin: DateTime<Utc>,
-    pub(crate) member_id: u64,
+    pub origin: DateTime<Utc>,
+    /// The member that was recorded.
+    pub member_id: u64,
 }
 
 impl Recording {
@@ -57,7 +59,7 @@ impl Recording {
     }
 
     /// The recording in this directory, whatever it is called now.
-    pub(crate) fn at(path: &Path) -> Option<Self> {
+    pub fn at(path: &Path) -> Option<Self> {
         Self::named(&fs::read_to_string(path.join(NAME)).ok()?, path.into())
     }
 
@@ -73,7 +75,7 @@ impl Recording {
     }
 
     /// Those in `ring`, the oldest first.
-    pub(crate) fn list(ring: &Path) -> io::Result<Vec<Self>> {
+    pub fn list(ring: &Path) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(ring)? {
             let entry = entry?;
@@ -87,7 +89,7 @@ impl Recording {
     }
 
     /// The numbers of the segments that have a base, ascending.
-    pub(crate) fn bases(&self) -> io::Result<Vec<u64>> {
+    pub fn bases(&self) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let name = entry?.file_name();
@@ -100,7 +102,7 @@ impl Recording {
     }
 
     /// Opens the segments from the first with a base on. A running member cannot take them away after that.
-    pub(crate) fn open(&self) -> io::Result<Vec<Segment>> {
+    pub fn open(&self) -> io::Result<Vec<Segment>> {
         let (bases, mut segments) = (self.bases()?, Vec::new());
         for number in bases.first().into_iter().flat_map(|first| *first..) {
             let path = self.events_path(number);
@@ -180,14 +182,17 @@ fn unless_missing(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// The open files of a segment.
-pub(crate) struct Segment {
+pub struct Segment {
     /// `None` if it was not finished.
-    pub(crate) base: Option<FrameFile>,
-    pub(crate) events: FrameFile,
+    pub base: Option<FrameFile>,
+    /// The events that follow the base.
+    pub events: FrameFile,
 }
 
-pub(crate) struct FrameFile {
-    pub(crate) path: PathBuf,
+/// An open file of a recording.
+pub struct FrameFile {
+    /// Its path, for messages.
+    pub path: PathBuf,
     file: File,
 }
 
@@ -202,7 +207,7 @@ impl FrameFile {
     }
 
     /// The frames that it has now. The last one may be cut short.
-    pub(crate) fn frames(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+    pub fn frames(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
         let mut file = BufReader::new(&self.file).take(self.file.metadata()?.len());
         let mut next = move || {
             let mut frame = Vec::new();

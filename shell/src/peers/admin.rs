@@ -139,7 +139,7 @@ async fn ask(
 ) -> AdminResult {
     let mut result = Err(Status::unavailable("it has no peer URL"));
     for url in urls.iter().filter_map(|it| it.parse::<Url>().ok()) {
-        let called = tokio::time::timeout(timeout, unary::call(&url, tls, None, PATH, request));
+        let called = tokio::time::timeout(timeout, unary::call(&url, tls, PATH, request));
         let silent = |_| Err(Status::unavailable(format!("no answer within {timeout:?}")));
         result = called.await.unwrap_or_else(silent);
         if !result

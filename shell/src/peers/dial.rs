@@ -212,7 +212,7 @@ async fn request_delivery<T: 'static>(
 }
 
 /// The URI of a request for a method. A unix socket has no host to name.
-pub(crate) fn request_uri(url: &Url, method: &str) -> String {
+pub(super) fn request_uri(url: &Url, method: &str) -> String {
     match url.is_unix() {
         true => format!("http://localhost{method}"),
         false => format!("{url}{method}"),
@@ -220,7 +220,7 @@ pub(crate) fn request_uri(url: &Url, method: &str) -> String {
 }
 
 /// Does the TLS handshake, if the URL asks for one.
-pub(crate) async fn secure(
+pub(super) async fn secure(
     stream: Stream,
     url: &Url,
     tls: Option<&Tls>,

@@ -128,7 +128,7 @@ async fn ask_repeatedly(
 }
 
 async fn list_members(url: &Url, tls: Option<&Tls>) -> Result<DiscoveredCluster, DiscoveryError> {
-    let response = unary::call(url, tls, None, LIST_MEMBERS, &ListMembersRequest {}).await;
+    let response = unary::call(url, tls, LIST_MEMBERS, &ListMembersRequest {}).await;
     // A proxy in front of a dead member has the same code, but not this text.
     let response: ListMembersResponse = response.map_err(|status| match status.message() {
         MEMBERS_UNKNOWN => DiscoveryError::Starting(MEMBERS_UNKNOWN.into()),

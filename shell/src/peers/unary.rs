@@ -17,10 +17,9 @@ use crate::config::Url;
 use crate::tls::Tls;
 
 /// Call it within a `LocalSet`. It has no timeout.
-pub(crate) async fn call<T: Message + Default>(
+pub(super) async fn call<T: Message + Default>(
     url: &Url,
     tls: Option<&Tls>,
-    token: Option<&str>,
     path: &str,
     message: &impl Message,
 ) -> Result<T, Status> {
@@ -33,13 +32,9 @@ pub(crate) async fn call<T: Message + Default>(
         .map_err(failed)?;
     // An error also ends the response, whose reader reports it.
     let _connection = LocalTask::spawn(async move { drop(connection.await) });
-    let mut request = Request::post(request_uri(url, path))
+    let request = Request::post(request_uri(url, path))
         .header(CONTENT_TYPE, "application/grpc")
-        .header(TE, "trailers");
-    if let Some(token) = token {
-        request = request.header("token", token);
-    }
-    let request = request
+        .header(TE, "trailers")
         .body(Full::new(frame::encode(message)))
         .map_err(failed)?;
     let mut response = sender.send_request(request).await.map_err(failed)?;

@@ -15,21 +15,25 @@ const CHUNK_BYTES: usize = 512 << 10;
 const QUEUED_CHUNKS: usize = 4;
 
 /// See [`Export`].
-pub(crate) enum Selection {
+pub enum Selection {
+    /// The whole state.
     Snapshot(LeaseTime),
+    /// Only these records, for an incremental backup.
     Changes(Vec<Record>),
 }
 
-pub(crate) struct Chunk {
-    pub(crate) bytes: Vec<u8>,
+/// A piece of a snapshot file.
+pub struct Chunk {
+    /// At most 512 KiB.
+    pub bytes: Vec<u8>,
     /// Bytes of the database after this chunk.
-    pub(crate) remaining: u64,
+    pub remaining: u64,
     /// The hash is the last chunk.
-    pub(crate) is_hash: bool,
+    pub is_hash: bool,
 }
 
 /// The thread ends when the receiver is dropped. It keeps `permit` until then.
-pub(crate) fn spawn(
+pub fn spawn(
     state: StateView,
     selection: Selection,
     permit: impl Send + 'static,
@@ -91,21 +95,24 @@ impl Write for Chunker {
 }
 
 /// Checks that pieces of any size end with the SHA-256 of all bytes before it.
-pub(crate) struct HashCheck {
+pub struct HashCheck {
     hash: Context,
     /// The last bytes, which are not hashed.
     tail: Vec<u8>,
 }
 
-impl HashCheck {
-    pub(crate) fn new() -> Self {
+impl Default for HashCheck {
+    fn default() -> Self {
         Self {
             hash: Context::new(&SHA256),
             tail: Vec::new(),
         }
     }
+}
 
-    pub(crate) fn push(&mut self, piece: &[u8]) {
+impl HashCheck {
+    /// Adds the next bytes of the file.
+    pub fn push(&mut self, piece: &[u8]) {
         let (front, back) = piece.split_at(piece.len().saturating_sub(HASH_BYTES));
         self.tail.extend_from_slice(back);
         let old = self.tail.len().saturating_sub(HASH_BYTES);
@@ -113,7 +120,8 @@ impl HashCheck {
         self.hash.update(front);
     }
 
-    pub(crate) fn finish(self) -> anyhow::Result<()> {
+    /// Fails unless the last 32 bytes are the SHA-256 of all bytes before them.
+    pub fn finish(self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.hash.finish().as_ref() == self.tail,
             "the SHA-256 at its end is not that of its contents"
@@ -132,7 +140,7 @@ mod tests {
         file.extend(aws_lc_rs::digest::digest(&SHA256, &file).as_ref());
         for size in 1..file.len() {
             let passes = |bytes: &[u8]| {
-                let mut check = HashCheck::new();
+                let mut check = HashCheck::default();
                 bytes.chunks(size).for_each(|it| check.push(it));
                 check.finish().is_ok()
             };

@@ -26,8 +26,24 @@ pub(super) struct Configs {
     pub(super) client: Arc<ClientConfig>,
 }
 
+/// The flags that name the files for outgoing connections, for error messages.
+pub(super) struct DialFlags {
+    pub(super) ca: String,
+    pub(super) cert: String,
+    pub(super) key: String,
+}
+
+impl DialFlags {
+    pub(super) fn of(side: Side) -> Self {
+        let [ca, cert, key] =
+            ["trusted-ca-file", "client-cert-file", "client-key-file"].map(|it| side.flag(it));
+        Self { ca, cert, key }
+    }
+}
+
 pub(super) struct Files {
     side: Side,
+    ca_flag: String,
     settings: TlsConfig,
     protocol: Protocol,
     server_pair: Source<Arc<CertifiedKey>>,
@@ -50,29 +66,32 @@ struct Source<T> {
 impl Files {
     pub(super) fn load(
         side: Side,
+        flags: DialFlags,
         settings: TlsConfig,
         protocol: Protocol,
     ) -> Result<Self, String> {
-        let path = |flag, path: &Option<PathBuf>| Some((side.flag(flag), path.clone()?));
+        let path = |flag, path: &Option<PathBuf>| Some((flag, path.clone()?));
         let server = [
-            path("cert-file", &settings.cert_file),
-            path("key-file", &settings.key_file),
+            path(side.flag("cert-file"), &settings.cert_file),
+            path(side.flag("key-file"), &settings.key_file),
         ];
         let client = [
-            path("client-cert-file", &settings.client_cert_file),
-            path("client-key-file", &settings.client_key_file),
+            path(flags.cert, &settings.client_cert_file),
+            path(flags.key, &settings.client_key_file),
         ];
         let files = Self {
             server_pair: Source::load(&server, |files| key_pair(files, Purpose::Server))?,
             client_pair: Source::load(&client, |files| key_pair(files, Purpose::Client))?,
             trusted: Source::load(
-                &[path("trusted-ca-file", &settings.trusted_ca_file)],
+                &[path(flags.ca.clone(), &settings.trusted_ca_file)],
                 |files| trusted(&files[0]),
             )?,
-            revoked: Source::load(&[path("crl-file", &settings.crl_file)], |files| {
-                revoked(&files[0])
-            })?,
+            revoked: Source::load(
+                &[path(side.flag("crl-file"), &settings.crl_file)],
+                |files| revoked(&files[0]),
+            )?,
             configs: None,
+            ca_flag: flags.ca,
             side,
             settings,
             protocol,
@@ -137,6 +156,7 @@ impl Files {
         });
         Arc::new(Verifier {
             side: self.side,
+            ca_flag: self.ca_flag.clone(),
             settings: self.settings.clone(),
             hints: hints.collect(),
             trusted,

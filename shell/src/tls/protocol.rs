@@ -13,6 +13,15 @@ pub(super) struct Protocol {
     pub(super) versions: Vec<&'static SupportedProtocolVersion>,
 }
 
+impl Default for Protocol {
+    fn default() -> Self {
+        Self {
+            provider: Arc::new(aws_lc_rs::default_provider()),
+            versions: vec![&TLS13, &TLS12],
+        }
+    }
+}
+
 impl Protocol {
     /// As in etcd, `--cipher-suites` limits TLS 1.2 only.
     pub(super) fn new(config: &SecurityConfig) -> Result<Self, String> {

@@ -25,6 +25,8 @@ pub(super) type Revoked = BTreeSet<(String, Vec<u8>)>;
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) side: Side,
+    /// The flag that names the CA file, for error messages.
+    pub(super) ca_flag: String,
     pub(super) settings: TlsConfig,
     pub(super) trusted: Vec<CertificateDer<'static>>,
     /// Their subjects. A client with several certificates chooses by them.
@@ -51,7 +53,7 @@ impl Verifier {
         if self.trusted.contains(der) {
             return Ok(());
         }
-        let flag = self.side.flag("trusted-ca-file");
+        let flag = &self.ca_flag;
         self.verify_chain(der, others, purpose, now)
             .map_err(|error| {
                 let reason = match error {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use metastore::methods::METHODS;
+use metastore_server::methods::METHODS;
 use metastore_test_support::etcd_programs::etcd;
 use metastore_test_support::http_client::{post, reply, send};
 use metastore_test_support::json_client::{Reply, bytes};

@@ -21,7 +21,9 @@ use metastore_test_support::server_process::{
 
 /// A file of the repository.
 fn at_root(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path)
 }
 
 /// Runs a command of `metastore` against a member. The clients of the test go on meanwhile.

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write, time::Duration};
 
-use metastore::disk::log_stats::BUCKET_BOUNDS_MICROS;
+use metastore_server::disk::log_stats::BUCKET_BOUNDS_MICROS;
 use serde_json::Value;
 
 use crate::open_loop::Put;

@@ -49,7 +49,7 @@ const BANS: &[Ban] = &[
         why: "one module knows bincode: core/src/storage/codec.rs",
     },
     Ban {
-        inside: &["shell/src/"],
+        inside: &["shell/src/", "shell/cli/", "shell/client/"],
         except: &[
             "shell/src/server/http2_response.rs",
             "shell/src/logging.rs",
@@ -63,6 +63,12 @@ const BANS: &[Ban] = &[
         except: &["sim/"],
         paths: &["madsim", "madsim_tokio"],
         why: "the simulator does not leak into the product",
+    },
+    Ban {
+        inside: &["shell/cli/src/commands", "shell/cli/src/snapshot"],
+        except: &[],
+        paths: &["metastore_server::server"],
+        why: "only shell/cli/src/main.rs runs a member",
     },
     Ban {
         inside: &[
@@ -112,11 +118,7 @@ const BANS: &[Ban] = &[
         why: SHELL_LAYERS,
     },
     Ban {
-        inside: &[
-            "shell/src/backup",
-            "shell/src/cluster",
-            "shell/src/commands",
-        ],
+        inside: &["shell/src/backup", "shell/src/cluster"],
         except: &[],
         paths: &["crate::grpc", "crate::http", "crate::server"],
         why: SHELL_LAYERS,

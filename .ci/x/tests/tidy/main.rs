@@ -58,7 +58,7 @@ fn the_tree_that_is_looked_at_is_the_whole_project() {
         "Cargo.toml",
         ".ci/run",
         "core/src/lib.rs",
-        "shell/src/main.rs",
+        "shell/cli/src/main.rs",
     ] {
         assert!(tree.text(path).is_some(), "{path} is not seen");
     }

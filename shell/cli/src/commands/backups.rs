@@ -1,4 +1,4 @@
-//! Reads the backups that members have written, and explains to the operator why the catalog chooses none.
+//! Reads the backups that members have written, and explains to the operator why none of them can be selected.
 
 use std::io::Write;
 use std::path::Path;
@@ -6,14 +6,13 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, ensure};
 use chrono::TimeDelta;
 use metastore_core::backup::{BackupFile, Catalog, RecoveryPoint, SelectError, Selected};
+use metastore_server::tooling::{Location, backup_names as names};
 
-use crate::backup::location::Location;
-use crate::backup::names;
 use crate::snapshot::conversion::Conversion;
 use crate::snapshot::file::SnapshotFile;
 use crate::snapshot::temporary_file;
 
-/// An upload is expected to take less than this.
+/// A larger difference between the time in the name of a file and the time it was stored suggests a wrong clock.
 const UPLOAD_TIME_MAX: TimeDelta = TimeDelta::minutes(15);
 
 /// A location with at least one backup.
@@ -28,7 +27,7 @@ impl BackupSource {
         let catalog = location.catalog().await?;
         ensure!(
             !catalog.series().is_empty(),
-            "it is not a folder with backups; a backup counts only with its .verified file beside it"
+            "this is not a folder with backups; a backup is used only if its .verified file is next to it"
         );
         Ok(Self { location, catalog })
     }
@@ -43,13 +42,13 @@ impl BackupSource {
         let selected = selected.map_err(|error| anyhow!(self.explain(error)))?;
         if selected.series.conflicting_files > 0 {
             say!(
-                "note: the last {} files of this series are left out, because two copies of a data directory wrote them",
+                "note: the last {} files of this series are skipped, because two copies of a data directory wrote them",
                 selected.series.conflicting_files
             );
         }
         if selected.series.unverified_files > 0 {
             say!(
-                "note: the last {} files of this series are left out, because they have no .verified file beside them",
+                "note: the last {} files of this series are skipped, because they have no .verified file",
                 selected.series.unverified_files
             );
         }
@@ -59,8 +58,8 @@ impl BackupSource {
         Ok(selected)
     }
 
-    /// A clock that was always wrong leaves the files in order. The storage has a clock of its own, but a copy of the
-    /// files changes those times too, so a difference is only worth a warning.
+    /// The catalog cannot detect a clock that was always wrong, because the files are still in order. The storage has its
+    /// own clock, but copying the files also changes their times there, so a difference is only a warning.
     async fn compare_clocks(&self, selected: Selected<'_>) -> Result<()> {
         let (series, file) = (selected.series, selected.newest());
         for file in series.files.iter().skip_while(|it| *it != file).take(2) {
@@ -80,7 +79,7 @@ impl BackupSource {
     }
 
     fn explain(&self, error: SelectError) -> String {
-        const ADVICE: &str = "so --to-time cannot tell which backup is meant. Use --to-revision, or the --series of a member whose clock was right; `metastore snapshot list` shows what there is";
+        const ADVICE: &str = "so --to-time cannot identify a backup. Use --to-revision, or the --series of a member whose clock was correct; `metastore snapshot list` shows the backups";
         let describe = |file: &BackupFile| {
             let (revision, time) = (file.position.revision, names::time(file));
             format!("backup of revision {revision} is dated {time:?}")
@@ -88,10 +87,13 @@ impl BackupSource {
         match error {
             SelectError::SeveralHistories => self.several_histories(),
             SelectError::UnknownSeries => {
-                format!("it has no such series, only these:{}", self.choices())
+                format!(
+                    "there is no such series; choose one of these:{}",
+                    self.choices()
+                )
             }
             SelectError::NotReached => {
-                "no backup reaches that point; `metastore snapshot list` shows what there is".into()
+                "no backup reaches that point; `metastore snapshot list` shows the backups".into()
             }
             SelectError::WrongClock {
                 earlier,
@@ -113,7 +115,7 @@ impl BackupSource {
 
     pub(super) fn several_histories(&self) -> String {
         format!(
-            "the backups are of several histories, for example from before and after a data directory was wiped, restored or rolled back. Give the restore one of these arguments:{}",
+            "the backups belong to several histories, for example from before and after a data directory was wiped, restored or rolled back. Choose one with an argument to `snapshot restore`:{}",
             self.choices()
         )
     }
@@ -141,7 +143,7 @@ impl BackupSource {
         lines.collect()
     }
 
-    /// Gives the files to a conversion. `folder` takes one at a time.
+    /// Downloads the selected files into `folder`, one at a time, and adds them to the conversion.
     pub(super) async fn read(
         &self,
         selected: Selected<'_>,
@@ -176,7 +178,7 @@ impl BackupSource {
                 .with_context(advice)?;
             ensure!(
                 conversion.files().revision() == file.position.revision,
-                "{}: a file before it is missing",
+                "{}: an earlier file is missing",
                 advice()
             );
         }

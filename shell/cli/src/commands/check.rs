@@ -1,4 +1,4 @@
-//! `metastore check`: reads a data directory as a start would, and changes nothing.
+//! `metastore check`: reads a data directory as a starting member would, but does not modify it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use metastore_disk::recovery::{decode_log, load_checkpoint};
 use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_recovery::read_chain;
 
-/// Say what a data directory holds and what is damaged, without changing it
+/// Inspect a data directory and report any damage, without modifying it
 ///
-/// It takes as much memory as the member. The exit code is 1 if the member could not start from it.
+/// This needs as much memory as the member does. The exit code is 1 if the member could not start from the directory.
 #[derive(clap::Args)]
 pub(super) struct Check {
     /// The data directory of a stopped member
@@ -40,7 +40,7 @@ impl Check {
             "a member is writing to {path}; stop it, or ask it with `etcdctl endpoint status`"
         );
         let identity = identity.with_context(|| {
-            format!("{path}/identity is missing, so this is not the data of a member")
+            format!("{path}/identity is missing, so this is not the data directory of a member")
         })?;
         say!(
             "member      {} ({:x}) of cluster {:x}",
@@ -66,28 +66,28 @@ impl Check {
             .and_then(|_| read_chain(&RealFiles, &dir, identity.log(), newest.map(|it| it.index)))
             .and_then(|it| it.ok_or(WalError::Missing { dir }));
         match &log {
-            Err(error) => say!("log         DAMAGED: {error}"),
-            Ok(log) => say!("log         {} entries", log.replayed.entries.len()),
+            Err(error) => say!("WAL         DAMAGED: {error}"),
+            Ok(log) => say!("WAL         {} entries", log.replayed.entries.len()),
         }
         let (Ok(checkpoint), Ok(log)) = (checkpoint, log) else {
             bail!("{path} is damaged");
         };
         if let Some(torn) = log.torn {
             say!(
-                "torn write  {} from byte {}: never acknowledged, a start cuts it off",
+                "torn write  {} from byte {}: it was never acknowledged, and the next start truncates it",
                 torn.path.display(),
                 torn.offset
             );
         }
         let log = decode_log(log.replayed, newest, checkpoint.as_ref())
-            .map_err(|it| anyhow!("the log is damaged: {it}"))?;
+            .map_err(|it| anyhow!("the WAL is damaged: {it}"))?;
         let state = raft::replay(checkpoint, log)?.view();
         ensure!(
             state.cluster.version <= VERSION,
-            "a newer release has written {path}; check it with that one"
+            "{path} was written by a newer release; check it with that release"
         );
         say!(
-            "revision    {}, with entries that may not be committed",
+            "revision    {}, including entries that may not be committed",
             state.kv.revision()
         );
         describe(&state)?;
@@ -96,6 +96,7 @@ impl Check {
     }
 }
 
+/// Prints a summary of the keys, leases, users and alarms.
 pub(super) fn describe(state: &StateView) -> Result<()> {
     let StateView { kv, auth, .. } = state;
     say!(

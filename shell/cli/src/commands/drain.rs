@@ -1,34 +1,35 @@
-//! `metastore drain`.
+//! `metastore drain`: moves leadership and clients away from a member, and rebalances the clients afterwards.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use metastore_client::{CallError, Client, RETRY_PAUSE};
 use metastore_proto::metastorepb::drain_request::Action;
-use metastore_proto::metastorepb::{DrainRequest, DrainResponse, RebalanceResponse};
+use metastore_proto::metastorepb::{DrainRequest, DrainResponse, RebalanceRequest};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::client::{CallError, Client, ClusterFlags, RETRY_PAUSE};
+use super::connection::ClusterFlags;
 use super::{positive_duration, text};
 
-/// The time between two rounds of a rebalance, in which the clients that were sent away come back.
+/// The pause between two rounds of rebalancing, during which the disconnected clients reconnect.
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
-/// A rebalance gives up after so many rounds in which the member has gained nothing.
+/// Rebalancing stops after this many consecutive rounds in which the member gained no clients.
 const IDLE_ROUNDS_MAX: u32 = 8;
 
-/// Prepare the stop of one member: hand over leadership, send its clients to the others, and wait for that
+/// Prepare a member for shutdown by moving its leadership and its clients to the others
 #[derive(clap::Args)]
 pub(super) struct Drain {
-    /// After the restart, or instead of it: wait until the member serves, and spread the clients over all members
+    /// End the drain, with or without a restart: wait until the member serves, then spread the clients over all members
     #[arg(long)]
     undo: bool,
-    /// Drain although the others have no quorum without this member
+    /// Drain even if the other members have no quorum without this one
     #[arg(long, conflicts_with = "undo")]
     force: bool,
-    /// Close the connections at random times within this
+    /// Close each client connection at a random time within this period
     #[arg(long, default_value = "2s", value_parser = positive_duration)]
     jitter: Duration,
-    /// Fail after so long. The member stays draining
+    /// Give up after this long. The member keeps draining
     #[arg(long, default_value = "60s", value_parser = positive_duration)]
     timeout: Duration,
     #[command(flatten)]
@@ -39,9 +40,9 @@ impl Drain {
     pub(super) async fn run(self) -> Result<()> {
         ensure!(
             !self.cluster.endpoints.contains(','),
-            "give the one member that is meant, with --endpoints"
+            "--endpoints must name exactly one member"
         );
-        let client = Client::new(&self.cluster.endpoints, &self.cluster.credentials)?;
+        let client = self.cluster.credentials.client(&self.cluster.endpoints)?;
         let deadline = Instant::now() + self.timeout;
         match self.undo {
             true => self.undo(&client, deadline).await,
@@ -56,7 +57,7 @@ impl Drain {
         loop {
             ensure!(
                 state.is_draining,
-                "somebody has ended the drain of {name}, or has restarted it"
+                "{name} is no longer draining: the drain was undone, or the member restarted"
             );
             if state.dependents.is_empty() {
                 say!("Nothing depends on {name} any more. It can be stopped.");
@@ -64,8 +65,8 @@ impl Drain {
             }
             ensure!(
                 Instant::now() < deadline,
-                "this still depends on {name}: {}. Such clients wait for a lock, read nothing, or keep coming back. \
-                 Stop the member nevertheless, or run `metastore drain --undo`",
+                "this still depends on {name}: {}. Such clients usually wait for a lock, have stopped reading, or keep reconnecting. \
+                 Stop the member anyway, or run `metastore drain --undo`",
                 state.dependents.join("; ")
             );
             sleep(RETRY_PAUSE).await;
@@ -78,7 +79,7 @@ impl Drain {
         let shown = text::name(&name);
         let (mut most, mut idle_rounds) = (None, 0);
         loop {
-            let round: RebalanceResponse = client.call("Admin/Rebalance", &()).await?;
+            let round = client.call(&RebalanceRequest {}).await?;
             let own = round.members.iter().find(|it| it.name == name);
             let load = own.map(|it| it.streams + it.connections);
             idle_rounds = if load > most || load.is_none() {
@@ -101,11 +102,13 @@ impl Drain {
                         ]
                     });
                     say!(
-                        "{shown} serves.\n{}",
+                        "{shown} serves clients again.\n{}",
                         text::table(["MEMBER", "CONNECTIONS ", "STREAMS "], loads).join("\n")
                     );
                     if round.closed > 0 {
-                        say!("The other clients do not come over. Do they all know its URL?");
+                        say!(
+                            "The other clients are not moving to {shown}. Check that they all have its URL."
+                        );
                     }
                     return Ok(());
                 }
@@ -114,7 +117,7 @@ impl Drain {
         }
     }
 
-    /// Repeats the call while the member is unavailable. One that is down is waited for only after its restart.
+    /// Retries the call while the member is unavailable. Only `--undo` waits for a member that is down.
     async fn ask(
         &self,
         client: &Client,
@@ -128,11 +131,11 @@ impl Drain {
         };
         let is_repeated =
             |error: &CallError| error.is_transient() && (self.undo || !error.is_refused());
-        // The last answer may take a moment beyond the deadline.
+        // The last call may finish a little after the deadline.
         let last_call = deadline + 5 * ROUND_PAUSE;
         let mut has_said = false;
         loop {
-            match timeout_at(last_call, client.call_once("Admin/Drain", &request)).await {
+            match timeout_at(last_call, client.call_once(&request)).await {
                 Ok(Err(error)) if is_repeated(&error) && Instant::now() < deadline => {
                     if !std::mem::replace(&mut has_said, true) && !error.is_refused() {
                         eprintln!("Trying again. {error}");
@@ -140,7 +143,7 @@ impl Drain {
                     sleep(RETRY_PAUSE).await
                 }
                 Ok(result) => return Ok(result?),
-                Err(_) => bail!("{} does not answer", client.endpoint()),
+                Err(_) => bail!("{} does not respond", client.endpoint()),
             }
         }
     }

@@ -1,7 +1,8 @@
-//! `metastore migrate`: moves a running cluster to another, with equal revisions.
+//! `metastore migrate`: copies a running cluster to another one, and preserves all revisions.
 //!
-//! It uses only etcd's API, so either side may be etcd or MetaStore. The target is restored from a snapshot. Then each
-//! revision that a watch of the source reports is repeated there. Nothing is written to the source but one alarm.
+//! The command uses only etcd's API, so either side can be etcd or MetaStore. The target is restored from a snapshot of
+//! the source. Then the command watches the source and replays each revision on the target. The only thing that it writes
+//! to the source is the alarm that stops writes during the cut-over.
 
 mod auth;
 mod comparison;
@@ -21,7 +22,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use metastore_client::Client;
 use metastore_core::backend::{Contents, Database, Metadata};
+use metastore_proto::etcdserverpb::{AlarmRequest, StatusRequest};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
@@ -29,26 +32,27 @@ use self::leases::Leases;
 use self::local_member::LocalMember;
 use self::replay::Replay;
 use self::source_members::SourceMembers;
-use super::client::{Client, Credentials};
+use super::connection::Credentials;
 use super::{POLL_INTERVAL, save, until_signal};
-use crate::snapshot::FULL_TTL;
 use crate::snapshot::file::SnapshotFile;
 
-/// The cut-over begins only if the target is less than this behind.
+/// The cut-over begins only if the target lags by less than this.
 const LAG_MAX: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// HashKV reads the whole store.
+/// The hashes are compared rarely, because HashKV reads the whole store.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 
-const BEGIN_AGAIN: &str = "to begin again, remove the --snapshot file and the data of the target";
+const BEGIN_AGAIN: &str = "to start over, remove the --snapshot file and the data of the target";
 
-/// Move a running cluster of etcd to MetaStore, or back, with equal revisions
+/// Move a running etcd cluster to MetaStore, or back, and preserve all revisions
 ///
-/// It saves a snapshot of the source. With MEMBER FLAGS it restores that and runs the new member. With --to it waits
-/// until you have restored and started the target. Then it repeats every write there. No client may write to the target.
+/// The command first saves a snapshot of the source. If you give MEMBER FLAGS, it restores the snapshot and runs the new
+/// member itself. Otherwise it waits until you have restored and started the target at --to. Then it replays every write
+/// of the source on the target. No client may write to the target during this time.
 ///
-/// At SIGUSR1 it cuts over: it stops writes at the source, copies users, roles and leases, and compares both sides. Then
-/// stop the source and send the clients to the target. Until the cut-over is done, Ctrl-C leaves the source as it was.
+/// Send SIGUSR1 to cut over. The command then stops writes on the source, copies users, roles and leases, and compares
+/// both sides. After that, stop the source and point the clients at the target. Until the cut-over is complete, Ctrl-C
+/// leaves the source unchanged.
 #[derive(clap::Args)]
 pub(super) struct Migrate {
     /// Client URLs of the source
@@ -57,7 +61,7 @@ pub(super) struct Migrate {
     /// Client URLs of the target [default: those that the new member advertises]
     #[arg(long, value_name = "ENDPOINTS", required_unless_present = "member")]
     to: Option<String>,
-    /// Where to save the snapshot. If it exists, an interrupted move goes on
+    /// Where to save the snapshot. If the file exists, an interrupted migration resumes from it
     #[arg(long, value_name = "FILE", default_value = "migrate.db")]
     snapshot: PathBuf,
     /// Cut over as soon as the target has caught up
@@ -79,14 +83,14 @@ pub(super) struct Migrate {
     member: Vec<String>,
 }
 
-/// Both clusters.
+/// The clients of both clusters.
 #[derive(Clone)]
 struct Sides {
     source: Rc<Client>,
     target: Rc<Client>,
 }
 
-/// What the first snapshot says.
+/// What the migration needs to know about the initial snapshot.
 struct Beginning {
     revision: i64,
     metadata: Metadata,
@@ -98,7 +102,7 @@ impl Migrate {
     pub(super) async fn run(self) -> Result<()> {
         let is_told = Arc::new(AtomicBool::new(self.cut_over));
         signal_hook::flag::register(signal_hook::consts::SIGUSR1, Arc::clone(&is_told))?;
-        // A terminal that closes must not leave the alarm at the source.
+        // Ignore SIGHUP, so that closing the terminal cannot leave the alarm raised on the source.
         signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::default())?;
         let mut member = (!self.member.is_empty())
             .then(|| LocalMember::new(&self.member, &self.snapshot))
@@ -120,12 +124,12 @@ impl Migrate {
         };
         let (mut replay, is_bumped, source_members) = until_signal(following)
             .await
-            .context("the move has stopped, and the source is as it was")?;
+            .context("the migration has stopped, and the source is unchanged")?;
         cut_over::run(&mut replay, &save::folder_of(&self.snapshot)?, is_bumped).await?;
-        // This ends the watch, for which a stopping etcd would wait.
+        // Dropping the replay closes the watch, which would delay the shutdown of an etcd source.
         let leases = Rc::clone(&replay.leases);
         drop(replay);
-        // The move is done, so a signal is no failure.
+        // The migration is complete, so a signal is not a failure.
         let _ = until_signal(leases.keep_while_source_runs(&source_members)).await;
         drop(leases);
         match member {
@@ -145,36 +149,36 @@ impl Migrate {
             .or(member.map(LocalMember::endpoints))
             .expect("one of them is required");
         Ok(Sides {
-            source: Client::new(&self.from, &self.credentials)?,
-            target: Client::new(&to, &credentials)?,
+            source: self.credentials.client(&self.from)?,
+            target: credentials.client(&to)?,
         })
     }
 
-    /// Returns when the target runs, and is known to be a copy of the source.
+    /// Saves the snapshot, waits until the target is running, and verifies that it is a copy of the source.
     async fn begin(
         &self,
         sides: &Sides,
         mut member: Option<&mut LocalMember>,
     ) -> Result<(Replay, bool)> {
-        sides.source.reach().await?;
+        sides.source.call_any(&StatusRequest {}).await?;
         cut_over::check_no_alarm(&sides.source).await?;
         let (name, goes_on) = (self.snapshot.display(), self.snapshot.exists());
         if !goes_on {
-            save::save(&sides.source, &self.snapshot, Some(FULL_TTL)).await?;
+            save::save(&sides.source, &self.snapshot, true).await?;
         }
         let beginning =
             Beginning::read(&SnapshotFile::open(&self.snapshot)?).context(name.to_string())?;
         say!(
             "{} {name} at revision {}",
-            if goes_on { "going on from" } else { "saved" },
+            if goes_on { "resuming from" } else { "saved" },
             beginning.revision
         );
-        // It starts now, because the source may compact before the target runs.
+        // Start the watch now, because the source may compact this revision before the target is running.
         let mut revisions = watch::spawn(Rc::clone(&sides.source), beginning.revision);
         match &mut member {
             Some(member) => member.start(&self.snapshot).await?,
             None if goes_on => {}
-            None => say!("restore it on each member of the target, and start them"),
+            None => say!("restore the snapshot on each member of the target, and start them"),
         }
         wait_for_target(&sides.target, member).await?;
         let (target, source) = (sides.target.header().await?, sides.source.header().await?);
@@ -187,7 +191,7 @@ impl Migrate {
         ensure!(
             (beginning.revision..=source.revision).contains(&target.revision)
                 && comparison::is_copy(sides, target.revision, beginning.revision).await?,
-            "the target at revision {} is not a copy of the source: it is not from {name}, a client wrote to it, or a lease \
+            "the target at revision {} is not a copy of the source: it was not restored from {name}, a client wrote to it, or a lease \
              expired there; {BEGIN_AGAIN}",
             target.revision
         );
@@ -220,19 +224,19 @@ impl Beginning {
 async fn wait_for_target(target: &Client, mut member: Option<&mut LocalMember>) -> Result<()> {
     let mut report_at = Instant::now() + 5 * REPORT_INTERVAL;
     loop {
-        match target.call_once::<()>("Maintenance/Alarm", &()).await {
+        match target.call_once(&AlarmRequest::default()).await {
             Err(error) if error.is_transient() && report_at < Instant::now() => {
                 say!("waiting for the target: {error}");
                 report_at += 15 * REPORT_INTERVAL;
             }
             Err(error) if error.is_transient() => sleep(POLL_INTERVAL).await,
-            result => return Ok(result?),
+            result => return Ok(result.map(drop)?),
         }
         member.iter_mut().try_for_each(|it| it.check_running())?;
     }
 }
 
-/// Returns when it is time to cut over.
+/// Replays revisions until the cut-over has been requested and the target has caught up.
 async fn follow(
     replay: &mut Replay,
     mut member: Option<&mut LocalMember>,

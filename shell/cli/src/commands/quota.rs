@@ -1,4 +1,4 @@
-//! `metastore quota`.
+//! `metastore quota`: manages the space quotas of prefixes and the rate limits of users.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use indicatif::{BinaryBytes, DecimalBytes};
 use metastore_proto::metastorepb::{PrefixQuota, Quotas, QuotasResponse, RateLimit};
 
-use super::client::{Client, ClusterFlags};
+use super::connection::ClusterFlags;
 use super::text;
 
-/// Limit the space of a prefix, or the calls of a user
+/// Limit the space that a prefix uses, or the request rate of a user
 #[derive(clap::Args)]
 pub(super) struct Quota {
     #[command(subcommand)]
@@ -19,11 +19,11 @@ pub(super) struct Quota {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Limit the space of all keys with a prefix, their history included
+    /// Limit the space of all keys with a prefix, including their history
     Set {
-        /// Such as /registry/events/
+        /// The key prefix, such as /registry/events/
         prefix: OsString,
-        /// Such as 200MB or 1.5GiB
+        /// The quota, such as 200MB or 1.5GiB
         #[arg(value_parser = size)]
         size: u64,
         #[command(flatten)]
@@ -31,31 +31,31 @@ enum Action {
     },
     /// Remove the quota of a prefix
     Remove {
-        /// As it was set
+        /// The prefix, exactly as it was set
         prefix: OsString,
         #[command(flatten)]
         cluster: ClusterFlags,
     },
-    /// Limit the calls that a user may begin on each member
+    /// Limit the rate at which a user may start calls on each member
     SetRate {
         /// A user, or the common name of a certificate
         #[arg(value_name = "USER")]
         name: String,
-        /// Calls a second
+        /// Calls per second
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         rate: u32,
         #[command(flatten)]
         cluster: ClusterFlags,
     },
-    /// Remove the limit of a user
+    /// Remove the rate limit of a user
     RemoveRate {
-        /// As it was set
+        /// The user, exactly as it was set
         #[arg(value_name = "USER")]
         name: String,
         #[command(flatten)]
         cluster: ClusterFlags,
     },
-    /// List all quotas, with the space that is used
+    /// List all quotas and rate limits, and the space in use
     List {
         #[command(flatten)]
         cluster: ClusterFlags,
@@ -93,22 +93,22 @@ impl Quota {
             Action::RemoveRate { name, cluster } => (of_user(name, 0), cluster),
             Action::List { cluster } => (Quotas::default(), cluster),
         };
-        // No call but those of Admin: a rate limit of this user must not stand in the way of its removal.
-        let client = Client::new(&cluster.endpoints, &cluster.credentials)?;
-        check_removal(&client.reach_with("Admin/SetQuotas").await?, &change)?;
-        print(&client.call("Admin/SetQuotas", &change).await?);
+        // Only Admin calls are made here, so that a rate limit on this user cannot prevent its own removal.
+        let client = cluster.credentials.client(&cluster.endpoints)?;
+        check_removal(&client.call_any(&Quotas::default()).await?, &change)?;
+        print(&client.call(&change).await?);
         if change
             .prefixes
             .iter()
             .any(|it| it.bytes > 0 && it.prefix.ends_with(b"*"))
         {
-            eprintln!("The star is a part of that prefix, and no pattern.");
+            eprintln!("The * is a literal part of the prefix, not a wildcard.");
         }
         Ok(())
     }
 }
 
-/// A mistyped name must not look like a success.
+/// Rejects the removal of a quota that does not exist, so that a mistyped name does not look like a success.
 fn check_removal(now: &QuotasResponse, change: &Quotas) -> Result<()> {
     let has_prefix =
         |it: &PrefixQuota| it.bytes > 0 || now.prefixes.iter().any(|now| now.prefix == it.prefix);
@@ -123,7 +123,7 @@ fn check_removal(now: &QuotasResponse, change: &Quotas) -> Result<()> {
 
 fn print(quotas: &QuotasResponse) {
     let prefixes = quotas.prefixes.iter().map(|it| {
-        // In the kind of unit in which it was set.
+        // Show decimal or binary units, whichever the quota was probably set in.
         let show = |bytes| match it.allowed_bytes % 1000 {
             0 => DecimalBytes(bytes).to_string(),
             _ => BinaryBytes(bytes).to_string(),
@@ -142,7 +142,7 @@ fn print(quotas: &QuotasResponse) {
         .map(|it| [text::name(&it.user), it.calls_per_second.to_string()]);
     let tables = [
         text::table(["PREFIX", "USED ", "ALLOWED ", "FULL "], prefixes),
-        text::table(["USER", "CALLS A SECOND "], users),
+        text::table(["USER", "CALLS PER SECOND "], users),
     ];
     let tables = Vec::from_iter(
         tables
@@ -156,7 +156,7 @@ fn print(quotas: &QuotasResponse) {
     }
 }
 
-/// Bytes, of a number with or without a unit.
+/// Parses a number of bytes, with an optional decimal or binary unit.
 fn size(text: &str) -> Result<u64> {
     const EXAMPLE: &str = "write it as 200MB, 1.5GiB, or in bytes";
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
@@ -175,9 +175,9 @@ fn size(text: &str) -> Result<u64> {
     let bytes = u128::from(digits) * base.pow(power.context(EXAMPLE)?.1) / divisor;
     ensure!(
         bytes > 0,
-        "a quota is 1 byte at least; `metastore quota remove` removes one"
+        "a quota must be at least 1 byte; use `metastore quota remove` to remove one"
     );
-    bytes.try_into().context("it is too large")
+    bytes.try_into().context("the size is too large")
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `metastore replay`: repeats what the flight recorder has kept of a member.
+//! `metastore replay`: replays a recording that a member's flight recorder has written.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -14,36 +14,37 @@ use metastore_core::backend::LeaseTime;
 use metastore_core::flight_recorder::{self, BaseDecoder, Event, RecordingError, Status};
 use metastore_core::member::Input;
 use metastore_core::state::StateView;
+use metastore_server::tooling::snapshot_stream::{self, Selection};
+use metastore_server::tooling::{FrameFile, Recording, Segment};
 
 use super::check::describe;
 use super::restore::parse_time;
-use crate::flight_recorder::ring::{FrameFile, Recording, Segment};
-use crate::snapshot::stream::{self, Selection};
 
-/// Repeat what --flight-recorder has kept, and stop at an index, a time or a broken assertion
+/// Replay a flight recording up to an index, a time or a failed assertion
 ///
-/// It applies the recorded entries, and compares the state with the recorded one. If the ring reaches back to the start
-/// of the process, raft's steps are repeated, too. It takes up to twice the memory of the member. The exit code is 1 if
-/// an assertion breaks, if the replay differs from the recording, or if it cannot be done.
+/// The command applies the entries that --flight-recorder has recorded, and compares the resulting state with the recorded
+/// one. If the recording goes back to the start of the process, it also replays raft. It needs up to twice the memory of
+/// the member. The exit code is 1 if an assertion fails, if the replay differs from the recording, or if the recording
+/// cannot be replayed.
 #[derive(clap::Args)]
 pub(super) struct Replay {
-    /// The directory of --flight-recorder for its newest process, or one of the directories in it
+    /// The --flight-recorder directory, to replay the newest process, or one of its subdirectories
     dir: PathBuf,
-    /// Stop after this entry of the log
+    /// Stop after the raft log entry with this index
     #[arg(long, value_name = "INDEX")]
     to_index: Option<u64>,
     /// Stop at this time, such as 2026-12-25T08:00:00.250Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     to_time: Option<DateTime<Utc>>,
-    /// Print every event, and not only changes of leaders and the last events
+    /// Print every event, not only leader changes and the last events
     #[arg(long)]
     timeline: bool,
-    /// Save the state at the stop as a snapshot, in a new file
+    /// Save the final state as a snapshot. The file must not exist
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }
 
-/// What a panic has to print. In a release build nothing runs after its hook.
+/// The last events, which the panic hook prints. It is static because a release build aborts right after the hook.
 static TAIL: Mutex<Tail> = Mutex::new(Tail {
     lines: VecDeque::new(),
     applying: None,
@@ -57,15 +58,15 @@ struct Tail {
     applying: Option<u64>,
 }
 
-/// A replay under way.
+/// A replay in progress.
 struct Run<'a> {
     options: &'a Replay,
     recording: Recording,
     replay: flight_recorder::Replay,
-    /// Of the last input or base.
+    /// The wall-clock time of the last input or base.
     time: DateTime<Utc>,
     status: Option<Status>,
-    /// Whether the last line of the tail is a timeout. An idle member has twenty a second.
+    /// Whether the last line of the tail is a timeout. Consecutive timeouts share a line, as they are frequent.
     shows_timeout: bool,
     has_start: bool,
     has_panicked: bool,
@@ -77,14 +78,14 @@ impl Replay {
         let segments = recording.open()?;
         ensure!(
             !segments.is_empty(),
-            "that process has no complete checkpoint to begin with"
+            "the recording has no complete checkpoint to start from"
         );
         if let Some(path) = self.save.as_ref().filter(|it| it.exists()) {
             bail!("{} exists; name a new file", path.display());
         }
         std::panic::set_hook(Box::new(|panic| {
             let entry = print_tail().map_or(String::new(), |it| format!(" in entry {it}"));
-            say!("a broken assertion{entry}: {panic}");
+            say!("an assertion failed{entry}: {panic}");
             std::process::exit(1);
         }));
         let mut run = Run {
@@ -123,7 +124,7 @@ fn find(dir: &Path) -> Result<Recording> {
     });
     let newest = all.pop().with_context(|| {
         format!(
-            "{} has no recording; name the directory of --flight-recorder",
+            "{} has no recording; give the --flight-recorder directory",
             name()
         )
     })?;
@@ -175,13 +176,13 @@ impl Run<'_> {
         let applied = self.replay.applied();
         ensure!(
             !self.is_after_stop(self.time) && self.options.to_index.or(applied) >= applied,
-            "that point is not recorded; the state is known from entry {} at {time} on",
+            "that point is not recorded; the state is known from entry {} at {time} onwards",
             applied.unwrap_or(0)
         );
         Ok(())
     }
 
-    /// Returns whether the replay goes on. Only the last file may be torn.
+    /// Replays the events of a file, and returns whether to continue. Only the last file may end in a torn frame.
     fn events(&mut self, file: &FrameFile, is_last: bool) -> Result<bool> {
         for frame in file.frames()? {
             if self.is_at_index() {
@@ -251,26 +252,26 @@ impl Run<'_> {
             .state_view()
             .zip(self.replay.applied())
             .context(
-                "the state is unknown here: no base follows the gap or the snapshot; stop earlier",
+                "the state at this point is unknown, because no checkpoint was recorded after a gap or a received snapshot; stop earlier",
             )?;
         let progress = self.replay.progress();
         let time = format_time(self.time);
         say!("stopped     after entry {applied}, which this process had applied at {time}");
         let compared = match progress.comparisons {
-            0 => "no state up to here is recorded, so none was compared".to_owned(),
-            count => format!("the state was as recorded in all {count} comparisons"),
+            0 => "the recording has no state to compare with up to here".to_owned(),
+            count => format!("the state matched the recording in all {count} comparisons"),
         };
         say!("entries     {} applied; {compared}", progress.entries);
         say!(
-            "raft        {} inputs repeated{}",
+            "raft        {} inputs replayed{}",
             progress.inputs,
             match self.has_start {
                 true => ", with the recorded results",
-                false => ": the ring does not reach back to the start of the process",
+                false => ": the recording does not reach back to the start of the process",
             }
         );
         if self.has_panicked {
-            say!("panic       recorded, but not repeated; the last entries may not be committed");
+            say!("panic       recorded, but not reproduced; the last entries may not be committed");
         }
         say!("revision    {}", state.kv.revision());
         describe(&state)?;
@@ -311,7 +312,7 @@ async fn save(state: StateView, path: &Path) -> Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(path)?;
-    let mut chunks = stream::spawn(state, Selection::Snapshot(LeaseTime::Remaining), ())?;
+    let mut chunks = snapshot_stream::spawn(state, Selection::Snapshot(LeaseTime::Remaining), ())?;
     while let Some(chunk) = chunks.recv().await {
         file.write_all(&chunk.bytes)?;
     }

@@ -1,6 +1,6 @@
-//! `metastore snapshot restore`: makes the data directory of a member of a new cluster.
+//! `metastore snapshot restore`: creates the data directory for one member of a new cluster.
 //!
-//! All that takes time or can be refused happens in temporary files. The data directory is made after that.
+//! Everything that is slow or can be rejected happens in temporary files. The data directory is created only afterwards.
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -19,67 +19,63 @@ use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::{Files, RealFiles};
 use metastore_disk::wal_file::{Wal, WalOptions};
+use metastore_server::config::Config;
+use metastore_server::tooling::{backup_names as names, initial_ids};
 use tempfile::NamedTempFile;
 
 use super::POLL_INTERVAL;
 use super::backups::BackupSource;
-use crate::backup::names;
-use crate::cluster::ids;
-use crate::config::Config;
 use crate::snapshot::conversion::{Conversion, Options};
 use crate::snapshot::file::SnapshotFile;
 
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
-/// Make a data directory from a snapshot of MetaStore or of etcd 3.5 to 3.7, or from backups
+/// Create a data directory from backups, or from a snapshot of MetaStore or etcd 3.5 to 3.7
 ///
-/// The result is a new cluster. Restore all its members from the same file, with the same --initial-cluster and the
-/// same new --initial-cluster-token. The disk of --data-dir needs twice the size of the snapshot, or three times for
-/// backups.
+/// The result is a member of a new cluster. Restore every member from the same file, with the same --initial-cluster and
+/// the same new --initial-cluster-token. The disk of --data-dir needs free space of twice the size of the snapshot, or
+/// three times when restoring from backups.
 #[derive(clap::Args)]
 pub(super) struct Restore {
     /// A snapshot, member/snap/db of a stopped etcd, or a --backup-url
     source: String,
-    /// Missing or empty [default: NAME.etcd]
+    /// The data directory to create. It must be missing or empty [default: NAME.etcd]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// A separate directory for the log
+    /// A separate directory for the WAL
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<String>,
     /// The name of this member [default: default]
     #[arg(long)]
     name: Option<String>,
-    #[arg(
-        long,
-        value_name = "URLS",
-        help = "Its peer URLs [default: http://localhost:2380]"
-    )]
+    #[arg(long, value_name = "URLS")]
+    #[arg(help = "The peer URLs of this member [default: http://localhost:2380]")]
     initial_advertise_peer_urls: Option<String>,
-    /// All members [default: this one alone]
+    /// All members of the new cluster [default: only this member]
     #[arg(long, value_name = "NAME=URL,…")]
     initial_cluster: Option<String>,
-    /// Needed for several members: a text that no earlier restore has used
+    /// A token that no earlier restore has used. Required if the cluster has several members
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: Option<String>,
-    /// Accept a file without the right SHA-256, such as member/snap/db
+    /// Accept a file without a valid SHA-256, such as member/snap/db
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_name = "BOOL")]
     skip_hash_check: Option<bool>,
-    /// Add this to the revision, so that clients never see it go back
+    /// Add N to the revision, so that clients never see it decrease. Requires --mark-compacted
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = 0..)]
     bump_revision: i64,
-    /// Compact at the bumped revision, so that watchers list anew
+    /// Compact at the bumped revision, so that watchers have to list their keys again
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true, value_name = "BOOL")]
     mark_compacted: Option<bool>,
-    /// Leave out all later revisions
+    /// Restore only up to this revision
     #[arg(long, value_name = "REVISION", value_parser = 1..)]
     to_revision: Option<i64>,
-    /// Leave out all backups after this time, such as 2026-12-25T08:00:00Z
+    /// Restore only the backups taken up to this time, such as 2026-12-25T08:00:00Z
     #[arg(long, value_name = "TIME", conflicts_with = "to_revision", value_parser = parse_time)]
     to_time: Option<DateTime<Utc>>,
-    /// Use only this series of backups. A restore that finds several histories lists the choices
+    /// Use only this series of backups. If there are several histories, the command lists the choices
     #[arg(long, value_name = "NAME")]
     series: Option<String>,
-    /// They tune bbolt in etcdutl, and have no effect.
+    /// These flags tune bbolt in etcdutl. They are accepted and ignored.
     #[arg(long = "initial-memory-map-size", alias = "timeout", hide = true)]
     _ignored: Option<String>,
 }
@@ -132,7 +128,7 @@ impl Restore {
                 .is_some()
             {
                 say!(
-                    "note: this is one snapshot of the backups; name its folder to get the changes after it, too"
+                    "note: this is one snapshot of the backups; give its folder instead to restore the later changes as well"
                 );
             }
             if !file.has_hash() {
@@ -143,7 +139,7 @@ impl Restore {
         }
         if let Some(revision) = conversion.files().auth_taken_at() {
             say!(
-                "note: users and roles are those of revision {revision}; the backups do not tell whether they were the same at --to-revision"
+                "note: users and roles are restored as of revision {revision}; the backups do not show whether they were the same at --to-revision"
             );
         }
         destination.write(conversion)
@@ -179,10 +175,10 @@ impl Restore {
     }
 }
 
-/// A member without data.
+/// The member to restore, whose directories have been checked to be empty.
 pub(super) struct Destination {
     config: Config,
-    /// For temporary files: the data directory, or the nearest one above it that exists.
+    /// Where temporary files go: the data directory, or its nearest ancestor that exists.
     pub(super) folder: PathBuf,
 }
 
@@ -191,7 +187,7 @@ impl Destination {
         config.check_bootstrap()?;
         ensure!(
             config.initial_cluster.len() == 1 || config.initial_cluster_token != DEFAULT_TOKEN,
-            "give all members the same new --initial-cluster-token, such as the date and time; it keeps them apart from earlier restores"
+            "give all members the same new --initial-cluster-token, such as the date and time; it distinguishes the cluster from earlier restores"
         );
         check_empty(&config)?;
         let data_dir = path::absolute(&config.data_dir)?;
@@ -209,13 +205,13 @@ impl Destination {
         let mut import = while_syncing(checkpoint.as_file(), || {
             conversion.import(checkpoint.as_file())
         })?;
-        // Members that are restored together cannot agree on a random number. Their data keep them apart from the old
-        // cluster, and from a member that was given another snapshot.
+        // Members that are restored separately cannot agree on a random number. A fingerprint of the data takes its place,
+        // so that the IDs differ from those of the old cluster and of a member that was given another snapshot.
         let token = match config.initial_cluster.len() {
             1 => RandomState::new().hash_one(()).to_string(),
             _ => config.initial_cluster_token.clone() + &import.fingerprint()?,
         };
-        let ids = ids::initial_ids(&config.initial_cluster, &token);
+        let ids = initial_ids(&config.initial_cluster, &token);
         let members = config.initial_cluster.iter().map(|(name, urls)| {
             (
                 ids.members[name],
@@ -238,7 +234,7 @@ impl Destination {
         self.install(checkpoint, identity)?;
         if missing_leases > 0 {
             say!(
-                "note: keys name {missing_leases} leases that the snapshot lacks; they were granted anew"
+                "note: keys refer to {missing_leases} leases that are missing from the snapshot; these were granted again"
             );
         }
         say!(
@@ -250,20 +246,22 @@ impl Destination {
             false => say!("auth is disabled: every client can read and write all keys"),
         }
         say!(
-            "note: snapshots have no quotas of prefixes and no rate limits; set yours again with `metastore quota`"
+            "note: snapshots do not include prefix quotas or rate limits; set them again with `metastore quota`"
         );
         say!(
-            "it is member {} of the new cluster {:x}",
+            "this is member {} of the new cluster {:x}",
             config.name,
             ids.cluster_id
         );
         if config.initial_cluster.len() > 1 {
-            say!("restore the other members from the same files; each must print this cluster");
+            say!(
+                "restore the other members from the same files; each must print the same cluster ID"
+            );
         }
         Ok(())
     }
 
-    /// The identity is last. A start refuses a checkpoint without it.
+    /// Writes the identity last. A member refuses to start from a checkpoint without one, so a partial restore is never used.
     fn install(&self, checkpoint: NamedTempFile, identity: MemberIdentity) -> Result<()> {
         let Config {
             data_dir, wal_dir, ..
@@ -304,7 +302,7 @@ impl Destination {
             Ok(data.claim(identity)?)
         };
         fill().inspect_err(|_| {
-            // The first error is the one to report.
+            // Errors of the cleanup are ignored, so that the original error is reported.
             for path in own_directories
                 .iter()
                 .flat_map(|it| contents(it).unwrap_or_default())
@@ -316,7 +314,7 @@ impl Destination {
     }
 }
 
-/// Keeps the disk busy during the work, so that little is left for the last sync.
+/// Syncs the file periodically while `work` runs, so that the final fsync has little left to write.
 fn while_syncing<T>(file: &fs::File, work: impl FnOnce() -> Result<T>) -> Result<T> {
     thread::scope(|scope| {
         let (working, done) = mpsc::channel::<()>();
@@ -333,7 +331,7 @@ fn while_syncing<T>(file: &fs::File, work: impl FnOnce() -> Result<T>) -> Result
     })
 }
 
-/// The beginning of the name of an unfinished checkpoint.
+/// The file name prefix of an unfinished checkpoint.
 const TEMPORARY: &str = "metastore-restore-";
 
 fn directories(config: &Config) -> impl Iterator<Item = &PathBuf> {
@@ -355,7 +353,7 @@ fn check_empty(config: &Config) -> Result<()> {
     Ok(())
 }
 
-/// A new file system counts as empty.
+/// Lists a directory, except for `lost+found` and the temporary files of a restore.
 fn contents(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,22 +1,21 @@
-//! `metastore snapshot save`.
+//! `metastore snapshot save`: downloads a snapshot and verifies its hash.
 
 use std::fs::File;
 use std::io::Write;
 use std::path::{self, Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use futures_util::stream;
-use metastore_proto::etcdserverpb::SnapshotResponse;
+use metastore_client::Client;
+use metastore_server::tooling::snapshot_stream::HashCheck;
 use tempfile::NamedTempFile;
 
-use super::client::{Client, ClusterFlags};
+use super::connection::ClusterFlags;
 use crate::snapshot::progress::Progress;
-use crate::snapshot::stream::HashCheck;
 
-/// Save a snapshot of a running member of MetaStore or etcd
+/// Save a snapshot of a running MetaStore or etcd member
 #[derive(clap::Args)]
 pub(super) struct Save {
-    /// Replaced only by a complete snapshot with the right hash
+    /// The file to write. An existing file is replaced only by a complete, verified snapshot
     file: PathBuf,
     #[command(flatten)]
     cluster: ClusterFlags,
@@ -25,14 +24,14 @@ pub(super) struct Save {
 impl Save {
     pub(super) async fn run(self) -> Result<()> {
         let client = self.cluster.connect().await?;
-        save(&client, &self.file, None).await?;
+        save(&client, &self.file, false).await?;
         say!("Snapshot saved at {}", self.file.display());
         Ok(())
     }
 }
 
-/// Saves a snapshot durably. See [`Client::stream`] for `flag`.
-pub(super) async fn save(client: &Client, path: &Path, flag: Option<&'static str>) -> Result<()> {
+/// Downloads a snapshot, fsyncs it, and then renames it to `path`. See [`Client::snapshot`] for `full_ttl`.
+pub(super) async fn save(client: &Client, path: &Path, full_ttl: bool) -> Result<()> {
     ensure!(
         !path.exists() || path.is_file(),
         "{} is not a regular file",
@@ -41,34 +40,24 @@ pub(super) async fn save(client: &Client, path: &Path, flag: Option<&'static str
     let folder = folder_of(path)?;
     let file = NamedTempFile::with_suffix_in(".part", &folder)
         .with_context(|| format!("cannot write in {}", folder.display()))?;
-    download(client, file.as_file(), flag).await?;
+    download(client, file.as_file(), full_ttl).await?;
     file.as_file().sync_all()?;
     file.persist(path)?;
     Ok(File::open(folder)?.sync_all()?)
 }
 
-pub(super) async fn download(
-    client: &Client,
-    mut file: &File,
-    flag: Option<&'static str>,
-) -> Result<()> {
-    let mut responses = client
-        .stream::<_, SnapshotResponse>("Maintenance/Snapshot", stream::iter([()]), flag)
-        .await?;
-    let (mut check, mut progress) = (HashCheck::new(), None);
-    while let Some(SnapshotResponse {
-        blob,
-        remaining_bytes,
-        ..
-    }) = responses.next().await?
-    {
+pub(super) async fn download(client: &Client, mut file: &File, full_ttl: bool) -> Result<()> {
+    let mut responses = client.snapshot(full_ttl).await?;
+    let (mut check, mut progress) = (HashCheck::default(), None);
+    while let Some(response) = responses.next().await? {
+        let (blob, remaining_bytes) = (response.blob, response.remaining_bytes);
         progress
             .get_or_insert_with(|| Progress::new("saving", remaining_bytes))
             .add(blob.len())?;
         check.push(&blob);
         file.write_all(&blob).context("cannot write the snapshot")?;
     }
-    check.finish().context("the snapshot has arrived damaged")
+    check.finish().context("the downloaded snapshot is damaged")
 }
 
 pub(super) fn folder_of(file: &Path) -> Result<PathBuf> {

@@ -7,21 +7,21 @@ use std::{env, io};
 use anyhow::{Context, Result};
 use metastore_core::backend::{Contents, Database, Imported};
 use metastore_core::backup::RecoveryPoint;
+use metastore_server::tooling::backup_names as names;
 use serde_json::json;
 
 use super::backups::BackupSource;
-use crate::backup::names;
 use crate::snapshot::conversion::{Conversion, Options};
 use crate::snapshot::file::SnapshotFile;
 
-/// Check a snapshot as a restore would, and say what it holds
+/// Verify a snapshot as a restore would, and show what it contains
 ///
-/// It needs as much space in TMPDIR as the file has.
+/// This needs free space in TMPDIR equal to the size of the file.
 #[derive(clap::Args)]
 pub(super) struct Status {
     /// A snapshot, or member/snap/db of a stopped etcd
     file: PathBuf,
-    /// The format. json has etcdutl's fields
+    /// The output format. json includes the fields that etcdutl prints
     #[arg(long, short, default_value = "table", value_parser = ["table", "json"])]
     write_out: String,
 }
@@ -29,9 +29,9 @@ pub(super) struct Status {
 /// List the backups that members have written
 #[derive(clap::Args)]
 pub(super) struct List {
-    /// Their --backup-url
+    /// The --backup-url of the members
     url: String,
-    /// Also read the newest backup of each series as a restore would. It needs twice its size in TMPDIR
+    /// Also read the newest backup of each series as a restore would. This needs twice its size in TMPDIR
     #[arg(long)]
     verify: bool,
 }
@@ -50,15 +50,12 @@ impl Status {
         let imported = check(conversion).context(file.name.clone())?;
         let (_, metadata) = Database::open(&file, Contents::Snapshot)?;
         let (hash, bytes) = Database::hash_and_size(&file)?;
+        let hash = match self.write_out.as_str() {
+            "json" => json!(hash),
+            _ => json!(format!("{hash:x}")),
+        };
         let fields = [
-            (
-                "hash",
-                if self.write_out == "json" {
-                    json!(hash)
-                } else {
-                    json!(format!("{hash:x}"))
-                },
-            ),
+            ("hash", hash),
             ("revision", json!(imported.revision)),
             ("totalKey", json!(imported.keys)),
             ("totalSize", json!(bytes)),
@@ -119,7 +116,7 @@ impl List {
     }
 }
 
-/// The rest of a restore, without its output.
+/// Runs the remaining steps of a restore and discards the output.
 fn check(conversion: Conversion) -> Result<Imported> {
     Ok(conversion
         .import(io::empty())?

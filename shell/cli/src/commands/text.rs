@@ -1,9 +1,9 @@
-//! Tables and keys for a terminal. Keys and names come from clients, so none of their bytes may be a control character.
+//! Formats tables and keys for a terminal. Keys and names come from clients, so control characters are escaped.
 
 use metastore_core::api::key::{KeyRange, prefix_end};
 use metastore_proto::metastorepb::Client;
 
-/// The lines of a table, its head first. A column whose head ends in a space is one of numbers.
+/// Returns the lines of a table, starting with the header. A column whose header ends in a space is right-aligned.
 pub(super) fn table<const N: usize>(
     head: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
@@ -29,7 +29,7 @@ pub(super) fn table<const N: usize>(
     all.iter().map(line).collect()
 }
 
-/// UTF-8 stays readable.
+/// Escapes control characters and invalid UTF-8, and leaves other text readable.
 pub(super) fn key(bytes: &[u8]) -> String {
     let piece = |it: std::str::Utf8Chunk<'_>| {
         format!("{}{}", name(it.valid()), it.invalid().escape_ascii())
@@ -55,7 +55,7 @@ pub(super) fn range(start: &[u8], end: &[u8]) -> String {
     }
 }
 
-/// The user, the address and the member, each `-` if there is none.
+/// Returns the user, the address and the member of a client, with `-` for each that is unknown.
 pub(super) fn client(client: Option<&Client>) -> [String; 3] {
     let fields = client.map_or([""; 3], |it| [&it.user, &it.address, &it.member]);
     fields.map(|it| if it.is_empty() { "-".into() } else { name(it) })

@@ -1,4 +1,5 @@
-//! `metastore top`. It takes what etcd has, too: the status, `/metrics` and a watch. Of MetaStore it shows more.
+//! `metastore top`. It works with etcd too, by using the status, `/metrics` and a watch. MetaStore's Admin service adds
+//! problems, watchers and reads.
 
 mod metrics;
 mod screen;
@@ -9,39 +10,37 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use console::Term;
-use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusResponse};
+use metastore_client::Client;
+use metastore_proto::etcdserverpb::{RangeRequest, StatusRequest};
 use metastore_proto::metastorepb::list_accesses_request::Kind;
-use metastore_proto::metastorepb::{
-    ListAccessesRequest, ListAccessesResponse, ListWatchersResponse, OverviewResponse,
-};
-use prost::Message;
+use metastore_proto::metastorepb::{ListAccessesRequest, ListWatchersRequest, OverviewRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::metrics::Metrics;
 use self::screen::{Answers, Frame};
 use self::writes::WriteCounter;
-use super::client::{Client, ClusterFlags};
+use super::connection::ClusterFlags;
 use super::positive_duration;
 
-/// What is not answered in this time is left out of a screen.
+/// A call that takes longer than this is left out of the screen.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The rate of reads is taken from the newest so many.
+/// The read rate is estimated from at most this many of the newest access log records.
 const READS_MAX: u32 = 2000;
 
-/// Show calls, latencies, the hottest prefixes and watchers of a member of MetaStore or etcd, live
+/// Show the calls, latencies, busiest prefixes and watchers of a MetaStore or etcd member, live
 #[derive(clap::Args)]
 pub(super) struct Top {
-    /// The time between two screens
+    /// The time between updates
     #[arg(long, default_value = "2s", value_parser = positive_duration)]
     interval: Duration,
-    /// End after so many screens, and not at Ctrl-C
+    /// Exit after this many updates instead of running until Ctrl-C
     #[arg(long, short = 'n', value_name = "COUNT")]
     iterations: Option<usize>,
-    /// One of its --listen-metrics-urls, if the endpoint has no /metrics
+    /// One of the member's --listen-metrics-urls, if the endpoint does not serve /metrics
     #[arg(long, value_name = "URL")]
     metrics_url: Option<String>,
-    /// Do not watch all keys, which has the member send every new value
+    /// Do not watch all keys. The watch makes the member send every new value to this command
     #[arg(long)]
     no_keys: bool,
     #[command(flatten)]
@@ -50,11 +49,11 @@ pub(super) struct Top {
 
 impl Top {
     pub(super) async fn run(self) -> Result<()> {
-        // It stays with one member. Otherwise it would subtract the counters of one from those of another.
+        // Stay with one member, because the counters of different members cannot be subtracted from each other.
         let endpoint = self.cluster.connect().await?.endpoint().to_string();
-        let client = Client::new(&endpoint, &self.cluster.credentials)?;
+        let client = self.cluster.credentials.client(&endpoint)?;
         let scraper = match &self.metrics_url {
-            Some(url) => Client::new(url, &self.cluster.credentials)?,
+            Some(url) => self.cluster.credentials.client(url)?,
             None => Rc::clone(&client),
         };
         let writes = (!self.no_keys).then(|| WriteCounter::start(Rc::clone(&client)));
@@ -70,28 +69,24 @@ impl Top {
             let seconds = std::mem::replace(&mut began, Instant::now())
                 .elapsed()
                 .as_secs_f64();
+            let metrics = now.map(|now| (now.since(before.as_ref().unwrap_or(&now)), now));
             let frame = Frame {
                 endpoint: client.endpoint().to_string(),
-                metrics: match (&now, &before) {
-                    (Ok(now), before) => {
-                        Ok((now.clone(), now.since(before.as_ref().unwrap_or(now))))
-                    }
-                    (Err(error), _) => Err(format!("{error}: {}", error.root_cause())),
-                },
+                metrics,
                 seconds,
-                written: written.unwrap_or_else(|| Err("--no-keys".into())),
+                written: written.unwrap_or_else(|| Err(Rc::new(anyhow!("--no-keys is set")))),
                 answers: ask(&client).await,
             };
-            before = now.ok();
             draw(&terminal, &frame)?;
+            before = frame.metrics.ok().map(|(_, now)| now);
         }
         Ok(())
     }
 }
 
 async fn scrape(client: &Client) -> Result<Metrics> {
-    let text = timeout(CALL_TIMEOUT, client.get("/metrics")).await;
-    let text = text.unwrap_or_else(|_| Err(anyhow!("no answer")));
+    let text = timeout(CALL_TIMEOUT, client.metrics()).await;
+    let text = text.unwrap_or_else(|_| Err(anyhow!("no response")));
     let text = text.with_context(|| {
         format!(
             "cannot get {}/metrics (see --metrics-url)",
@@ -102,15 +97,13 @@ async fn scrape(client: &Client) -> Result<Metrics> {
 }
 
 async fn ask(client: &Client) -> Answers {
-    let (began, probe) = (
-        Instant::now(),
-        RangeRequest {
-            key: screen::PROBE_KEY.into(),
-            count_only: true,
-            ..RangeRequest::default()
-        },
-    );
-    let read: Result<RangeResponse, _> = call(client, "KV/Range", probe).await;
+    let probe = RangeRequest {
+        key: screen::PROBE_KEY.into(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    let began = Instant::now();
+    let read = client.call_within(CALL_TIMEOUT, &probe).await;
     let read_seconds = read.map(|_| began.elapsed().as_secs_f64());
     let reads = ListAccessesRequest {
         kind: Kind::Reads.into(),
@@ -118,10 +111,10 @@ async fn ask(client: &Client) -> Answers {
         ..ListAccessesRequest::default()
     };
     let (status, overview, watchers, reads) = tokio::join!(
-        call::<StatusResponse>(client, "Maintenance/Status", ()),
-        call::<OverviewResponse>(client, "Admin/Overview", ()),
-        call::<ListWatchersResponse>(client, "Admin/ListWatchers", ()),
-        call::<ListAccessesResponse>(client, "Admin/ListAccesses", reads),
+        client.call_within(CALL_TIMEOUT, &StatusRequest {}),
+        client.call_within(CALL_TIMEOUT, &OverviewRequest {}),
+        client.call_within(CALL_TIMEOUT, &ListWatchersRequest {}),
+        client.call_within(CALL_TIMEOUT, &reads),
     );
     Answers {
         status: status.ok(),
@@ -132,18 +125,7 @@ async fn ask(client: &Client) -> Answers {
     }
 }
 
-async fn call<T: Message + Default + 'static>(
-    client: &Client,
-    method: &str,
-    request: impl Message + Clone + 'static,
-) -> Result<T, String> {
-    match timeout(CALL_TIMEOUT, client.call_once(method, &request)).await {
-        Ok(result) => result.map_err(|it| it.status.message().into()),
-        Err(_) => Err(format!("no answer within {CALL_TIMEOUT:?}")),
-    }
-}
-
-/// A terminal gets the screen in the place of the last one, anything else after it.
+/// On a terminal, each screen replaces the previous one. Otherwise the screens are printed one after the other.
 fn draw(terminal: &Term, frame: &Frame) -> Result<()> {
     const HOME: &str = "\x1b[H";
     const CLEAR_LINE: &str = "\x1b[K";

@@ -1,4 +1,4 @@
-//! `metastore who`.
+//! `metastore who`: queries the access logs of all members.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 use anyhow::{Result, bail};
 use chrono::{DateTime, SecondsFormat};
 use indicatif::BinaryBytes;
-use metastore_proto::etcdserverpb::MemberListResponse;
+use metastore_proto::etcdserverpb::MemberListRequest;
 use metastore_proto::metastorepb::access::Action;
 use metastore_proto::metastorepb::list_accesses_request::Kind;
 use metastore_proto::metastorepb::{
@@ -15,31 +15,31 @@ use metastore_proto::metastorepb::{
 };
 use serde_json::json;
 
-use super::client::ClusterFlags;
+use super::connection::ClusterFlags;
 use super::text;
 
-/// Say who has changed a key, from the --access-log of all members
+/// Show who changed a key, according to the --access-log of all members
 #[derive(clap::Args)]
 pub(super) struct Who {
-    /// The key
+    /// The key to look up
     #[arg(value_name = "KEY", required_unless_present_any = ["all", "slow", "reads"])]
     name: Option<OsString>,
-    /// All keys that begin with it
+    /// Look up all keys that begin with KEY
     #[arg(long, requires = "name")]
     prefix: bool,
-    /// All keys, and also changes of leases, users and alarms
+    /// Show changes of all keys, and of leases, users and alarms
     #[arg(long, conflicts_with = "name")]
     all: bool,
-    /// Reads, watches and rejected writes instead of changes
+    /// Show reads, watches and rejected writes instead of changes
     #[arg(long)]
     reads: bool,
-    /// The last slow or expensive calls instead
+    /// Show recent slow or expensive calls instead of changes
     #[arg(long, conflicts_with = "reads")]
     slow: bool,
-    /// The newest so many
+    /// Show at most this many records, taking the newest
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
-    /// The format. json has one line for each
+    /// The output format. json prints one object per line
     #[arg(long, short, default_value = "table", value_parser = ["table", "json"])]
     write_out: String,
     #[command(flatten)]
@@ -55,12 +55,12 @@ impl Who {
             _ => Kind::Changes,
         };
         let key = self.name.unwrap_or_default().into_vec();
-        // The history first: a later change would seem to have no record.
+        // Read the history before the records. Otherwise a change between the two calls would seem to have no record.
         let mut history = KeyHistoryResponse::default();
         let is_of_one_key = kind == Kind::Changes && !key.is_empty() && !self.prefix;
         if is_of_one_key {
             history = client
-                .call_once("Admin/KeyHistory", &KeyHistoryRequest { key: key.clone() })
+                .call_once(&KeyHistoryRequest { key: key.clone() })
                 .await?;
         }
         let request = ListAccessesRequest {
@@ -69,20 +69,21 @@ impl Who {
             is_prefix: self.prefix,
             limit: self.limit,
         };
-        let ListAccessesResponse { accesses, missing } =
-            client.call_once("Admin/ListAccesses", &request).await?;
+        let ListAccessesResponse { accesses, missing } = client.call_once(&request).await?;
         let reasons = Vec::from_iter(
             missing
                 .iter()
                 .map(|it| format!("{}: {}", text::name(&it.member), it.reason)),
         );
-        let members: MemberListResponse = client.call_once("Cluster/MemberList", &()).await?;
+        let members = client.call_once(&MemberListRequest::default()).await?;
         if missing.len() >= members.members.len() {
             bail!("{}", reasons.join("; "));
         }
         match self.write_out.as_str() {
             "json" => accesses.iter().for_each(|it| say!("{}", to_json(it))),
-            _ if accesses.is_empty() => say!("No member that has answered knows of such a call."),
+            _ if accesses.is_empty() => {
+                say!("None of the members that responded has a record of such a call.")
+            }
             _ => say!("{}", table(&accesses).join("\n")),
         }
         let is_cut = accesses.len() == self.limit as usize;
@@ -91,14 +92,17 @@ impl Who {
         }
         if is_of_one_key && history.versions.first().is_none_or(|it| it.is_deleted) {
             eprintln!(
-                "This key does not exist now. For all keys that begin with it, add --prefix."
+                "This key does not exist now. Add --prefix to look up all keys that begin with it."
             );
         }
         if is_cut {
-            eprintln!("These are the newest {}; --limit shows more.", self.limit);
+            eprintln!(
+                "Only the newest {} records are shown. Raise --limit to see more.",
+                self.limit
+            );
         }
         for reason in reasons {
-            eprintln!("Calls through a member are missing. {reason}");
+            eprintln!("The records of one member are missing. {reason}");
         }
         Ok(())
     }
@@ -150,7 +154,11 @@ fn table(accesses: &[Access]) -> Vec<String> {
 }
 
 fn what(access: &Access) -> String {
-    let cut = if access.is_truncated { " (cut)" } else { "" };
+    let cut = if access.is_truncated {
+        " (truncated)"
+    } else {
+        ""
+    };
     let keys = text::range(&access.key, &access.range_end) + cut;
     let what = match (access.action(), access.lease) {
         (Action::Read, _) => format!("read {keys}"),
@@ -191,7 +199,7 @@ fn to_json(access: &Access) -> serde_json::Value {
     })
 }
 
-/// Names the newest change of a key that no record explains. `is_cut` says that older records were left out.
+/// Describes the newest change of a key that has no record. `is_cut` is true if `--limit` left out older records.
 fn without_record(versions: &[KeyVersion], accesses: &[Access], is_cut: bool) -> Option<String> {
     let revisions = || accesses.iter().map(|it| it.revision).filter(|it| *it > 0);
     let oldest = revisions().min().filter(|_| is_cut).unwrap_or(0);
@@ -202,7 +210,7 @@ fn without_record(versions: &[KeyVersion], accesses: &[Access], is_cut: bool) ->
     let (version, before) = (&versions[newest], versions.get(newest + 1));
     let cause = match before.map_or(0, |it| it.lease) {
         lease if lease != 0 && version.is_deleted => {
-            format!(" It has deleted the key, whose lease {lease:x} has probably expired.")
+            format!(" That revision deleted the key, whose lease {lease:x} has probably expired.")
         }
         _ => String::new(),
     };

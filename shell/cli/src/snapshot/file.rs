@@ -7,9 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use metastore_core::backend::ReadAt;
-
-use super::HASH_BYTES;
-use super::stream::HashCheck;
+use metastore_server::tooling::{HASH_BYTES, snapshot_stream::HashCheck};
 
 const READ_BYTES: usize = 256 << 10;
 /// Every page size is a multiple of this. So the length of a file says whether it has a hash.
@@ -52,7 +50,7 @@ impl SnapshotFile {
 
     /// Reads the whole file.
     pub(crate) fn hash(&self) -> io::Result<HashCheck> {
-        let (mut check, mut buffer) = (HashCheck::new(), vec![0; READ_BYTES]);
+        let (mut check, mut buffer) = (HashCheck::default(), vec![0; READ_BYTES]);
         for offset in (0..self.bytes).step_by(READ_BYTES) {
             buffer.truncate((self.bytes - offset).try_into().unwrap_or(READ_BYTES));
             self.file.read_exact_at(&mut buffer, offset)?;

@@ -355,7 +355,7 @@ fn h2spec_passes_with_and_without_tls() {
     let flags = ca.flags().into_iter().filter(|it| it.contains("server."));
     secure.use_tls(&flags.collect::<Vec<_>>());
     secure.start();
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/h2spec/h2spec");
+    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/h2spec/h2spec");
     for (server, tls) in [(started(&limit), "--tls=false"), (secure, "--tls")] {
         let port = format!("--port={}", gathering_proxy(server.client_address()));
         let passes = |_| {

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use metastore::config::flag_table::{self, Support};
-use metastore::methods::{METHODS, Right};
+use metastore_server::config::flag_table::{self, Support};
+use metastore_server::methods::{METHODS, Right};
 use metastore_test_support::etcd_programs::etcd;
 use metastore_test_support::http_client::get;
 use metastore_test_support::json_client::{JsonClient, bytes, start, watch};

@@ -221,6 +221,8 @@ fn help_and_version_print_to_stdout_and_start_nothing() {
     let folder = TempDir::new().expect("a temporary folder");
     for (flag, start, part) in [
         ("--help", "Usage", "--listen-client-urls"),
+        ("help", "Usage", "snapshot restore"),
+        ("version", "etcd Version: 3.7.0\n", "metastore Version: "),
         ("--version", "etcd Version: 3.7.0\n", "metastore Version: "),
     ] {
         let mut command = clean_command(&program_under_test());

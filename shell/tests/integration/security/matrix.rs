@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use metastore::methods::{METHODS, Method, Right};
+use metastore_server::methods::{METHODS, Method, Right};
 use metastore_test_support::http_client::{post, reply};
 use metastore_test_support::json_client::{JsonClient, all_methods, bytes, credentials, key};
 use serde_json::{Value, json};

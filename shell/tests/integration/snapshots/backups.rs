@@ -122,7 +122,7 @@ async fn old_backups_go_and_failures_are_counted() {
 #[ignore = "needs `cargo x s3`"]
 async fn a_backup_goes_to_s3_in_parts_and_comes_back() {
     let (folder, address) = (Folder::new(), free_addresses(1)[0]);
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/s3/gofakes3");
+    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/s3/gofakes3");
     let mut s3 = folder.command(
         &program,
         &format!("-backend memory -initialbucket bucket -host {address}"),

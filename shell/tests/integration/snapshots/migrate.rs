@@ -284,7 +284,7 @@ async fn a_write_to_the_target_fails_the_cut_over_and_frees_the_source() {
     cluster::put(&target, "k", "theirs").await.unwrap();
     running.signal(Signal::USR1);
     running
-        .ends(1, "the source takes writes again: the target differs")
+        .ends(1, "the source accepts writes again: the target differs")
         .await;
     cluster::put(&source, "k", "ours").await.unwrap();
     Move::start(&folder, &source, &target)

@@ -161,7 +161,7 @@ async fn a_replay_ends_at_a_broken_assertion_and_before_a_torn_frame() {
     record_input(&mut bytes, Duration::ZERO, &Input::Tick);
     fs::write(&events, &bytes).unwrap();
     folder.fails("replay r", "time never goes backwards");
-    folder.fails("replay r", "timeout\\na broken assertion");
+    folder.fails("replay r", "timeout\\nan assertion failed");
     fs::write(&events, &bytes[..bytes.len() - 1]).unwrap();
     fs::rename(events.parent().unwrap(), folder.path("copy")).unwrap();
     assert!(folder.metastore("replay copy").await.contains("torn"));

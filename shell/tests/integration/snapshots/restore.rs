@@ -15,7 +15,7 @@ async fn files_of_etcd(version: &str) -> Folder {
     let folder = Folder::new();
     fs::copy(
         format!(
-            "{}/tests/data/etcd-{version}.tar.gz",
+            "{}/../tests/data/etcd-{version}.tar.gz",
             env!("CARGO_MANIFEST_DIR")
         ),
         folder.path("archive"),

@@ -1,18 +1,19 @@
-//! Compares the keys of both sides at one revision: by HashKV where that is possible, else one by one.
+//! Compares the keys of both sides at one revision, by HashKV if possible and key by key otherwise.
 
 use anyhow::{Result, ensure};
+use metastore_client::{CallError, Client, ErrorKind};
 use metastore_proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse, ResponseHeader,
 };
 
 use super::replay::{Replay, diverged};
 use super::{BEGIN_AGAIN, Sides, requests};
-use crate::commands::client::{CallError, Client};
 
 const HASH_OF_NOTHING: u32 = 1_084_519_789;
 const PAGE_KEYS: i64 = 1000;
 
-/// Whether the target has the keys that the source had at this revision. It writes nothing: the target may be any cluster.
+/// Checks whether the target has the keys that the source had at this revision. It writes nothing, because the operator
+/// may have named the wrong cluster as the target.
 pub(super) async fn is_copy(sides: &Sides, revision: i64, snapshot_revision: i64) -> Result<bool> {
     let compared: Result<_, CallError> = async {
         let (source, target) =
@@ -21,7 +22,7 @@ pub(super) async fn is_copy(sides: &Sides, revision: i64, snapshot_revision: i64
     }
     .await;
     match compared {
-        Err(error) if error.says("has been compacted") => {
+        Err(error) if error.kind() == ErrorKind::Compacted => {
             ensure!(
                 revision == snapshot_revision,
                 "the source has compacted revision {revision}; {BEGIN_AGAIN}"
@@ -36,7 +37,7 @@ pub(super) async fn is_copy(sides: &Sides, revision: i64, snapshot_revision: i64
 /// they differ for a harmless reason.
 pub(super) async fn compare_hashes(replay: &mut Replay, is_bumped: bool) -> Result<bool> {
     let sides = replay.sides.clone();
-    // For the revision of a compaction a server returns the hash from before it. 0 avoids that.
+    // Asked for the revision of a compaction, a server returns the hash from before that compaction. Revision 0 avoids this.
     let source = hash(&sides.source, 0).await?;
     let revision = source.header.unwrap_or_default().revision;
     replay.advance_to(revision).await?;
@@ -44,9 +45,9 @@ pub(super) async fn compare_hashes(replay: &mut Replay, is_bumped: bool) -> Resu
         revision: source.compact_revision,
         physical: false,
     };
-    match sides.target.call::<()>("KV/Compact", &compaction).await {
-        Err(error) if error.says("has been compacted") => {}
-        compacted => compacted?,
+    match sides.target.call(&compaction).await {
+        Err(error) if error.kind() == ErrorKind::Compacted => {}
+        compacted => drop(compacted?),
     }
     let target = hash(&sides.target, 0).await?;
     ensure!(
@@ -65,19 +66,19 @@ pub(super) async fn compare_hashes(replay: &mut Replay, is_bumped: bool) -> Resu
     } else if source.compact_revision != target.compact_revision {
         "the target has compacted further"
     } else if is_bumped {
-        "etcd's has the record of a restore with --bump-revision"
+        "etcd's hash includes the record of a restore with --bump-revision"
     } else {
         ensure!(
             page(&sides.source, &[0], revision).await?.kvs.is_empty(),
             diverged(revision)
         );
-        "without keys, etcd's depends on the progress of its compaction"
+        "without keys, etcd's hash depends on the progress of its compaction"
     };
     say!("HashKV cannot be compared: {reason}; the cut-over compares all keys");
     Ok(false)
 }
 
-/// With their values, versions, revisions and leases.
+/// Compares all keys, including their values, versions, revisions and leases.
 pub(super) async fn have_equal_keys(sides: &Sides, revision: i64) -> Result<bool, CallError> {
     let mut from = vec![0];
     loop {
@@ -93,30 +94,22 @@ pub(super) async fn have_equal_keys(sides: &Sides, revision: i64) -> Result<bool
 }
 
 async fn page(client: &Client, from: &[u8], revision: i64) -> Result<RangeResponse, CallError> {
-    client
-        .call(
-            "KV/Range",
-            &RangeRequest {
-                key: from.into(),
-                range_end: vec![0],
-                limit: PAGE_KEYS,
-                revision,
-                ..RangeRequest::default()
-            },
-        )
-        .await
+    let request = RangeRequest {
+        key: from.into(),
+        range_end: vec![0],
+        limit: PAGE_KEYS,
+        revision,
+        ..RangeRequest::default()
+    };
+    client.call(&request).await
 }
 
 async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, CallError> {
-    // A member hashes what it has applied.
+    // A member hashes only what it has applied, so a linearizable read has to bring it up to date first.
     let newest = client.header().await?.revision;
-    let ask = async |revision| {
-        client
-            .call::<HashKvResponse>("Maintenance/HashKV", &HashKvRequest { revision })
-            .await
-    };
+    let ask = async |revision| client.call(&HashKvRequest { revision }).await;
     let response = ask(revision).await?;
-    // After a compaction at 0, the answer for 0 is that of the compaction (etcd 3.6 and 3.7).
+    // After a compaction at revision 0, etcd 3.6 and 3.7 answer a request for revision 0 with the hash of that compaction.
     if revision == 0 && (response.hash, response.compact_revision) == (HASH_OF_NOTHING, -1) {
         let header = Some(ResponseHeader {
             revision: newest,

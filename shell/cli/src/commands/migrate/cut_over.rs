@@ -1,28 +1,26 @@
-//! The cut-over. A CORRUPT alarm stops all writes at the source. It is taken back unless everything succeeds.
+//! The cut-over. A CORRUPT alarm stops all writes on the source, and is disarmed again if any later step fails.
 
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use metastore_client::Client;
 use metastore_core::auth::StoredAuth;
 use metastore_core::backend::{Contents, Database, Metadata};
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
-use metastore_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse};
+use metastore_proto::etcdserverpb::{AlarmRequest, AlarmType, AuthStatusRequest};
 use tokio::time::Instant;
 
 use super::replay::{Replay, diverged};
 use super::{auth, comparison};
-use crate::commands::client::Client;
 use crate::commands::{save, until_signal};
 use crate::snapshot::file::SnapshotFile;
 
-const ALARM: &str = "Maintenance/Alarm";
-
-/// `folder` takes a snapshot for a moment.
+/// Performs the cut-over. Temporary snapshots are stored in `folder`.
 pub(super) async fn run(replay: &mut Replay, folder: &Path, is_bumped: bool) -> Result<()> {
     let sides = replay.sides.clone();
     say!("preparing the cut-over");
     let prepared = until_signal(async {
-        // Only a snapshot shows the hashes of passwords.
+        // Password hashes can be read only from a snapshot.
         let users = metadata(&sides.target, folder).await?.auth.to_stored();
         replay.leases.revoke_ended().await?;
         replay.catch_up().await?;
@@ -31,32 +29,34 @@ pub(super) async fn run(replay: &mut Replay, folder: &Path, is_bumped: bool) -> 
     });
     let users = prepared
         .await
-        .context("the cut-over has not begun, and the source is as it was")?;
+        .context("the cut-over has not started, and the source is unchanged")?;
     let began = Instant::now();
     let finished = async {
-        // Neither repeated nor interrupted: a call that is left under way could overtake the one that takes it back.
-        let raised = sides
-            .source
-            .call_once::<()>(ALARM, &request(AlarmAction::Activate))
-            .await;
-        raised.context("the alarm may still arrive; then run `etcdctl alarm disarm`")?;
-        say!("stopped writes at the source with a CORRUPT alarm");
+        // This call is never retried or interrupted: one left in flight could arrive after the call that disarms the alarm.
+        let activate = request(AlarmAction::Activate);
+        let raised = sides.source.call_once(&activate).await;
+        raised.context("the alarm may still be raised; if so, run `etcdctl alarm disarm`")?;
+        say!("stopped writes on the source with a CORRUPT alarm");
         until_signal(finish(replay, &users, folder, is_bumped)).await
     };
     if let Err(error) = finished.await {
         match alarm(&sides.source, AlarmAction::Deactivate).await {
-            Ok(_) => bail!("the cut-over has failed, and the source takes writes again: {error:#}"),
+            Ok(_) => {
+                bail!("the cut-over has failed, and the source accepts writes again: {error:#}")
+            }
             Err(_) => bail!(
-                "the cut-over has failed, and the source takes no writes until you run `etcdctl alarm disarm`: {error:#}"
+                "the cut-over has failed, and the source rejects writes until you run `etcdctl alarm disarm`: {error:#}"
             ),
         }
     }
     say!(
-        "cut over at revision {} in {:.1?}; now stop the source, and send the clients to the target",
+        "cut over at revision {} in {:.1?}; now stop the source, and point the clients at the target",
         replay.revision.get(),
         began.elapsed()
     );
-    say!("to stay with the source instead, before any client has moved: etcdctl alarm disarm");
+    say!(
+        "to keep the source instead, run `etcdctl alarm disarm` on it before any client has moved"
+    );
     Ok(())
 }
 
@@ -97,7 +97,7 @@ async fn finish(
         };
         ensure!(
             copied == wanted,
-            "somebody has changed users or roles at the target; run this command again"
+            "users or roles were changed on the target; run this command again"
         );
     }
     say!(
@@ -106,13 +106,13 @@ async fn finish(
         wanted.users.len(),
         wanted.roles.len()
     );
-    // The alarm does not stop changes of auth, and somebody may have disarmed it.
-    let auth: AuthStatusResponse = sides.source.call("Auth/AuthStatus", &()).await?;
+    // The alarm does not block changes of users and roles, and someone may have disarmed it.
+    let auth = sides.source.call(&AuthStatusRequest {}).await?;
     ensure!(
         (auth.enabled, auth.auth_revision) == (wanted.enabled, wanted.revision)
             && alarm(&sides.source, AlarmAction::Get).await?
             && sides.source.header().await?.revision == revision,
-        "the source has changed meanwhile; run this command again"
+        "the source changed during the cut-over; run this command again"
     );
     ensure!(
         sides.target.header().await?.revision == revision,
@@ -121,21 +121,17 @@ async fn finish(
     Ok(())
 }
 
-/// The users, roles and leases of a cluster now.
+/// Reads the current users, roles and leases of a cluster from a snapshot.
 async fn metadata(client: &Client, folder: &Path) -> Result<Metadata> {
     let file = crate::snapshot::temporary_file(folder)?;
     client.header().await?;
-    save::download(client, &file, None).await?;
+    save::download(client, &file, false).await?;
     Ok(Database::open(&SnapshotFile::new(file, String::new())?, Contents::Snapshot)?.1)
 }
 
 /// Returns whether the response lists an alarm.
 async fn alarm(source: &Client, action: AlarmAction) -> Result<bool> {
-    Ok(!source
-        .call::<AlarmResponse>(ALARM, &request(action))
-        .await?
-        .alarms
-        .is_empty())
+    Ok(!source.call(&request(action)).await?.alarms.is_empty())
 }
 
 /// Member 0 stands for the whole cluster.

@@ -1,4 +1,5 @@
-//! The leases of the target. They are renewed all the time, because only the source may decide that keys go.
+//! Mirrors the leases of the source on the target. They are renewed continuously there, because a key must be deleted only
+//! when the source deletes it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,11 +8,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use metastore_client::{Client, ErrorKind};
 use metastore_core::backend::Metadata;
 use metastore_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    RangeRequest, RangeResponse,
+    LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
 };
 use metastore_proto::mvccpb::KeyValue;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,14 +20,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::source_members::SourceMembers;
 use super::{BEGIN_AGAIN, Sides};
 use crate::commands::POLL_INTERVAL;
-use crate::commands::client::Client;
 
-/// The TTL of a lease that the source has ended already.
+/// The TTL that the target gets for a lease that no longer exists on the source.
 const ENDED_SECONDS: i64 = 60;
 const CALLS_AT_ONCE: usize = 64;
-/// Short leases wait for at most so many long ones.
+/// The size of a batch of renewals. It bounds how long a lease with a short TTL waits behind others.
 const RENEWALS_AT_ONCE: usize = 500;
-/// Less than the shortest TTL with default flags, which is two seconds.
+/// Shorter than the minimum TTL, which is two seconds with default flags.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Leases {
@@ -69,7 +69,7 @@ impl Leases {
         Ok(leases)
     }
 
-    /// A watch shows no grants. So a lease is granted when the first key names it.
+    /// Grants the leases that the target lacks. Watches do not report grants, so this happens when a key first uses one.
     pub(super) async fn grant_missing(&self, ids: impl Iterator<Item = i64>) -> Result<()> {
         let missing: BTreeSet<_> = ids
             .filter(|id| *id != 0 && !self.by_id.borrow().contains_key(id))
@@ -82,7 +82,7 @@ impl Leases {
         .await
     }
 
-    /// Revokes the leases that the source no longer has. Those with keys wait for their deletes.
+    /// Revokes the leases that the source no longer has. A lease that still has keys is kept until they are deleted.
     pub(super) async fn revoke_ended(&self) -> Result<()> {
         let ended = &self.ids() - &list(&self.sides.source).await?;
         for_each(ended, async |id| {
@@ -91,26 +91,19 @@ impl Leases {
         .await
     }
 
-    /// Revokes the lease whose keys these deletes are. Returns whether there is one.
+    /// Revokes the lease that has exactly the deleted keys, and returns whether there was such a lease.
     pub(super) async fn revoke_with_keys(&self, deletes: &[KeyValue]) -> Result<bool> {
         let first = RangeRequest {
             key: deletes[0].key.clone(),
             ..RangeRequest::default()
         };
-        match self
-            .sides
-            .target
-            .call::<RangeResponse>("KV/Range", &first)
-            .await?
-            .kvs
-            .first()
-        {
+        match self.sides.target.call(&first).await?.kvs.first() {
             Some(kv) if kv.lease != 0 => self.revoke_if_keys(kv.lease, deletes).await,
             _ => Ok(false),
         }
     }
 
-    /// Gives the target the leases of a snapshot, which has its revision.
+    /// Makes the leases of the target match a snapshot of the source. Both must be at the same revision.
     pub(super) async fn copy(&self, snapshot: &Metadata) -> Result<()> {
         let present = list(&self.sides.target).await?;
         let ids: BTreeSet<_> = present
@@ -139,13 +132,14 @@ impl Leases {
         .await
     }
 
-    /// A source with an alarm still renews leases. Their clients go on, so the target must not give their locks away.
+    /// Keeps renewing the leases on the target until the source has stopped. Despite its alarm, the source still renews
+    /// leases, so their clients believe that they hold their locks, and the target must not release those.
     pub(super) async fn keep_while_source_runs(&self, source: &SourceMembers) -> Result<()> {
         if self.by_id.borrow().is_empty() {
             return Ok(());
         }
         say!(
-            "renewing {} leases at the target until the source has stopped",
+            "renewing {} leases on the target until the source has stopped",
             self.by_id.borrow().len()
         );
         source.wait_until_stopped().await;
@@ -158,7 +152,7 @@ impl Leases {
         while self.by_id.borrow().values().any(|it| it.renew_at == now) {
             sleep(POLL_INTERVAL).await;
         }
-        say!("the source has stopped; from now on, leases expire at the target");
+        say!("the source has stopped; from now on, leases expire on the target");
         Ok(())
     }
 
@@ -167,21 +161,16 @@ impl Leases {
     }
 
     async fn grant(&self, id: i64, ttl: i64) -> Result<()> {
-        let ttl = match self
-            .sides
-            .target
-            .call::<LeaseGrantResponse>("Lease/LeaseGrant", &LeaseGrantRequest { id, ttl })
-            .await
-        {
-            // The answer to an earlier try was lost.
-            Err(error) if error.says("already exists") => ttl,
+        let ttl = match self.sides.target.call(&LeaseGrantRequest { id, ttl }).await {
+            // An earlier attempt succeeded, but its response was lost.
+            Err(error) if error.kind() == ErrorKind::LeaseExists => ttl,
             granted => granted?.ttl,
         };
         self.by_id.borrow_mut().insert(id, Lease::renewed(ttl));
         Ok(())
     }
 
-    /// Revokes a lease if that deletes exactly these keys in this order. Returns whether it does.
+    /// Revokes a lease if that deletes exactly these keys in this order. Returns whether it was revoked.
     async fn revoke_if_keys(&self, id: i64, deletes: &[KeyValue]) -> Result<bool> {
         let mut keys = status(&self.sides.target, id, true).await?.keys;
         keys.sort_unstable();
@@ -189,18 +178,13 @@ impl Leases {
             return Ok(false);
         }
         self.by_id.borrow_mut().remove(&id);
-        match self
-            .sides
-            .target
-            .call::<()>("Lease/LeaseRevoke", &LeaseRevokeRequest { id })
-            .await
-        {
-            Err(error) if !error.says("lease not found") => Err(error.into()),
+        match self.sides.target.call(&LeaseRevokeRequest { id }).await {
+            Err(error) if error.kind() != ErrorKind::LeaseNotFound => Err(error.into()),
             _ => Ok(true),
         }
     }
 
-    /// Returns whether more are due.
+    /// Renews one batch of the leases that are due, and returns whether more may be due.
     async fn renew_due(&self) -> Result<bool> {
         let now = Instant::now();
         let mut due: Vec<_> = self
@@ -215,15 +199,11 @@ impl Leases {
         }
         due.sort_unstable();
         due.truncate(RENEWALS_AT_ONCE);
-        let requests = stream::iter(due.clone()).map(|(_, id)| LeaseKeepAliveRequest { id });
-        let mut responses = self
-            .sides
-            .target
-            .stream("Lease/LeaseKeepAlive", requests, None)
-            .await?;
+        let ids = due.iter().map(|(_, id)| *id).collect();
+        let mut responses = self.sides.target.keep_alive(ids).await?;
         while let Some(LeaseKeepAliveResponse { id, ttl, .. }) = responses.next().await? {
             let mut by_id = self.by_id.borrow_mut();
-            // It may have been revoked and granted again meanwhile.
+            // The lease may have been revoked and granted again in the meantime.
             if by_id.get(&id).is_some_and(|it| it.renew_at <= now) {
                 by_id.remove(&id);
                 by_id.extend((ttl > 0).then(|| (id, Lease::renewed(ttl))));
@@ -233,13 +213,13 @@ impl Leases {
     }
 }
 
-/// It never gives up. If a lease with keys expires all the same, the revisions of the two sides differ.
+/// Retries after every error. If a lease with keys expires anyway, the revisions of the two sides differ, which is detected.
 async fn renew(leases: Weak<Leases>) {
     while let Some(leases) = leases.upgrade() {
         match timeout(RENEWAL_TIMEOUT, leases.renew_due()).await {
             Ok(Ok(true)) => continue,
             Ok(Ok(false)) => {}
-            // This logs in again.
+            // A unary call logs in again if the token was rejected.
             Ok(Err(_)) => drop(timeout(RENEWAL_TIMEOUT, leases.sides.target.header()).await),
             Err(_) => leases.sides.target.next_endpoint(),
         }
@@ -255,23 +235,13 @@ async fn for_each(ids: BTreeSet<i64>, work: impl AsyncFn(i64) -> Result<()>) -> 
 }
 
 async fn list(client: &Client) -> Result<BTreeSet<i64>> {
-    // A member lists the leases that it has applied.
+    // A member lists only the leases that it has applied, so a linearizable read has to bring it up to date first.
     client.header().await?;
-    Ok(client
-        .call::<LeaseLeasesResponse>("Lease/LeaseLeases", &())
-        .await?
-        .leases
-        .iter()
-        .map(|it| it.id)
-        .collect())
+    let leases = client.call(&LeaseLeasesRequest {}).await?.leases;
+    Ok(leases.iter().map(|it| it.id).collect())
 }
 
-/// Without keys and TTL if there is no such lease.
+/// If the lease does not exist, the response has no keys and no granted TTL.
 async fn status(client: &Client, id: i64, keys: bool) -> Result<LeaseTimeToLiveResponse> {
-    Ok(client
-        .call(
-            "Lease/LeaseTimeToLive",
-            &LeaseTimeToLiveRequest { id, keys },
-        )
-        .await?)
+    Ok(client.call(&LeaseTimeToLiveRequest { id, keys }).await?)
 }

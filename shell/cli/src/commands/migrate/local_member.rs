@@ -1,4 +1,4 @@
-//! The new member, as a child process. It is stopped if the move fails, so that no client finds half a copy.
+//! Runs the new member as a child process. It is stopped if the migration fails, so that no client sees a partial copy.
 
 use std::env;
 use std::os::unix::process::CommandExt;
@@ -7,32 +7,29 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Result, bail, ensure};
 use metastore_disk::data_dir::DataDir;
+use metastore_server::config::{self, Config};
+use metastore_server::tooling::check_listeners;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::commands::restore::Destination;
 use crate::commands::{POLL_INTERVAL, member_config};
-use crate::config::Config;
 use crate::snapshot::conversion::{Conversion, Options};
 use crate::snapshot::file::SnapshotFile;
 use crate::snapshot::progress::check_signals;
-use crate::transport::listeners;
 
 pub(super) struct LocalMember {
     flags: Vec<String>,
     config: Config,
-    /// `None` once it has its data.
+    /// `None` once the member has been restored.
     destination: Option<Destination>,
     child: Option<Child>,
 }
 
 impl LocalMember {
-    /// Finds wrong flags and ports in use before anything is written.
+    /// Detects invalid flags and ports that are in use before anything is written.
     pub(super) fn new(flags: &[String], snapshot: &Path) -> Result<Self> {
-        let config = member_config(flags, crate::config::variables())?;
-        drop((
-            listeners::client_listeners(&config)?,
-            listeners::peer_listeners(&config)?,
-        ));
+        let config = member_config(flags, config::variables())?;
+        check_listeners(&config)?;
         let goes_on = snapshot.exists() && DataDir::inspect(&config.data_dir)?.0.is_some();
         let destination = (!goes_on)
             .then(|| Destination::new(config.clone()))
@@ -46,12 +43,8 @@ impl LocalMember {
     }
 
     pub(super) fn endpoints(&self) -> String {
-        self.config
-            .advertise_client_urls
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join(",")
+        let urls = self.config.advertise_client_urls.iter();
+        Vec::from_iter(urls.map(ToString::to_string)).join(",")
     }
 
     pub(super) async fn start(&mut self, snapshot: &Path) -> Result<()> {
@@ -70,7 +63,7 @@ impl LocalMember {
                 snapshot.display()
             );
         }
-        // In a group of its own it gets one signal at Ctrl-C, not two. The second would end it at once.
+        // In its own process group, the member gets only our SIGTERM on Ctrl-C. A second signal would kill it immediately.
         self.child = Some(
             Command::new(env::current_exe()?)
                 .args(&self.flags)
@@ -83,20 +76,20 @@ impl LocalMember {
 
     pub(super) fn check_running(&mut self) -> Result<()> {
         match self.exit_status()? {
-            Some(status) => bail!("the new member has ended with {status}"),
+            Some(status) => bail!("the new member exited with {status}"),
             None => Ok(()),
         }
     }
 
-    /// Waits until the member ends, or this process gets a signal.
+    /// Waits until the member exits or this process receives a signal.
     pub(super) async fn wait(mut self) -> Result<()> {
         say!(
-            "the member runs until Ctrl-C; from then on, start it with: metastore {}",
+            "the member runs until Ctrl-C; after that, start it with: metastore {}",
             self.flags.join(" ")
         );
         while check_signals().is_ok() {
             if let Some(status) = self.exit_status()? {
-                ensure!(status.success(), "the member has ended with {status}");
+                ensure!(status.success(), "the member exited with {status}");
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -112,7 +105,7 @@ impl LocalMember {
 impl Drop for LocalMember {
     fn drop(&mut self) {
         if let (Ok(None), Some(child)) = (self.exit_status(), &mut self.child) {
-            // Both fail only if it has just ended.
+            // These calls fail only if the member has just exited.
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
             let _ = child.wait();
         }

@@ -1,4 +1,4 @@
-//! Repeats the revisions of the source at the target, and checks that each gets the same number there.
+//! Replays the revisions of the source on the target, and checks that each gets the same number there.
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
@@ -6,10 +6,9 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
+use metastore_client::{CallError, ErrorKind, RETRY_PAUSE, RETRY_TIMEOUT};
 use metastore_proto::etcdserverpb::request_op::Request;
-use metastore_proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
-};
+use metastore_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
 use prost::Message;
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, sleep};
@@ -18,12 +17,11 @@ use super::leases::Leases;
 use super::requests::{self, is_delete};
 use super::watch::{Revision, Revisions};
 use super::{BEGIN_AGAIN, Sides};
-use crate::commands::client::{CallError, RETRY_PAUSE, RETRY_TIMEOUT};
 
-/// The most revisions that are under way together, and the most bytes beside the first.
+/// The maximum number of revisions in flight. No more are added once they reach the size below.
 const WINDOW_MAX: usize = 256;
 const WINDOW_BYTES_MAX: usize = 4 << 20;
-/// More than a server adds to a request before it checks its size.
+/// An upper bound on what a server adds to a request before it checks the size.
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
 
 const GO_ON: &str = "restart its members, and run this command again";
@@ -31,12 +29,12 @@ const GO_ON: &str = "restart its members, and run this command again";
 pub(super) struct Replay {
     pub(super) sides: Sides,
     pub(super) leases: Rc<Leases>,
-    /// That of the target.
+    /// The revision of the target.
     pub(super) revision: Rc<Cell<i64>>,
     revisions: Revisions,
-    /// The next revisions.
+    /// The revisions that were received from the source, but not yet applied on the target.
     pending: VecDeque<Revision>,
-    /// How many are sent together. It follows how many the target has executed in order.
+    /// How many revisions are sent together. It adapts to how many of the last window the target executed in order.
     window: usize,
 }
 
@@ -88,11 +86,11 @@ impl Replay {
                 Some(error) if error.is_transient() && advanced_at.elapsed() < RETRY_TIMEOUT => {
                     sleep(RETRY_PAUSE).await
                 }
-                Some(error) if error.says("space exceeded") => {
+                Some(error) if error.kind() == ErrorKind::NoSpace => {
                     bail!("{error}; raise --quota-backend-bytes of the target, {GO_ON}")
                 }
                 Some(error) => bail!(
-                    "cannot repeat revision {}: {error}; {BEGIN_AGAIN}",
+                    "cannot replay revision {}: {error}; {BEGIN_AGAIN}",
                     self.pending[0].number
                 ),
                 None => bail!(diverged(self.pending[0].number)),
@@ -101,7 +99,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Sets the revision that the target has reached. Returns the error of the first request that failed.
+    /// Sends one window, and updates `revision` to what the target has reached. Returns the first error of a request.
     async fn send_window(&self, goal: i64) -> Result<Option<CallError>> {
         let mut bytes = 0;
         let window = self.pending.iter().take(self.window).take_while(|it| {
@@ -130,16 +128,13 @@ impl Replay {
                     self.revision.set(revision.number);
                 }
                 Ok(_) => {}
-                Err(it)
-                    if revision.number == before + 1
-                        && (has_too_many(&it) || is_too_large(&it)) =>
-                {
+                Err(it) if revision.number == before + 1 && exceeds_a_limit(&it) => {
                     error = self.send_large(revision).await?
                 }
                 Err(it) => error = error.or(Some(it)),
             }
         }
-        // A request without an answer may have been executed, also one of an earlier window.
+        // A request that got no response may still have been executed, even one from an earlier window.
         if error.is_some() || self.revision.get() == before {
             let (reached, last) = (
                 self.sides.target.header().await?.revision,
@@ -154,7 +149,7 @@ impl Replay {
         Ok(error)
     }
 
-    /// Each is started before the next. Polled together, they would overtake each other, and half would be in vain.
+    /// Starts each call before the next one. Calls that are polled together get reordered, and a reordered one has no effect.
     async fn send_in_order(
         &self,
         txns: Vec<TxnRequest>,
@@ -162,15 +157,14 @@ impl Replay {
         let mut calls = Vec::new();
         for txn in txns {
             let target = Rc::clone(&self.sides.target);
-            calls.push(spawn_local(async move {
-                target.call_once::<TxnResponse>("KV/Txn", &txn).await
-            }));
+            calls.push(spawn_local(async move { target.call_once(&txn).await }));
             yield_now().await;
         }
         Ok(try_join_all(calls).await?)
     }
 
-    /// Repeats a revision with the smallest request there is. One small request at the source can delete many keys.
+    /// Replays a revision with the smallest possible request. This is needed because one small request on the source,
+    /// such as a range delete or a lease revocation, can delete many keys.
     async fn send_large(
         &self,
         Revision {
@@ -192,46 +186,36 @@ impl Replay {
                 keys_only: true,
                 ..RangeRequest::default()
             };
-            let response: RangeResponse = target.call("KV/Range", &between).await?;
+            let response = target.call(&between).await?;
             keys.extend(response.kvs.into_iter().map(|it| it.key));
         }
         let txn = TxnRequest {
             success: requests::with_ranges(changes, keys),
             ..TxnRequest::default()
         };
-        let sent = match &txn.success[..] {
-            [
-                RequestOp {
-                    request: Some(Request::RequestPut(put)),
-                },
-            ] => target.call_once("KV/Put", put).await,
-            [
-                RequestOp {
-                    request: Some(Request::RequestDeleteRange(delete)),
-                },
-            ] => target.call_once("KV/DeleteRange", delete).await,
-            _ => target.call_once::<()>("KV/Txn", &txn).await,
+        let single = txn.success.first().filter(|_| txn.success.len() == 1);
+        let error = match single.and_then(|it| it.request.as_ref()) {
+            Some(Request::RequestPut(put)) => target.call_once(put).await.err(),
+            Some(Request::RequestDeleteRange(delete)) => target.call_once(delete).await.err(),
+            _ => target.call_once(&txn).await.err(),
         };
-        let (flag, needed) = match sent {
-            Err(error) if has_too_many(&error) => ("--max-txn-ops", txn.success.len()),
-            Err(error) if is_too_large(&error) => (
+        let (flag, needed) = match error.as_ref().map(CallError::kind) {
+            Some(ErrorKind::TooManyOperations) => ("--max-txn-ops", txn.success.len()),
+            Some(ErrorKind::RequestTooLarge) => (
                 "--max-request-bytes",
                 txn.encoded_len() + REQUEST_OVERHEAD_BYTES,
             ),
-            sent => return Ok(sent.err()),
+            _ => return Ok(error),
         };
         bail!(
-            "the target cannot repeat revision {number}; raise its {flag} to at least {needed}, {GO_ON}"
+            "the target cannot replay revision {number}; raise its {flag} to at least {needed}, {GO_ON}"
         )
     }
 }
 
-fn has_too_many(error: &CallError) -> bool {
-    error.says("too many operations")
-}
-
-fn is_too_large(error: &CallError) -> bool {
-    error.says("request is too large") || error.says("larger than max")
+fn exceeds_a_limit(error: &CallError) -> bool {
+    use ErrorKind::{RequestTooLarge, TooManyOperations};
+    matches!(error.kind(), TooManyOperations | RequestTooLarge)
 }
 
 pub(super) fn diverged(revision: i64) -> String {

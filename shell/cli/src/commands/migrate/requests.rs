@@ -1,4 +1,4 @@
-//! The requests that repeat revisions.
+//! Builds the requests that replay revisions on the target.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,11 @@ pub(super) fn is_delete(change: &KeyValue) -> bool {
     change.version == 0
 }
 
-/// Transactions for the first of these consecutive revisions, as many as can be under way together.
+/// Builds transactions for as many of these consecutive revisions as can safely be in flight together.
 ///
-/// One at a time would cost a sync each, and fall behind any busy source. But a server may execute them in any order.
-/// So each has a condition that holds only after the one before it, and another against its own repetition.
+/// Sending one revision at a time would cost an fsync each, and could not keep up with a busy source. But a server may
+/// execute concurrent requests in any order. Each transaction therefore has one compare that holds only after its
+/// predecessor was applied, and another that prevents it from being applied twice.
 pub(super) fn pipeline<'a>(revisions: impl IntoIterator<Item = &'a [KeyValue]>) -> Vec<TxnRequest> {
     let (mut txns, mut changed, mut after_last) = (Vec::new(), BTreeSet::new(), None);
     for changes in revisions {
@@ -32,7 +33,7 @@ pub(super) fn pipeline<'a>(revisions: impl IntoIterator<Item = &'a [KeyValue]>) 
             success: changes.iter().map(|it| operation(it, Vec::new())).collect(),
             failure: Vec::new(),
         });
-        // A missing key proves its delete only if it has been there all the time.
+        // A missing key proves that this delete was applied only if no earlier revision of the window changed the key.
         let Some(proof) = put.or_else(|| changes.iter().find(|it| !changed.contains(&it.key)))
         else {
             break;
@@ -47,8 +48,8 @@ pub(super) fn pipeline<'a>(revisions: impl IntoIterator<Item = &'a [KeyValue]>) 
     txns
 }
 
-/// The fewest operations for one revision: deletes of neighbours become one. `keys` has those that existed before it,
-/// at least from its first deleted key to its last.
+/// Builds the fewest operations for one revision, by merging deletes of adjacent keys into range deletes. `keys` must
+/// contain the keys that existed before the revision, at least between its first and its last deleted key.
 pub(super) fn with_ranges(changes: &[KeyValue], mut keys: BTreeSet<Vec<u8>>) -> Vec<RequestOp> {
     keys.extend(changes.iter().map(|it| it.key.clone()));
     let are_neighbours = |a: &KeyValue, b: &KeyValue| {
@@ -65,7 +66,7 @@ pub(super) fn with_ranges(changes: &[KeyValue], mut keys: BTreeSet<Vec<u8>>) -> 
         .collect()
 }
 
-/// The next possible key.
+/// Returns the smallest key that is greater than `key`.
 pub(super) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }

@@ -1,4 +1,4 @@
-//! Finds out when all members of the source have stopped.
+//! Detects when all members of the source have stopped.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -6,18 +6,19 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
-use metastore_proto::etcdserverpb::{MemberListResponse, StatusResponse};
-use tokio::time::{Instant, sleep, timeout};
+use metastore_client::{Client, RETRY_PAUSE, RETRY_TIMEOUT};
+use metastore_proto::etcdserverpb::{MemberListRequest, StatusRequest};
+use tokio::time::{Instant, sleep};
 
-use crate::commands::client::{Client, Credentials, RETRY_PAUSE, RETRY_TIMEOUT};
+use crate::commands::connection::Credentials;
 
-/// etcd 3.7.4 refuses connections from SIGTERM on, and serves its streams for seven seconds more.
+/// etcd 3.7.4 refuses connections after SIGTERM, but keeps serving its open streams for seven more seconds.
 const SHUTDOWN_TIME: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct SourceMembers {
     cluster_id: u64,
-    /// One for each URL that was given, or that a member advertises.
+    /// One client for each URL in `--from` and each URL that a member advertises.
     clients: Vec<Rc<Client>>,
 }
 
@@ -27,7 +28,7 @@ impl SourceMembers {
         endpoints: &str,
         credentials: &Credentials,
     ) -> Result<Self> {
-        let list: MemberListResponse = source.call("Cluster/MemberList", &()).await?;
+        let list = source.call(&MemberListRequest::default()).await?;
         let advertised = list
             .members
             .iter()
@@ -36,7 +37,7 @@ impl SourceMembers {
         let urls: BTreeSet<_> = endpoints.split(',').chain(advertised).collect();
         let clients = urls
             .into_iter()
-            .map(|url| Client::new(url, credentials))
+            .map(|url| credentials.client(url))
             .collect::<Result<_>>()?;
         Ok(Self {
             cluster_id: list.header.unwrap_or_default().cluster_id,
@@ -44,36 +45,29 @@ impl SourceMembers {
         })
     }
 
-    /// A URL that is silent may be behind a broken network, so it gets more time than one that refuses.
+    /// A URL that does not respond may be a running member behind a network failure, so this waits longer for it than for
+    /// a URL that refuses connections.
     pub(super) async fn wait_until_stopped(&self) {
         let mut answered_at = Instant::now();
         loop {
             let runs = join_all(self.clients.iter().map(|it| self.runs(it))).await;
+            let wait = match runs.contains(&None) {
+                true => RETRY_TIMEOUT,
+                false => SHUTDOWN_TIME,
+            };
             if runs.contains(&Some(true)) {
                 answered_at = Instant::now();
-            } else if answered_at.elapsed()
-                > if runs.contains(&None) {
-                    RETRY_TIMEOUT
-                } else {
-                    SHUTDOWN_TIME
-                }
-            {
+            } else if answered_at.elapsed() > wait {
                 return;
             }
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// `None` if it is unknown.
+    /// Returns whether a member of the source is running at this URL, or `None` if that is unknown.
     async fn runs(&self, member: &Client) -> Option<bool> {
-        match timeout(
-            PROBE_TIMEOUT,
-            member.call_once::<StatusResponse>("Maintenance/Status", &()),
-        )
-        .await
-        .ok()?
-        {
-            // The address may lead to the target by now.
+        match member.call_within(PROBE_TIMEOUT, &StatusRequest {}).await {
+            // The address may already have been reassigned to the target.
             Ok(status) => Some(status.header?.cluster_id == self.cluster_id),
             Err(error) => error.is_refused().then_some(false),
         }

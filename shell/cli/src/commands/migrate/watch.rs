@@ -1,12 +1,10 @@
-//! All revisions of the source in order, across broken connections.
+//! Delivers all revisions of the source in order, and resumes the watch when its connection breaks.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use anyhow::{Result, bail, ensure};
-use futures_util::{StreamExt, stream};
-use metastore_proto::etcdserverpb::watch_request::RequestUnion;
-use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use anyhow::{Error, Result, anyhow, ensure};
+use metastore_client::{Client, RETRY_PAUSE, RETRY_TIMEOUT};
 use metastore_proto::mvccpb::KeyValue;
 use prost::Message;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -14,22 +12,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
 use super::BEGIN_AGAIN;
-use crate::commands::client::{Client, RETRY_PAUSE, RETRY_TIMEOUT};
 
-/// The memory of the revisions that the target does not have yet. Later ones wait in the history of the source.
+/// The memory budget for revisions that the target does not have yet. Later ones stay in the history of the source.
 const QUEUE_BYTES: u32 = 256 << 20;
-/// The memory of a change beside its key and value.
+/// The memory that a change needs in addition to its key and value.
 const CHANGE_BYTES: usize = 200;
 
 /// One revision of the source.
 pub(super) struct Revision {
     pub(super) number: i64,
-    /// In order, and at least one. A delete has version 0.
+    /// The changes in order. There is at least one, and a delete has version 0.
     pub(super) changes: Vec<KeyValue>,
     _memory: OwnedSemaphorePermit,
 }
 
-/// Ends only after an error.
+/// The channel closes only after it has delivered an error.
 pub(super) type Revisions = UnboundedReceiver<Result<Revision>>;
 
 struct Watch {
@@ -40,7 +37,7 @@ struct Watch {
     failing_since: Option<Instant>,
 }
 
-/// The revisions after `last`.
+/// Starts a task that watches the source for the revisions after `last`.
 pub(super) fn spawn(source: Rc<Client>, last: i64) -> Revisions {
     let (sender, revisions) = unbounded_channel();
     let mut watch = Watch {
@@ -64,42 +61,25 @@ impl Watch {
         loop {
             source.header().await?;
             let reason = self.read_stream(source).await?;
-            if self
-                .failing_since
-                .get_or_insert_with(Instant::now)
-                .elapsed()
-                > RETRY_TIMEOUT
-            {
-                bail!("cannot watch the source: {reason}");
+            let failing_since = self.failing_since.get_or_insert_with(Instant::now);
+            if failing_since.elapsed() > RETRY_TIMEOUT {
+                return Err(reason.context("cannot watch the source"));
             }
             sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Returns why the stream ended, if another one may go on.
-    async fn read_stream(&mut self, source: &Client) -> Result<String> {
-        let all = WatchCreateRequest {
-            key: vec![0],
-            range_end: vec![0],
-            start_revision: self.last + 1,
-            ..WatchCreateRequest::default()
-        };
-        let requests = stream::iter([WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(all)),
-        }])
-        .chain(stream::pending());
-        let mut responses = match source
-            .stream("Watch/Watch", requests, Some("hasleader"))
-            .await
-        {
+    /// Reads one stream to its end. Returns the reason as `Ok` if a new stream can resume, and as `Err` if not.
+    async fn read_stream(&mut self, source: &Client) -> Result<Error> {
+        let mut responses = match source.watch_all(self.last + 1, true).await {
             Ok(responses) => responses,
-            Err(error) => return Ok(error.to_string()),
+            Err(error) => return Ok(error.into()),
         };
         loop {
-            let response: WatchResponse = match responses.next().await {
+            let response = match responses.next().await {
                 Ok(Some(response)) => response,
-                Ok(None) => return Ok("the stream has ended".into()),
-                Err(error) => return Ok(error.to_string()),
+                Ok(None) => return Ok(anyhow!("the stream has ended")),
+                Err(error) => return Ok(error.into()),
             };
             ensure!(
                 response.compact_revision == 0,
@@ -107,7 +87,7 @@ impl Watch {
                 self.last + 1
             );
             if response.canceled {
-                return Ok(response.cancel_reason);
+                return Ok(anyhow!(response.cancel_reason));
             }
             self.failing_since = None;
             let changes: Vec<_> = response.events.into_iter().filter_map(|it| it.kv).collect();
@@ -121,7 +101,7 @@ impl Watch {
         self.last += 1;
         ensure!(
             changes[0].mod_revision == self.last,
-            "the watch of the source has left out revision {}; {BEGIN_AGAIN}",
+            "the watch of the source skipped revision {}; {BEGIN_AGAIN}",
             self.last
         );
         let bytes: usize = changes

@@ -1,4 +1,4 @@
-//! The text format of Prometheus, as far as `top` needs it.
+//! Parses as much of Prometheus's text format as `top` needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ impl Metrics {
         all
     }
 
-    /// How much each counter has grown. One that has fallen has begun anew.
+    /// Returns the increase of each counter. A counter that has decreased was reset, and counts from zero.
     pub(super) fn since(&self, before: &Self) -> Self {
         let mut grown = self.clone();
         for (name, series) in &mut grown.0 {
@@ -43,7 +43,7 @@ impl Metrics {
             .fold(0.0, |sum, (_, value)| sum + value)
     }
 
-    /// The values that a label has in series above zero.
+    /// Returns the values of a label in all series that are above zero.
     pub(super) fn values(&self, name: &str, label_name: &str) -> BTreeSet<&str> {
         let series = self.series(name, &[]).filter(|(_, value)| *value > 0.0);
         series
@@ -51,7 +51,7 @@ impl Metrics {
             .collect()
     }
 
-    /// The upper bound of the bucket with this quantile of a histogram. `None` if that is empty.
+    /// Returns the upper bound of the bucket that contains this quantile, or `None` if the histogram is empty.
     pub(super) fn quantile_bound(
         &self,
         name: &str,
@@ -86,7 +86,7 @@ impl Metrics {
     }
 }
 
-/// The labels that are asked for have neither commas nor quotes in their values.
+/// Splitting at commas is enough, because the labels that `top` reads have no commas or quotes in their values.
 fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
     labels.split(',').find_map(|it| {
         it.strip_prefix(name)?

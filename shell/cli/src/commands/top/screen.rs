@@ -1,8 +1,9 @@
-//! The lines of one screen of `top`.
+//! Lays out one screen of `top`.
 
 use std::collections::BTreeMap;
 
 use indicatif::BinaryBytes;
+use metastore_client::{CallError, ErrorKind};
 use metastore_core::api::key::KeyRange;
 use metastore_core::state::quota::reported_prefix;
 use metastore_proto::etcdserverpb::StatusResponse;
@@ -11,47 +12,48 @@ use metastore_proto::metastorepb::{Access, Problem, Watchers};
 
 use super::READS_MAX;
 use super::metrics::Metrics;
-use super::writes::Written;
+use super::writes::Counts;
 use crate::commands::text;
 
 const HANDLED: &str = "grpc_server_handled_total";
 
-/// Histograms of calls, each with its label for the method. The first needs `--metrics=extensive`; etcd 3.7 has the second.
+/// The latency histograms, each with its label for the method. The first needs `--metrics=extensive`. etcd 3.7 also
+/// has the second.
 const LATENCIES: [(&str, &str); 2] = [
     ("grpc_server_handling_seconds", "grpc_method"),
     ("etcd_server_request_duration_seconds", "type"),
 ];
 
-/// The key of this command's own read.
+/// The key that `top` reads to measure the latency of a linearizable read.
 pub(super) const PROBE_KEY: &[u8] = b"health";
 
 const PROBLEMS_MAX: usize = 3;
 
-/// What is known of one interval. An error says why a part is missing.
+/// The data of one interval. Where a part is missing, its error is shown instead.
 pub(super) struct Frame {
     pub(super) endpoint: String,
-    /// Its length.
+    /// The length of the interval.
     pub(super) seconds: f64,
-    /// At its end, and what they have grown by.
-    pub(super) metrics: Result<(Metrics, Metrics), String>,
-    pub(super) written: Result<Written, String>,
+    /// The increase of the metrics during the interval, and their values at its end.
+    pub(super) metrics: anyhow::Result<(Metrics, Metrics)>,
+    pub(super) written: Counts,
     pub(super) answers: Answers,
 }
 
-/// The answers to calls at the end of the interval.
+/// The responses to the calls at the end of the interval.
 pub(super) struct Answers {
     pub(super) status: Option<StatusResponse>,
-    /// The time of a linearizable read.
-    pub(super) read_seconds: Result<f64, String>,
+    /// The latency of a linearizable read.
+    pub(super) read_seconds: Result<f64, CallError>,
     pub(super) problems: Vec<Problem>,
     /// `None` if the server does not list them.
     pub(super) watchers: Option<Vec<Watchers>>,
-    /// The newest of the access logs, the newest first.
+    /// The most recent reads in the access logs, newest first.
     pub(super) reads: Vec<Access>,
 }
 
 impl Frame {
-    /// At most so many lines. The tables share what the head leaves.
+    /// Returns at most `rows` lines. The tables share the rows that the header leaves free.
     pub(super) fn lines(&self, rows: usize) -> Vec<String> {
         let mut lines = self.head();
         let tables = [self.calls(), self.prefixes(), self.watchers()];
@@ -69,17 +71,17 @@ impl Frame {
         } = &self.answers;
         let mut lines = vec![match status {
             Some(status) => format!("{}  {}", self.endpoint, describe(status)),
-            None => format!("{}  does not answer", self.endpoint),
+            None => format!("{}  does not respond", self.endpoint),
         }];
         let read = match &self.answers.read_seconds {
             Ok(seconds) => format!("linearizable read {}", text::seconds(*seconds)),
-            Err(error) if error.ends_with("permission denied") => {
-                "with --user root there is more to see".into()
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                "use --user root to see more".into()
             }
-            Err(error) => format!("a linearizable read fails: {error}"),
+            Err(error) => format!("a linearizable read failed: {}", error.message()),
         };
         match &self.metrics {
-            Ok((now, grown)) => {
+            Ok((grown, now)) => {
                 let sync =
                     bound(grown.quantile_bound("etcd_disk_wal_fsync_duration_seconds", &[], 0.99));
                 let pending = now.sum("etcd_server_proposals_pending", &[]);
@@ -94,7 +96,7 @@ impl Frame {
                     bytes(rate("etcd_network_client_grpc_sent_bytes_total")),
                 ));
             }
-            Err(error) => lines.extend([read, error.clone()]),
+            Err(error) => lines.extend([read, format!("{error}: {}", error.root_cause())]),
         }
         let errors = status
             .iter()
@@ -110,7 +112,7 @@ impl Frame {
     }
 
     fn calls(&self) -> Vec<String> {
-        let Ok((_, grown)) = &self.metrics else {
+        let Ok((grown, _)) = &self.metrics else {
             return Vec::new();
         };
         let mut has_latencies = false;
@@ -144,7 +146,7 @@ impl Frame {
             largest_first(rows),
         );
         if !has_latencies && grown.sum(HANDLED, &[("grpc_method", "Range")]) > 1.0 {
-            lines[0] += "  (need --metrics=extensive)";
+            lines[0] += "  (latencies need --metrics=extensive)";
         }
         lines
     }
@@ -152,9 +154,9 @@ impl Frame {
     fn prefixes(&self) -> Vec<String> {
         let written = match &self.written {
             Ok(written) => written,
-            Err(reason) => return vec![format!("No prefixes: {reason}")],
+            Err(reason) => return vec![format!("Prefixes are not shown: {reason}")],
         };
-        // Writes, their bytes, and reads.
+        // For each prefix: the number of writes, the bytes written, and the number of reads.
         let mut all = BTreeMap::<&[u8], [f64; 3]>::new();
         for (key, (writes, bytes)) in written {
             let counts = all.entry(reported_prefix(key)).or_default();
@@ -194,8 +196,8 @@ impl Frame {
         )
     }
 
-    /// The reads of this interval that are known, and for how many each stands. The newest is this command's own, so the
-    /// clock of this machine does not matter.
+    /// Returns the recorded reads of this interval, and how many actual reads each one represents. Ages are measured
+    /// from the newest record, which is the probe of this command, so the local clock does not matter.
     fn recent_reads(&self) -> (&[Access], f64) {
         let reads = &self.answers.reads;
         let age = |it: &Access| (reads[0].unix_micros - it.unix_micros) as f64 / 1e6;
@@ -212,14 +214,14 @@ impl Frame {
         let Some(watchers) = &self.answers.watchers else {
             let count = |name| {
                 let now = self.metrics.as_ref().ok()?;
-                Some(now.0.sum(&format!("etcd_debugging_mvcc_{name}_total"), &[]))
+                Some(now.1.sum(&format!("etcd_debugging_mvcc_{name}_total"), &[]))
             };
             let counts = count("watcher")
                 .zip(count("watch_stream"))
                 .zip(count("slow_watcher"));
             let line = |((all, streams), slow)| {
                 format!(
-                    "watchers {all}  streams {streams}  behind {slow}  Only MetaStore lists them, to root."
+                    "watchers {all}  streams {streams}  behind {slow}  Only MetaStore lists watchers, and only for root."
                 )
             };
             return Vec::from_iter(counts.map(line));
@@ -306,7 +308,7 @@ fn bound(seconds: Option<f64>) -> String {
 
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "a part of a byte does not matter"
+    reason = "a fraction of a byte does not matter"
 )]
 fn bytes(count: f64) -> String {
     BinaryBytes(count as u64).to_string()

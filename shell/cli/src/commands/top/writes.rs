@@ -1,4 +1,4 @@
-//! Counts the writes of each key, with a watch of all keys.
+//! Counts the writes to each key by watching all keys.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,76 +6,54 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
-use metastore_proto::etcdserverpb::watch_request::RequestUnion;
-use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-
-use crate::commands::client::Client;
+use anyhow::{Context, Result, ensure};
+use metastore_client::Client;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The number of writes, and the bytes of their values, by key.
-pub(super) type Written = BTreeMap<Vec<u8>, (f64, f64)>;
+/// For each key, the number of writes and the bytes of their values; or the error that ended the watch.
+pub(super) type Counts = Result<BTreeMap<Vec<u8>, (f64, f64)>, Rc<anyhow::Error>>;
 
-/// The counts, or why there are none.
-pub(super) struct WriteCounter(Rc<RefCell<Result<Written, String>>>);
+pub(super) struct WriteCounter(Rc<RefCell<Counts>>);
 
 impl WriteCounter {
     pub(super) fn start(client: Rc<Client>) -> Self {
-        let counts = Rc::new(RefCell::new(Ok(Written::new())));
+        let counts = Rc::new(RefCell::new(Ok(BTreeMap::new())));
         let counter = Self(Rc::clone(&counts));
         tokio::task::spawn_local(async move {
             loop {
-                let Err(reason) = count(&client, &counts).await;
-                *counts.borrow_mut() = Err(reason);
+                let Err(error) = count(&client, &counts).await;
+                *counts.borrow_mut() = Err(Rc::new(error));
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         });
         counter
     }
 
-    /// The writes since the last call.
-    pub(super) fn take(&self) -> Result<Written, String> {
-        self.0
-            .borrow_mut()
+    /// Returns the writes since the previous call.
+    pub(super) fn take(&self) -> Counts {
+        let mut counts = self.0.borrow_mut();
+        counts
             .as_mut()
             .map(std::mem::take)
-            .map_err(|it| it.clone())
+            .map_err(|it| Rc::clone(it))
     }
 }
 
-async fn count(
-    client: &Client,
-    counts: &RefCell<Result<Written, String>>,
-) -> Result<Infallible, String> {
-    let all = WatchCreateRequest {
-        key: vec![0],
-        range_end: vec![0],
-        ..WatchCreateRequest::default()
-    };
-    let request = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(all)),
-    };
-    let requests = stream::iter([request]).chain(stream::pending());
-    let opened = client
-        .stream::<_, WatchResponse>("Watch/Watch", requests, None)
-        .await;
-    let mut responses = opened.map_err(|it| it.to_string())?;
+async fn count(client: &Client, counts: &RefCell<Counts>) -> Result<Infallible> {
+    let mut responses = client.watch_all(0, false).await?;
     loop {
-        let response = responses.next().await.map_err(|it| it.to_string())?;
-        let response = response.ok_or("the watch has ended")?;
-        if response.canceled {
-            return Err(format!(
-                "the watch of all keys was cancelled: {}",
-                response.cancel_reason
-            ));
-        }
-        let mut counts = counts.borrow_mut();
-        let mut written = std::mem::replace(&mut *counts, Ok(Written::new())).unwrap_or_default();
+        let response = responses.next().await?.context("the watch has ended")?;
+        ensure!(
+            !response.canceled,
+            "the watch of all keys was cancelled: {}",
+            response.cancel_reason
+        );
+        let mut written = counts.replace(Ok(BTreeMap::new())).unwrap_or_default();
         for kv in response.events.into_iter().filter_map(|it| it.kv) {
             let (writes, bytes) = written.entry(kv.key).or_default();
             (*writes, *bytes) = (*writes + 1.0, *bytes + kv.value.len() as f64);
         }
-        *counts = Ok(written);
+        *counts.borrow_mut() = Ok(written);
     }
 }

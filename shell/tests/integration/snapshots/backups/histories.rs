@@ -263,7 +263,7 @@ async fn legacy_backups_restore_and_stay_and_an_upgrade_does_not_make_a_restore_
     let folder = Folder::new();
     let archive = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/tests/data/legacy-backups.tar.gz"
+        "/../tests/data/legacy-backups.tar.gz"
     );
     folder.run("tar".as_ref(), &format!("-xzf {archive}")).await;
     let legacy = files(&folder, "*").await;

@@ -1,0 +1,17 @@
+//! The parts of the server that the `metastore` commands share with it: file formats, IDs and certificate checks.
+
+pub use crate::backup::location::Location;
+pub use crate::backup::names as backup_names;
+pub use crate::cluster::ids::{ClusterIds, initial_ids};
+pub use crate::flight_recorder::ring::{FrameFile, Recording, Segment};
+pub use crate::snapshot::{HASH_BYTES, stream as snapshot_stream};
+pub use crate::tls::client_config;
+
+use crate::config::Config;
+use crate::transport::listeners::{self, ListenError};
+
+/// Checks that a member with this configuration could open its client and peer listeners, and closes them again.
+pub fn check_listeners(config: &Config) -> Result<(), ListenError> {
+    let _clients = listeners::client_listeners(config)?;
+    listeners::peer_listeners(config).map(drop)
+}
