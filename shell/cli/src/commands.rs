@@ -1,7 +1,7 @@
 //! The commands of the `metastore` binary. They work on files or on a running cluster, and do not serve clients.
 //!
-//! [`Command`] is the only list of them: the help, the man page and the completions are generated from it. Where etcdctl
-//! or etcdutl has the same command, the flags have the same names.
+//! [`Command`] is the only list of them: the help, the man page and the completions are generated from it. Where
+//! etcdctl or etcdutl has the same command, the flags have the same names.
 
 mod backups;
 mod check;
@@ -18,6 +18,7 @@ mod top;
 mod who;
 
 use std::ffi::{OsStr, OsString};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -126,13 +127,9 @@ fn member_config(
     flags: &[String],
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config> {
-    match config::parse(
-        flags.iter().map(OsString::from),
-        variables.into_iter(),
-        |path| std::fs::read_to_string(path),
-    )?
-    .action
-    {
+    let flags = flags.iter().map(OsString::from);
+    let read = |path: &Path| std::fs::read_to_string(path);
+    match config::parse(flags, variables.into_iter(), read)?.action {
         Action::Run(config) => Ok(*config),
         _ => bail!("these flags do not start a member"),
     }

@@ -40,17 +40,15 @@ impl BackupSource {
     ) -> Result<Selected<'_>> {
         let selected = self.catalog.select(point, series);
         let selected = selected.map_err(|error| anyhow!(self.explain(error)))?;
-        if selected.series.conflicting_files > 0 {
-            say!(
-                "note: the last {} files of this series are skipped, because two copies of a data directory wrote them",
-                selected.series.conflicting_files
-            );
-        }
-        if selected.series.unverified_files > 0 {
-            say!(
-                "note: the last {} files of this series are skipped, because they have no .verified file",
-                selected.series.unverified_files
-            );
+        let series = selected.series;
+        let copies = "two copies of a data directory wrote them";
+        for (count, reason) in [
+            (series.conflicting_files, copies),
+            (series.unverified_files, "they have no .verified file"),
+        ] {
+            if count > 0 {
+                say!("note: the last {count} files of this series are skipped, because {reason}");
+            }
         }
         if let RecoveryPoint::Time { .. } = point {
             self.compare_clocks(selected).await?;
@@ -58,15 +56,13 @@ impl BackupSource {
         Ok(selected)
     }
 
-    /// The catalog cannot detect a clock that was always wrong, because the files are still in order. The storage has its
-    /// own clock, but copying the files also changes their times there, so a difference is only a warning.
+    /// The catalog cannot detect a clock that was always wrong, because the files are still in order. The storage has
+    /// its own clock, but copying the files also changes their times there, so a difference is only a warning.
     async fn compare_clocks(&self, selected: Selected<'_>) -> Result<()> {
         let (series, file) = (selected.series, selected.newest());
         for file in series.files.iter().skip_while(|it| *it != file).take(2) {
-            let (named, stored) = (
-                names::time(file),
-                self.location.stored_at(&series.path, file).await?,
-            );
+            let named = names::time(file);
+            let stored = self.location.stored_at(&series.path, file).await?;
             if let Some(stored) = stored.filter(|it| (*it - named).abs() > UPLOAD_TIME_MAX) {
                 say!(
                     "warning: the member dated its backup of revision {} at {named:?}, but it was stored at {stored:?}. Unless the files were copied then, a clock was wrong and this may not be the state of --to-time; use --to-revision",
@@ -95,21 +91,13 @@ impl BackupSource {
             SelectError::NotReached => {
                 "no backup reaches that point; `metastore snapshot list` shows the backups".into()
             }
-            SelectError::WrongClock {
-                earlier,
-                later: None,
-            } => format!(
-                "the {}, which is in the future. A clock is or was wrong, {ADVICE}",
-                describe(&earlier)
-            ),
-            SelectError::WrongClock {
-                earlier,
-                later: Some(later),
-            } => format!(
-                "the {}, but the newer {}. A clock was wrong or a member lagged, {ADVICE}",
-                describe(&earlier),
-                describe(&later)
-            ),
+            SelectError::WrongClock { earlier, later } => {
+                let problem = match later.as_ref().map(describe) {
+                    None => "which is in the future. A clock is or was wrong".into(),
+                    Some(it) => format!("but the newer {it}. A clock was wrong or a member lagged"),
+                };
+                format!("the {}, {problem}, {ADVICE}", describe(&earlier))
+            }
         }
     }
 
@@ -167,19 +155,15 @@ impl BackupSource {
             self.location
                 .read(&series.path, file, |piece| copy.write_all(piece))
                 .await?;
-            let advice = || {
-                format!(
-                    "cannot use the backup of {:?} (try {other}an earlier --to-time)",
-                    names::time(file)
-                )
-            };
+            let time = names::time(file);
+            let advice =
+                format!("cannot use the backup of {time:?} (try {other}an earlier --to-time)");
             conversion
                 .add(&SnapshotFile::new(copy, name(file))?)
-                .with_context(advice)?;
+                .context(advice.clone())?;
             ensure!(
                 conversion.files().revision() == file.position.revision,
-                "{}: an earlier file is missing",
-                advice()
+                "{advice}: an earlier file is missing"
             );
         }
         Ok(())

@@ -42,11 +42,10 @@ impl Check {
         let identity = identity.with_context(|| {
             format!("{path}/identity is missing, so this is not the data directory of a member")
         })?;
+        let (id, cluster) = (identity.member_id, identity.cluster_id);
         say!(
-            "member      {} ({:x}) of cluster {:x}",
-            identity.name,
-            identity.member_id,
-            identity.cluster_id
+            "member      {} ({id:x}) of cluster {cluster:x}",
+            identity.name
         );
 
         let files = Checkpoints::at(Arc::new(RealFiles), &self.data_dir.join(SNAP_DIR)).list()?;
@@ -54,11 +53,7 @@ impl Check {
         let checkpoint = newest.map(|it| load_checkpoint(&RealFiles, it)).transpose();
         match (&checkpoint, newest) {
             (Err(error), _) => say!("checkpoint  DAMAGED: {error}"),
-            (_, Some(file)) => say!(
-                "checkpoint  up to entry {}, {} bytes",
-                file.index,
-                file.bytes
-            ),
+            (_, Some(it)) => say!("checkpoint  up to entry {}, {} bytes", it.index, it.bytes),
             (_, None) => say!("checkpoint  none yet"),
         }
         let dir = self.wal_dir.unwrap_or_else(|| self.data_dir.join(WAL_DIR));
@@ -86,10 +81,8 @@ impl Check {
             state.cluster.version <= VERSION,
             "{path} was written by a newer release; check it with that release"
         );
-        say!(
-            "revision    {}, including entries that may not be committed",
-            state.kv.revision()
-        );
+        let revision = state.kv.revision();
+        say!("revision    {revision}, including entries that may not be committed");
         describe(&state)?;
         say!("nothing is damaged");
         Ok(())
@@ -99,29 +92,19 @@ impl Check {
 /// Prints a summary of the keys, leases, users and alarms.
 pub(super) fn describe(state: &StateView) -> Result<()> {
     let StateView { kv, auth, .. } = state;
-    say!(
-        "history     from revision {}, HashKV {}",
-        kv.compact_revision().max(1),
-        kv.hash_kv(0)?.hash
-    );
+    let (first, hash) = (kv.compact_revision().max(1), kv.hash_kv(0)?.hash);
+    say!("history     from revision {first}, HashKV {hash}");
     say!("keys        {}", kv.key_count());
     say!("leases      {}", state.leases.len());
-    let enabled = if auth.is_enabled() {
-        "enabled"
-    } else {
-        "disabled"
+    let enabled = match auth.is_enabled() {
+        true => "enabled",
+        false => "disabled",
     };
-    say!(
-        "auth        {enabled}, {} users, {} roles",
-        auth.user_names().len(),
-        auth.role_names().len()
-    );
+    let (users, roles) = (auth.user_names().len(), auth.role_names().len());
+    say!("auth        {enabled}, {users} users, {roles} roles");
     for alarm in &state.cluster.alarms {
-        say!(
-            "alarm       {} of member {:x}",
-            alarm.kind().as_str_name(),
-            alarm.member_id
-        );
+        let kind = alarm.kind().as_str_name();
+        say!("alarm       {kind} of member {:x}", alarm.member_id);
     }
     Ok(())
 }

@@ -82,11 +82,8 @@ impl Drain {
             let round = client.call(&RebalanceRequest {}).await?;
             let own = round.members.iter().find(|it| it.name == name);
             let load = own.map(|it| it.streams + it.connections);
-            idle_rounds = if load > most || load.is_none() {
-                0
-            } else {
-                idle_rounds + 1
-            };
+            let has_gained = load > most || load.is_none();
+            idle_rounds = if has_gained { 0 } else { idle_rounds + 1 };
             most = most.max(load);
             let is_late = Instant::now() >= deadline;
             match own {
@@ -95,16 +92,11 @@ impl Drain {
                 }
                 Some(_) if round.closed == 0 || idle_rounds == IDLE_ROUNDS_MAX || is_late => {
                     let loads = round.members.iter().map(|it| {
-                        [
-                            text::name(&it.name),
-                            it.connections.to_string(),
-                            it.streams.to_string(),
-                        ]
+                        let name = text::name(&it.name);
+                        [name, it.connections.to_string(), it.streams.to_string()]
                     });
-                    say!(
-                        "{shown} serves clients again.\n{}",
-                        text::table(["MEMBER", "CONNECTIONS ", "STREAMS "], loads).join("\n")
-                    );
+                    let table = text::table(["MEMBER", "CONNECTIONS ", "STREAMS "], loads);
+                    say!("{shown} serves clients again.\n{}", table.join("\n"));
                     if round.closed > 0 {
                         say!(
                             "The other clients are not moving to {shown}. Check that they all have its URL."

@@ -1,8 +1,8 @@
 //! `metastore migrate`: copies a running cluster to another one, and preserves all revisions.
 //!
 //! The command uses only etcd's API, so either side can be etcd or MetaStore. The target is restored from a snapshot of
-//! the source. Then the command watches the source and replays each revision on the target. The only thing that it writes
-//! to the source is the alarm that stops writes during the cut-over.
+//! the source. Then the command watches the source and replays each revision on the target. The only thing that it
+//! writes to the source is the alarm that stops writes during the cut-over.
 
 mod auth;
 mod comparison;
@@ -46,9 +46,9 @@ const BEGIN_AGAIN: &str = "to start over, remove the --snapshot file and the dat
 
 /// Move a running etcd cluster to MetaStore, or back, and preserve all revisions
 ///
-/// The command first saves a snapshot of the source. If you give MEMBER FLAGS, it restores the snapshot and runs the new
-/// member itself. Otherwise it waits until you have restored and started the target at --to. Then it replays every write
-/// of the source on the target. No client may write to the target during this time.
+/// The command first saves a snapshot of the source. If you give MEMBER FLAGS, it restores the snapshot and runs the
+/// new member itself. Otherwise it waits until you have restored and started the target at --to. Then it replays every
+/// write of the source on the target. No client may write to the target during this time.
 ///
 /// Send SIGUSR1 to cut over. The command then stops writes on the source, copies users, roles and leases, and compares
 /// both sides. After that, stop the source and point the clients at the target. Until the cut-over is complete, Ctrl-C
@@ -110,17 +110,12 @@ impl Migrate {
         let sides = self.connect(member.as_ref())?;
         let following = async {
             let (mut replay, is_bumped) = self.begin(&sides, member.as_mut()).await?;
-            let report = spawn_local(report_lag(
-                Rc::clone(&sides.source),
-                Rc::clone(&replay.revision),
-            ));
+            let lag = report_lag(Rc::clone(&sides.source), Rc::clone(&replay.revision));
+            let report = spawn_local(lag);
             follow(&mut replay, member.as_mut(), &is_told, is_bumped).await?;
             report.abort();
-            Ok((
-                replay,
-                is_bumped,
-                SourceMembers::list(&sides.source, &self.from, &self.credentials).await?,
-            ))
+            let members = SourceMembers::list(&sides.source, &self.from, &self.credentials).await?;
+            Ok((replay, is_bumped, members))
         };
         let (mut replay, is_bumped, source_members) = until_signal(following)
             .await
@@ -143,11 +138,8 @@ impl Migrate {
         credentials.cacert = self.to_cacert.clone().or(credentials.cacert);
         credentials.cert = self.to_cert.clone().or(credentials.cert);
         credentials.key = self.to_key.clone().or(credentials.key);
-        let to = self
-            .to
-            .clone()
-            .or(member.map(LocalMember::endpoints))
-            .expect("one of them is required");
+        let to = self.to.clone().or(member.map(LocalMember::endpoints));
+        let to = to.expect("clap requires --to or the flags of a member");
         Ok(Sides {
             source: self.credentials.client(&self.from)?,
             target: credentials.client(&to)?,
@@ -168,11 +160,8 @@ impl Migrate {
         }
         let beginning =
             Beginning::read(&SnapshotFile::open(&self.snapshot)?).context(name.to_string())?;
-        say!(
-            "{} {name} at revision {}",
-            if goes_on { "resuming from" } else { "saved" },
-            beginning.revision
-        );
+        let action = if goes_on { "resuming from" } else { "saved" };
+        say!("{action} {name} at revision {}", beginning.revision);
         // Start the watch now, because the source may compact this revision before the target is running.
         let mut revisions = watch::spawn(Rc::clone(&sides.source), beginning.revision);
         match &mut member {
@@ -198,10 +187,8 @@ impl Migrate {
         if target.revision > beginning.revision {
             revisions = watch::spawn(Rc::clone(&sides.source), target.revision);
         }
-        Ok((
-            Replay::new(sides.clone(), revisions, leases, target.revision),
-            beginning.is_bumped,
-        ))
+        let replay = Replay::new(sides.clone(), revisions, leases, target.revision);
+        Ok((replay, beginning.is_bumped))
     }
 }
 
@@ -268,11 +255,8 @@ async fn report_lag(source: Rc<Client>, target: Rc<Cell<i64>>) {
     let (mut last, mut grown) = (None, 0);
     while let Ok(header) = source.header().await {
         let now @ (revision, lag) = (target.get(), (header.revision - target.get()).max(0));
-        grown = if last.is_some_and(|(_, before)| lag > before) {
-            grown + 1
-        } else {
-            0
-        };
+        let has_grown = last.is_some_and(|(_, before)| lag > before);
+        grown = if has_grown { grown + 1 } else { 0 };
         if grown == 5 {
             say!("the lag keeps growing; the cut-over has to wait until clients write less");
         }

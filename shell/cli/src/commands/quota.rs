@@ -97,11 +97,8 @@ impl Quota {
         let client = cluster.credentials.client(&cluster.endpoints)?;
         check_removal(&client.call_any(&Quotas::default()).await?, &change)?;
         print(&client.call(&change).await?);
-        if change
-            .prefixes
-            .iter()
-            .any(|it| it.bytes > 0 && it.prefix.ends_with(b"*"))
-        {
+        let has_star = |it: &PrefixQuota| it.bytes > 0 && it.prefix.ends_with(b"*");
+        if change.prefixes.iter().any(has_star) {
             eprintln!("The * is a literal part of the prefix, not a wildcard.");
         }
         Ok(())
@@ -129,12 +126,8 @@ fn print(quotas: &QuotasResponse) {
             _ => BinaryBytes(bytes).to_string(),
         };
         let [used, allowed] = [it.used_bytes, it.allowed_bytes].map(show);
-        [
-            text::key(&it.prefix),
-            used,
-            allowed,
-            format!("{}%", it.used_bytes * 100 / it.allowed_bytes.max(1)),
-        ]
+        let percent = it.used_bytes * 100 / it.allowed_bytes.max(1);
+        [text::key(&it.prefix), used, allowed, format!("{percent}%")]
     });
     let users = quotas
         .users
@@ -144,12 +137,8 @@ fn print(quotas: &QuotasResponse) {
         text::table(["PREFIX", "USED ", "ALLOWED ", "FULL "], prefixes),
         text::table(["USER", "CALLS PER SECOND "], users),
     ];
-    let tables = Vec::from_iter(
-        tables
-            .iter()
-            .filter(|it| it.len() > 1)
-            .map(|it| it.join("\n")),
-    );
+    let tables = tables.iter().filter(|it| it.len() > 1);
+    let tables = Vec::from_iter(tables.map(|it| it.join("\n")));
     match tables.is_empty() {
         true => say!("There are no quotas."),
         false => say!("{}", tables.join("\n\n")),

@@ -22,10 +22,10 @@ use super::restore::parse_time;
 
 /// Replay a flight recording up to an index, a time or a failed assertion
 ///
-/// The command applies the entries that --flight-recorder has recorded, and compares the resulting state with the recorded
-/// one. If the recording goes back to the start of the process, it also replays raft. It needs up to twice the memory of
-/// the member. The exit code is 1 if an assertion fails, if the replay differs from the recording, or if the recording
-/// cannot be replayed.
+/// The command applies the entries that --flight-recorder has recorded, and compares the resulting state with the
+/// recorded one. If the recording goes back to the start of the process, it also replays raft. It needs up to twice the
+/// memory of the member. The exit code is 1 if an assertion fails, if the replay differs from the recording, or if the
+/// recording cannot be replayed.
 #[derive(clap::Args)]
 pub(super) struct Replay {
     /// The --flight-recorder directory, to replay the newest process, or one of its subdirectories
@@ -110,11 +110,11 @@ impl Replay {
 }
 
 fn find(dir: &Path) -> Result<Recording> {
-    let name = || dir.display().to_string();
+    let name = dir.display();
     if let Some(recording) = Recording::at(dir) {
         return Ok(recording);
     }
-    let mut all = Recording::list(dir).with_context(name)?;
+    let mut all = Recording::list(dir).context(name.to_string())?;
     all.retain(|it| {
         let has_base = it.bases().is_ok_and(|bases| !bases.is_empty());
         if !has_base {
@@ -122,12 +122,9 @@ fn find(dir: &Path) -> Result<Recording> {
         }
         has_base
     });
-    let newest = all.pop().with_context(|| {
-        format!(
-            "{} has no recording; give the --flight-recorder directory",
-            name()
-        )
-    })?;
+    let Some(newest) = all.pop() else {
+        bail!("{name} has no recording; give the --flight-recorder directory");
+    };
     for earlier in all {
         let path = earlier.path.display();
         say!("note: for an earlier process, replay {path}");
@@ -146,11 +143,8 @@ impl Run<'_> {
                 return Ok(());
             }
         }
-        let Replay {
-            to_index, to_time, ..
-        } = self.options;
         ensure!(
-            to_index.is_none() && to_time.is_none(),
+            self.options.to_index.is_none() && self.options.to_time.is_none(),
             "the recording ends at entry {}, at {}",
             self.status.and_then(|it| it.applied).unwrap_or(0),
             format_time(self.time)
@@ -190,10 +184,8 @@ impl Run<'_> {
             }
             let event = match Event::decode(&frame?) {
                 Err(RecordingError::Torn) if is_last => {
-                    say!(
-                        "note: {} ends with a frame that is torn or damaged",
-                        file.path.display()
-                    );
+                    let path = file.path.display();
+                    say!("note: {path} ends with a frame that is torn or damaged");
                     break;
                 }
                 event => event?,
@@ -262,14 +254,11 @@ impl Run<'_> {
             count => format!("the state matched the recording in all {count} comparisons"),
         };
         say!("entries     {} applied; {compared}", progress.entries);
-        say!(
-            "raft        {} inputs replayed{}",
-            progress.inputs,
-            match self.has_start {
-                true => ", with the recorded results",
-                false => ": the recording does not reach back to the start of the process",
-            }
-        );
+        let raft = match self.has_start {
+            true => ", with the recorded results",
+            false => ": the recording does not reach back to the start of the process",
+        };
+        say!("raft        {} inputs replayed{raft}", progress.inputs);
         if self.has_panicked {
             say!("panic       recorded, but not reproduced; the last entries may not be committed");
         }

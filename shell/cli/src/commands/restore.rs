@@ -1,6 +1,7 @@
 //! `metastore snapshot restore`: creates the data directory for one member of a new cluster.
 //!
-//! Everything that is slow or can be rejected happens in temporary files. The data directory is created only afterwards.
+//! Everything that is slow or can be rejected happens in temporary files. The data directory is created only
+//! afterwards.
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -32,9 +33,9 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// Create a data directory from backups, or from a snapshot of MetaStore or etcd 3.5 to 3.7
 ///
-/// The result is a member of a new cluster. Restore every member from the same file, with the same --initial-cluster and
-/// the same new --initial-cluster-token. The disk of --data-dir needs free space of twice the size of the snapshot, or
-/// three times when restoring from backups.
+/// The result is a member of a new cluster. Restore every member from the same file, with the same --initial-cluster
+/// and the same new --initial-cluster-token. The disk of --data-dir needs free space of twice the size of the snapshot,
+/// or three times when restoring from backups.
 #[derive(clap::Args)]
 pub(super) struct Restore {
     /// A snapshot, member/snap/db of a stopped etcd, or a --backup-url
@@ -121,12 +122,8 @@ impl Restore {
             ensure!(self.series.is_none(), "--series needs a folder of backups");
             let file = SnapshotFile::open(path)?;
             conversion.add(&file)?;
-            if source
-                .rsplit('/')
-                .next()
-                .and_then(names::parse_object)
-                .is_some()
-            {
+            let file_name = source.rsplit('/').next();
+            if file_name.and_then(names::parse_object).is_some() {
                 say!(
                     "note: this is one snapshot of the backups; give its folder instead to restore the later changes as well"
                 );
@@ -191,11 +188,8 @@ impl Destination {
         );
         check_empty(&config)?;
         let data_dir = path::absolute(&config.data_dir)?;
-        let folder = data_dir
-            .ancestors()
-            .find(|it| it.exists())
-            .expect("the root exists")
-            .to_owned();
+        let existing = data_dir.ancestors().find(|it| it.exists());
+        let folder = existing.expect("the root exists").to_owned();
         Ok(Self { config, folder })
     }
 
@@ -205,18 +199,16 @@ impl Destination {
         let mut import = while_syncing(checkpoint.as_file(), || {
             conversion.import(checkpoint.as_file())
         })?;
-        // Members that are restored separately cannot agree on a random number. A fingerprint of the data takes its place,
-        // so that the IDs differ from those of the old cluster and of a member that was given another snapshot.
+        // Members that are restored separately cannot agree on a random number. A fingerprint of the data takes its
+        // place, so that the IDs differ from those of the old cluster and of a member that was given another snapshot.
         let token = match config.initial_cluster.len() {
             1 => RandomState::new().hash_one(()).to_string(),
             _ => config.initial_cluster_token.clone() + &import.fingerprint()?,
         };
         let ids = initial_ids(&config.initial_cluster, &token);
         let members = config.initial_cluster.iter().map(|(name, urls)| {
-            (
-                ids.members[name],
-                urls.iter().map(ToString::to_string).collect(),
-            )
+            let urls = urls.iter().map(ToString::to_string);
+            (ids.members[name], urls.collect())
         });
         let Imported {
             revision,
@@ -226,11 +218,8 @@ impl Destination {
             is_auth_enabled,
         } = import.finish(&members.collect())?;
         checkpoint.as_file().sync_all()?;
-        let identity = MemberIdentity::new(
-            ids.cluster_id,
-            ids.members[&config.name],
-            config.name.clone(),
-        );
+        let (name, cluster_id) = (&config.name, ids.cluster_id);
+        let identity = MemberIdentity::new(cluster_id, ids.members[name], name.clone());
         self.install(checkpoint, identity)?;
         if missing_leases > 0 {
             say!(
@@ -248,11 +237,7 @@ impl Destination {
         say!(
             "note: snapshots do not include prefix quotas or rate limits; set them again with `metastore quota`"
         );
-        say!(
-            "this is member {} of the new cluster {:x}",
-            config.name,
-            ids.cluster_id
-        );
+        say!("this is member {name} of the new cluster {cluster_id:x}");
         if config.initial_cluster.len() > 1 {
             say!(
                 "restore the other members from the same files; each must print the same cluster ID"
@@ -261,37 +246,26 @@ impl Destination {
         Ok(())
     }
 
-    /// Writes the identity last. A member refuses to start from a checkpoint without one, so a partial restore is never used.
+    /// Writes the identity last. A member refuses to start from a checkpoint without one, so a partial restore is never
+    /// used.
     fn install(&self, checkpoint: NamedTempFile, identity: MemberIdentity) -> Result<()> {
-        let Config {
-            data_dir, wal_dir, ..
-        } = &self.config;
+        let (data_dir, wal_dir) = (&self.config.data_dir, &self.config.wal_dir);
         check_empty(&self.config)?;
         let is_new = !data_dir.exists();
         let mut data = DataDir::open(data_dir)?;
-        ensure!(
-            data.identity().is_none(),
-            "another process has just filled {}",
-            data_dir.display()
-        );
+        let taken = |dir: &Path| format!("another process has just filled {}", dir.display());
+        ensure!(data.identity().is_none(), taken(data_dir));
         let mut own_directories = vec![data_dir];
         let fill = || {
             if let Some(dir) = wal_dir {
                 data.set_wal_dir(dir)?;
-                let has_log = contents(dir)?
-                    .iter()
-                    .any(|it| it.extension() == Some("wal".as_ref()));
-                ensure!(
-                    !has_log,
-                    "another process has just filled {}",
-                    dir.display()
-                );
+                let is_wal = |it: &PathBuf| it.extension() == Some("wal".as_ref());
+                ensure!(!contents(dir)?.iter().any(is_wal), taken(dir));
                 own_directories.push(dir);
             }
             let files = Arc::new(RealFiles);
-            checkpoint.persist(
-                Checkpoints::at(Arc::clone(&files), &data.snap_dir()).path(RESTORED_INDEX),
-            )?;
+            let checkpoints = Checkpoints::at(Arc::clone(&files), &data.snap_dir());
+            checkpoint.persist(checkpoints.path(RESTORED_INDEX))?;
             files.sync_dir(&data.snap_dir())?;
             Wal::create(
                 files,
@@ -303,10 +277,7 @@ impl Destination {
         };
         fill().inspect_err(|_| {
             // Errors of the cleanup are ignored, so that the original error is reported.
-            for path in own_directories
-                .iter()
-                .flat_map(|it| contents(it).unwrap_or_default())
-            {
+            for path in own_directories.iter().flat_map(|it| contents(it)).flatten() {
                 let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
             }
             let _ = is_new.then(|| fs::remove_dir(data_dir));
@@ -334,12 +305,8 @@ fn while_syncing<T>(file: &fs::File, work: impl FnOnce() -> Result<T>) -> Result
 /// The file name prefix of an unfinished checkpoint.
 const TEMPORARY: &str = "metastore-restore-";
 
-fn directories(config: &Config) -> impl Iterator<Item = &PathBuf> {
-    config.wal_dir.iter().chain([&config.data_dir])
-}
-
 fn check_empty(config: &Config) -> Result<()> {
-    for dir in directories(config) {
+    for dir in config.wal_dir.iter().chain([&config.data_dir]) {
         match contents(dir) {
             Ok(paths) => ensure!(
                 paths.is_empty(),

@@ -39,13 +39,11 @@ pub(super) struct List {
 impl Status {
     pub(super) fn run(self) -> Result<()> {
         let file = SnapshotFile::open(&self.file)?;
-        let mut conversion = Conversion::new(
-            &env::temp_dir(),
-            Options {
-                skip_hash_check: !file.has_hash(),
-                ..Options::default()
-            },
-        )?;
+        let options = Options {
+            skip_hash_check: !file.has_hash(),
+            ..Options::default()
+        };
+        let mut conversion = Conversion::new(&env::temp_dir(), options)?;
         conversion.add(&file)?;
         let imported = check(conversion).context(file.name.clone())?;
         let (_, metadata) = Database::open(&file, Contents::Snapshot)?;
@@ -118,7 +116,6 @@ impl List {
 
 /// Runs the remaining steps of a restore and discards the output.
 fn check(conversion: Conversion) -> Result<Imported> {
-    Ok(conversion
-        .import(io::empty())?
-        .finish(&BTreeMap::from([(1, Vec::new())]))?)
+    let import = conversion.import(io::empty())?;
+    Ok(import.finish(&BTreeMap::from([(1, Vec::new())]))?)
 }

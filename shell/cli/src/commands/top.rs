@@ -62,10 +62,8 @@ impl Top {
         let mut began = Instant::now();
         for _ in 0..self.iterations.unwrap_or(usize::MAX) {
             sleep(self.interval).await;
-            let (now, written) = (
-                scrape(&scraper).await,
-                writes.as_ref().map(WriteCounter::take),
-            );
+            let now = scrape(&scraper).await;
+            let written = writes.as_ref().map(WriteCounter::take);
             let seconds = std::mem::replace(&mut began, Instant::now())
                 .elapsed()
                 .as_secs_f64();
@@ -87,12 +85,8 @@ impl Top {
 async fn scrape(client: &Client) -> Result<Metrics> {
     let text = timeout(CALL_TIMEOUT, client.metrics()).await;
     let text = text.unwrap_or_else(|_| Err(anyhow!("no response")));
-    let text = text.with_context(|| {
-        format!(
-            "cannot get {}/metrics (see --metrics-url)",
-            client.endpoint()
-        )
-    })?;
+    let url = client.endpoint();
+    let text = text.with_context(|| format!("cannot get {url}/metrics (see --metrics-url)"))?;
     Ok(Metrics::parse(&text))
 }
 
@@ -137,10 +131,8 @@ fn draw(terminal: &Term, frame: &Frame) -> Result<()> {
             let cut = |line: String| {
                 console::truncate_str(&line, usize::from(columns) - 1, "…").into_owned()
             };
-            format!(
-                "{HOME}{}{CLEAR_REST}",
-                String::from_iter(lines.map(|it| cut(it) + CLEAR_LINE + "\n"))
-            )
+            let lines = String::from_iter(lines.map(|it| cut(it) + CLEAR_LINE + "\n"));
+            format!("{HOME}{lines}{CLEAR_REST}")
         }
         None => frame.lines(ROWS_WITHOUT_TERMINAL).join("\n") + "\n\n",
     };

@@ -70,11 +70,10 @@ impl Who {
             limit: self.limit,
         };
         let ListAccessesResponse { accesses, missing } = client.call_once(&request).await?;
-        let reasons = Vec::from_iter(
-            missing
-                .iter()
-                .map(|it| format!("{}: {}", text::name(&it.member), it.reason)),
-        );
+        let reasons = missing
+            .iter()
+            .map(|it| format!("{}: {}", text::name(&it.member), it.reason));
+        let reasons = Vec::from_iter(reasons);
         let members = client.call_once(&MemberListRequest::default()).await?;
         if missing.len() >= members.members.len() {
             bail!("{}", reasons.join("; "));
@@ -120,10 +119,7 @@ fn table(accesses: &[Access]) -> Vec<String> {
             0 => "-".into(),
             revision => revision.to_string(),
         };
-        let (took, keys) = (
-            text::seconds(f64::from(access.duration_micros) / 1e6),
-            access.keys.to_string(),
-        );
+        let took = text::seconds(f64::from(access.duration_micros) / 1e6);
         let size = BinaryBytes(access.response_bytes.into()).to_string();
         [
             time(access),
@@ -133,7 +129,7 @@ fn table(accesses: &[Access]) -> Vec<String> {
             member,
             text::name(&access.method),
             took,
-            keys,
+            access.keys.to_string(),
             size,
             what(access),
         ]
@@ -214,8 +210,6 @@ fn without_record(versions: &[KeyVersion], accesses: &[Access], is_cut: bool) ->
         }
         _ => String::new(),
     };
-    Some(format!(
-        "There is no record of revision {}.{cause}",
-        version.revision
-    ))
+    let revision = version.revision;
+    Some(format!("There is no record of revision {revision}.{cause}"))
 }

@@ -1,4 +1,5 @@
-//! Copies the users and roles of the source to the target. They need their own step, because watches do not report them.
+//! Copies the users and roles of the source to the target. They need their own step, because watches do not report
+//! them.
 
 use anyhow::Result;
 use base64::Engine;
@@ -113,8 +114,9 @@ async fn copy_user(
     Ok(())
 }
 
-/// Raises the auth revision of the target to at least `wanted`, by adding and deleting a role. A server rejects JWTs with
-/// an older auth revision than its own, and a JWT that the source rejects must not become valid again on the target.
+/// Raises the auth revision of the target to at least `wanted`, by adding and deleting a role. A server rejects JWTs
+/// with an older auth revision than its own, and a JWT that the source rejects must not become valid again on the
+/// target.
 async fn raise_revision(target: &Client, wanted: u64) -> Result<()> {
     let status = target.call(&api::AuthStatusRequest {}).await?;
     let role = format!("migrate-{}", random_text()?);

@@ -37,7 +37,8 @@ pub(super) async fn is_copy(sides: &Sides, revision: i64, snapshot_revision: i64
 /// they differ for a harmless reason.
 pub(super) async fn compare_hashes(replay: &mut Replay, is_bumped: bool) -> Result<bool> {
     let sides = replay.sides.clone();
-    // Asked for the revision of a compaction, a server returns the hash from before that compaction. Revision 0 avoids this.
+    // Asked for the revision of a compaction, a server returns the hash from before that compaction. Revision 0 avoids
+    // this.
     let source = hash(&sides.source, 0).await?;
     let revision = source.header.unwrap_or_default().revision;
     replay.advance_to(revision).await?;
@@ -55,10 +56,8 @@ pub(super) async fn compare_hashes(replay: &mut Replay, is_bumped: bool) -> Resu
         diverged(revision)
     );
     if source.hash == target.hash {
-        say!(
-            "both sides have HashKV {} at revision {revision}",
-            source.hash
-        );
+        let hash = source.hash;
+        say!("both sides have HashKV {hash} at revision {revision}");
         return Ok(true);
     }
     let reason = if revision < replay.revision.get() {
@@ -109,7 +108,8 @@ async fn hash(client: &Client, revision: i64) -> Result<HashKvResponse, CallErro
     let newest = client.header().await?.revision;
     let ask = async |revision| client.call(&HashKvRequest { revision }).await;
     let response = ask(revision).await?;
-    // After a compaction at revision 0, etcd 3.6 and 3.7 answer a request for revision 0 with the hash of that compaction.
+    // After a compaction at revision 0, etcd 3.6 and 3.7 answer a request for revision 0 with the hash of that
+    // compaction.
     if revision == 0 && (response.hash, response.compact_revision) == (HASH_OF_NOTHING, -1) {
         let header = Some(ResponseHeader {
             revision: newest,

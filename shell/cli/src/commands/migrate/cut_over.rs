@@ -32,7 +32,8 @@ pub(super) async fn run(replay: &mut Replay, folder: &Path, is_bumped: bool) -> 
         .context("the cut-over has not started, and the source is unchanged")?;
     let began = Instant::now();
     let finished = async {
-        // This call is never retried or interrupted: one left in flight could arrive after the call that disarms the alarm.
+        // This call is never retried or interrupted: one left in flight could arrive after the call that disarms the
+        // alarm.
         let activate = request(AlarmAction::Activate);
         let raised = sides.source.call_once(&activate).await;
         raised.context("the alarm may still be raised; if so, run `etcdctl alarm disarm`")?;

@@ -1,5 +1,5 @@
-//! Mirrors the leases of the source on the target. They are renewed continuously there, because a key must be deleted only
-//! when the source deletes it.
+//! Mirrors the leases of the source on the target. They are renewed continuously there, because a key must be deleted
+//! only when the source deletes it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,19 +57,15 @@ impl Leases {
             ttl_seconds: snapshot.leases.get(&id).map_or(0, |it| it.ttl_seconds),
             renew_at: Instant::now(),
         };
-        let by_id = RefCell::new(
-            list(&sides.target)
-                .await?
-                .into_iter()
-                .map(|id| (id, due(id)))
-                .collect(),
-        );
+        let ids = list(&sides.target).await?;
+        let by_id = RefCell::new(ids.into_iter().map(|id| (id, due(id))).collect());
         let leases = Rc::new(Self { sides, by_id });
         tokio::task::spawn_local(renew(Rc::downgrade(&leases)));
         Ok(leases)
     }
 
-    /// Grants the leases that the target lacks. Watches do not report grants, so this happens when a key first uses one.
+    /// Grants the leases that the target lacks. Watches do not report grants, so this happens when a key first uses
+    /// one.
     pub(super) async fn grant_missing(&self, ids: impl Iterator<Item = i64>) -> Result<()> {
         let missing: BTreeSet<_> = ids
             .filter(|id| *id != 0 && !self.by_id.borrow().contains_key(id))
@@ -106,16 +102,13 @@ impl Leases {
     /// Makes the leases of the target match a snapshot of the source. Both must be at the same revision.
     pub(super) async fn copy(&self, snapshot: &Metadata) -> Result<()> {
         let present = list(&self.sides.target).await?;
-        let ids: BTreeSet<_> = present
-            .iter()
-            .chain(snapshot.leases.keys())
-            .copied()
-            .collect();
+        let ids = BTreeSet::from_iter(present.iter().chain(snapshot.leases.keys()).copied());
         for_each(ids, async |id| {
             let wanted = snapshot.leases.get(&id).map(|it| it.ttl_seconds);
             if present.contains(&id) {
                 let ttl = self.by_id.borrow().get(&id).map(|it| it.ttl_seconds);
-                // The TTL of a lease with keys cannot be changed. A longer one is safe, and may be the target's minimum.
+                // The TTL of a lease with keys cannot be changed. A longer one is safe, and may be the target's
+                // minimum.
                 if (ttl.is_some() && ttl == wanted) || !self.revoke_if_keys(id, &[]).await? {
                     ensure!(
                         ttl >= wanted,
@@ -135,13 +128,11 @@ impl Leases {
     /// Keeps renewing the leases on the target until the source has stopped. Despite its alarm, the source still renews
     /// leases, so their clients believe that they hold their locks, and the target must not release those.
     pub(super) async fn keep_while_source_runs(&self, source: &SourceMembers) -> Result<()> {
-        if self.by_id.borrow().is_empty() {
+        let count = self.by_id.borrow().len();
+        if count == 0 {
             return Ok(());
         }
-        say!(
-            "renewing {} leases on the target until the source has stopped",
-            self.by_id.borrow().len()
-        );
+        say!("renewing {count} leases on the target until the source has stopped");
         source.wait_until_stopped().await;
         // A client may have renewed its lease at the source a moment ago.
         let now = Instant::now();
@@ -161,7 +152,8 @@ impl Leases {
     }
 
     async fn grant(&self, id: i64, ttl: i64) -> Result<()> {
-        let ttl = match self.sides.target.call(&LeaseGrantRequest { id, ttl }).await {
+        let request = LeaseGrantRequest { id, ttl };
+        let ttl = match self.sides.target.call(&request).await {
             // An earlier attempt succeeded, but its response was lost.
             Err(error) if error.kind() == ErrorKind::LeaseExists => ttl,
             granted => granted?.ttl,
@@ -213,7 +205,8 @@ impl Leases {
     }
 }
 
-/// Retries after every error. If a lease with keys expires anyway, the revisions of the two sides differ, which is detected.
+/// Retries after every error. If a lease with keys expires anyway, the revisions of the two sides differ, which is
+/// detected.
 async fn renew(leases: Weak<Leases>) {
     while let Some(leases) = leases.upgrade() {
         match timeout(RENEWAL_TIMEOUT, leases.renew_due()).await {

@@ -63,14 +63,11 @@ impl LocalMember {
                 snapshot.display()
             );
         }
-        // In its own process group, the member gets only our SIGTERM on Ctrl-C. A second signal would kill it immediately.
-        self.child = Some(
-            Command::new(env::current_exe()?)
-                .args(&self.flags)
-                .stdin(Stdio::null())
-                .process_group(0)
-                .spawn()?,
-        );
+        // In its own process group, the member gets only our SIGTERM on Ctrl-C. A second signal would kill it
+        // immediately.
+        let mut command = Command::new(env::current_exe()?);
+        command.args(&self.flags).stdin(Stdio::null());
+        self.child = Some(command.process_group(0).spawn()?);
         Ok(())
     }
 

@@ -68,12 +68,9 @@ impl Replay {
             while self.pending.is_empty()
                 || (self.pending.len() < self.window && !self.revisions.is_empty())
             {
-                self.pending.push_back(
-                    self.revisions
-                        .recv()
-                        .await
-                        .context("the watch has ended")??,
-                );
+                let next = self.revisions.recv().await;
+                self.pending
+                    .push_back(next.context("the watch has ended")??);
             }
             let error = self.send_window(goal).await?;
             let done = self
@@ -108,14 +105,9 @@ impl Replay {
             fits
         });
         let txns = requests::pipeline(window.map(|it| &it.changes[..]));
-        self.leases
-            .grant_missing(
-                self.pending
-                    .range(..txns.len())
-                    .flat_map(|it| &it.changes)
-                    .map(|it| it.lease),
-            )
-            .await?;
+        let changes = self.pending.range(..txns.len()).flat_map(|it| &it.changes);
+        let leases = changes.map(|it| it.lease);
+        self.leases.grant_missing(leases).await?;
         let results = self.send_in_order(txns).await?;
         let (before, mut error) = (self.revision.get(), None);
         for (result, revision) in results.into_iter().zip(&self.pending) {
@@ -136,10 +128,8 @@ impl Replay {
         }
         // A request that got no response may still have been executed, even one from an earlier window.
         if error.is_some() || self.revision.get() == before {
-            let (reached, last) = (
-                self.sides.target.header().await?.revision,
-                self.pending[self.pending.len() - 1].number,
-            );
+            let reached = self.sides.target.header().await?.revision;
+            let last = self.pending[self.pending.len() - 1].number;
             ensure!(
                 (self.revision.get()..=last.min(goal)).contains(&reached),
                 diverged(before + 1)
@@ -149,7 +139,8 @@ impl Replay {
         Ok(error)
     }
 
-    /// Starts each call before the next one. Calls that are polled together get reordered, and a reordered one has no effect.
+    /// Starts each call before the next one. Calls that are polled together get reordered, and a reordered one has no
+    /// effect.
     async fn send_in_order(
         &self,
         txns: Vec<TxnRequest>,
@@ -165,20 +156,14 @@ impl Replay {
 
     /// Replays a revision with the smallest possible request. This is needed because one small request on the source,
     /// such as a range delete or a lease revocation, can delete many keys.
-    async fn send_large(
-        &self,
-        Revision {
-            number, changes, ..
-        }: &Revision,
-    ) -> Result<Option<CallError>> {
+    async fn send_large(&self, revision: &Revision) -> Result<Option<CallError>> {
+        let (number, changes) = (revision.number, &revision.changes);
         let target = &self.sides.target;
         if changes.iter().all(is_delete) && self.leases.revoke_with_keys(changes).await? {
             return Ok(None);
         }
-        let (deleted, mut keys) = (
-            changes.iter().filter(|it| is_delete(it)).map(|it| &it.key),
-            BTreeSet::new(),
-        );
+        let deleted = changes.iter().filter(|it| is_delete(it)).map(|it| &it.key);
+        let mut keys = BTreeSet::new();
         if let (Some(first), Some(last)) = (deleted.clone().min(), deleted.max()) {
             let between = RangeRequest {
                 key: first.clone(),

@@ -23,11 +23,8 @@ pub(super) fn pipeline<'a>(revisions: impl IntoIterator<Item = &'a [KeyValue]>) 
     for changes in revisions {
         let put = changes.iter().find(|it| !is_delete(it));
         let own = put.unwrap_or(&changes[0]);
-        let compare = after_last
-            .take()
-            .into_iter()
-            .chain([mod_revision(own, CompareResult::Less, own.mod_revision)])
-            .collect();
+        let not_yet = mod_revision(own, CompareResult::Less, own.mod_revision);
+        let compare = after_last.take().into_iter().chain([not_yet]).collect();
         txns.push(TxnRequest {
             compare,
             success: changes.iter().map(|it| operation(it, Vec::new())).collect(),
@@ -38,11 +35,8 @@ pub(super) fn pipeline<'a>(revisions: impl IntoIterator<Item = &'a [KeyValue]>) 
         else {
             break;
         };
-        after_last = Some(mod_revision(
-            proof,
-            CompareResult::Equal,
-            put.map_or(0, |it| it.mod_revision),
-        ));
+        let expected = put.map_or(0, |it| it.mod_revision);
+        after_last = Some(mod_revision(proof, CompareResult::Equal, expected));
         changed.extend(changes.iter().map(|it| &it.key));
     }
     txns
@@ -55,15 +49,11 @@ pub(super) fn with_ranges(changes: &[KeyValue], mut keys: BTreeSet<Vec<u8>>) -> 
     let are_neighbours = |a: &KeyValue, b: &KeyValue| {
         is_delete(a) && is_delete(b) && keys.range::<Vec<u8>, _>(&a.key..).nth(1) == Some(&b.key)
     };
-    changes
-        .chunk_by(are_neighbours)
-        .map(|run| {
-            operation(
-                &run[0],
-                run[1..].last().map_or(Vec::new(), |it| after(&it.key)),
-            )
-        })
-        .collect()
+    let merge = |run: &[KeyValue]| {
+        let end = run[1..].last().map_or(Vec::new(), |it| after(&it.key));
+        operation(&run[0], end)
+    };
+    changes.chunk_by(are_neighbours).map(merge).collect()
 }
 
 /// Returns the smallest key that is greater than `key`.

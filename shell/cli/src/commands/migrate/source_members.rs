@@ -29,24 +29,17 @@ impl SourceMembers {
         credentials: &Credentials,
     ) -> Result<Self> {
         let list = source.call(&MemberListRequest::default()).await?;
-        let advertised = list
-            .members
-            .iter()
-            .flat_map(|it| &it.client_ur_ls)
-            .map(String::as_str);
-        let urls: BTreeSet<_> = endpoints.split(',').chain(advertised).collect();
-        let clients = urls
-            .into_iter()
-            .map(|url| credentials.client(url))
-            .collect::<Result<_>>()?;
+        let advertised = list.members.iter().flat_map(|it| &it.client_ur_ls);
+        let urls = BTreeSet::from_iter(endpoints.split(',').chain(advertised.map(String::as_str)));
+        let clients = urls.into_iter().map(|url| credentials.client(url));
         Ok(Self {
             cluster_id: list.header.unwrap_or_default().cluster_id,
-            clients,
+            clients: clients.collect::<Result<_>>()?,
         })
     }
 
-    /// A URL that does not respond may be a running member behind a network failure, so this waits longer for it than for
-    /// a URL that refuses connections.
+    /// A URL that does not respond may be a running member behind a network failure, so this waits longer for it than
+    /// for a URL that refuses connections.
     pub(super) async fn wait_until_stopped(&self) {
         let mut answered_at = Instant::now();
         loop {

@@ -66,9 +66,7 @@ impl Frame {
     }
 
     fn head(&self) -> Vec<String> {
-        let Answers {
-            status, problems, ..
-        } = &self.answers;
+        let (status, problems) = (&self.answers.status, &self.answers.problems);
         let mut lines = vec![match status {
             Some(status) => format!("{}  {}", self.endpoint, describe(status)),
             None => format!("{}  does not respond", self.endpoint),
@@ -103,11 +101,8 @@ impl Frame {
             .flat_map(|it| &it.errors)
             .filter(|_| problems.is_empty());
         let wrong = problems.iter().map(|it| &it.what).chain(errors);
-        lines.extend(
-            wrong
-                .take(PROBLEMS_MAX)
-                .map(|it| format!("! {}", text::name(it))),
-        );
+        let wrong = wrong.map(|it| format!("! {}", text::name(it)));
+        lines.extend(wrong.take(PROBLEMS_MAX));
         lines
     }
 
@@ -116,35 +111,23 @@ impl Frame {
             return Vec::new();
         };
         let mut has_latencies = false;
-        let rows = grown
-            .values(HANDLED, "grpc_method")
-            .into_iter()
-            .map(|method| {
-                let calls = grown.sum(HANDLED, &[("grpc_method", method)]);
-                let failed =
-                    calls - grown.sum(HANDLED, &[("grpc_method", method), ("grpc_code", "OK")]);
-                let quantile = |quantile| {
-                    LATENCIES.iter().find_map(|(name, label)| {
-                        grown.quantile_bound(name, &[(label, method)], quantile)
-                    })
-                };
-                has_latencies |= quantile(0.5).is_some();
-                let [p50, p99] = [0.5, 0.99].map(|it| bound(quantile(it)));
-                (
-                    calls,
-                    [
-                        text::name(method),
-                        self.rate(calls),
-                        self.rate(failed),
-                        p50,
-                        p99,
-                    ],
-                )
-            });
-        let mut lines = text::table(
-            ["METHOD", "CALLS/s ", "FAILED/s ", "P50 ", "P99 "],
-            largest_first(rows),
-        );
+        let methods = grown.values(HANDLED, "grpc_method");
+        let rows = methods.into_iter().map(|method| {
+            let calls = grown.sum(HANDLED, &[("grpc_method", method)]);
+            let failed =
+                calls - grown.sum(HANDLED, &[("grpc_method", method), ("grpc_code", "OK")]);
+            let quantile = |quantile| {
+                LATENCIES.iter().find_map(|(name, label)| {
+                    grown.quantile_bound(name, &[(label, method)], quantile)
+                })
+            };
+            has_latencies |= quantile(0.5).is_some();
+            let [p50, p99] = [0.5, 0.99].map(|it| bound(quantile(it)));
+            let (name, failed) = (text::name(method), self.rate(failed));
+            (calls, [name, self.rate(calls), failed, p50, p99])
+        });
+        let head = ["METHOD", "CALLS/s ", "FAILED/s ", "P50 ", "P99 "];
+        let mut lines = text::table(head, largest_first(rows));
         if !has_latencies && grown.sum(HANDLED, &[("grpc_method", "Range")]) > 1.0 {
             lines[0] += "  (latencies need --metrics=extensive)";
         }
@@ -170,30 +153,20 @@ impl Frame {
             all.entry(reported_prefix(&read.key)).or_default()[2] += weight;
         }
         let rows = all.into_iter().map(|(prefix, [writes, size, read])| {
-            let name = if prefix.is_empty() {
-                "(no slash)".into()
-            } else {
-                text::key(prefix)
+            let name = match prefix {
+                [] => "(no slash)".into(),
+                _ => text::key(prefix),
             };
-            let reads = if reads.is_empty() {
-                "-".into()
-            } else {
-                self.rate(read)
+            let reads = match reads {
+                [] => "-".into(),
+                _ => self.rate(read),
             };
-            (
-                writes + read,
-                [self.rate(writes), bytes(size / self.seconds), reads, name],
-            )
+            let cells = [self.rate(writes), bytes(size / self.seconds), reads, name];
+            (writes + read, cells)
         });
-        text::table(
-            [
-                "WRITES/s ",
-                "VALUES/s ",
-                "READS/s ",
-                "PREFIX, ON ALL MEMBERS",
-            ],
-            largest_first(rows),
-        )
+        let last = "PREFIX, ON ALL MEMBERS";
+        let head = ["WRITES/s ", "VALUES/s ", "READS/s ", last];
+        text::table(head, largest_first(rows))
     }
 
     /// Returns the recorded reads of this interval, and how many actual reads each one represents. Ages are measured
@@ -235,21 +208,12 @@ impl Frame {
             let writes = keys
                 .take_while(|(key, _)| range.contains(key))
                 .fold(0.0, |sum, (_, it)| sum + it.0);
-            let ([user, address, member], events) =
-                (text::client(it.client.as_ref()), writes * it.count as f64);
+            let [user, address, member] = text::client(it.client.as_ref());
+            let events = writes * it.count as f64;
+            let (rate, count, lag) = (self.rate(events), it.count.to_string(), it.lag.to_string());
             let keys = text::range(&it.key, &it.range_end);
-            (
-                events + it.lag as f64,
-                [
-                    self.rate(events),
-                    it.count.to_string(),
-                    it.lag.to_string(),
-                    user,
-                    address,
-                    member,
-                    keys,
-                ],
-            )
+            let cells = [rate, count, lag, user, address, member, keys];
+            (events + it.lag as f64, cells)
         });
         text::table(
             [
