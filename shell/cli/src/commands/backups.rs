@@ -92,7 +92,7 @@ impl BackupSource {
                 "no backup reaches that point; `metastore snapshot list` shows the backups".into()
             }
             SelectError::WrongClock { earlier, later } => {
-                let problem = match later.as_ref().map(describe) {
+                let problem = match later.map(|it| describe(&it)) {
                     None => "which is in the future. A clock is or was wrong".into(),
                     Some(it) => format!("but the newer {it}. A clock was wrong or a member lagged"),
                 };
