@@ -7,7 +7,6 @@ mod arguments;
 mod client;
 mod compare;
 mod measurement;
-mod ports;
 mod workloads;
 
 use std::io;

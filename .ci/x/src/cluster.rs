@@ -1,12 +1,14 @@
 //! A cluster on this machine: three members as children, until they end.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child as Process, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{ChildStdin, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use metastore_launcher::{Member, Process, initial_cluster};
 
 use crate::command::{Child, Failure, Outcome, at_root};
 
@@ -14,8 +16,8 @@ use crate::command::{Child, Failure, Outcome, at_root};
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
     name: String,
-    client: String,
-    peer: String,
+    client: SocketAddr,
+    peer: SocketAddr,
 }
 
 /// How many members there are, and what the ports of neighbours differ by.
@@ -49,10 +51,10 @@ pub(crate) fn cluster(arguments: &[String]) -> Outcome {
 fn check_ports(places: &[Place], timeout: Duration) -> Outcome {
     let began = Instant::now();
     loop {
-        let urls = places.iter().flat_map(|place| [&place.client, &place.peer]);
-        let taken: Vec<&str> = urls
-            .map(|url| url.trim_start_matches("http://"))
+        let addresses = places.iter().flat_map(|place| [place.client, place.peer]);
+        let taken: Vec<String> = addresses
             .filter(|address| TcpListener::bind(address).is_err())
+            .map(|address| address.to_string())
             .collect();
         if taken.is_empty() {
             return Ok(());
@@ -73,18 +75,28 @@ fn run(program: &Path, folder: &Path, places: &[Place], flags: &[String]) -> Out
     let mut watchdog =
         Watchdog::new().map_err(|error| Failure::new(format!("cannot start `sh`: {error}")))?;
     let mut running: Vec<(&Place, Process)> = Vec::new();
-    for place in places {
-        match start(program, folder, places, place, flags) {
+    let member =
+        |it: &Place| Member::at(program, &it.name, folder.join(&it.name), it.client, it.peer);
+    let members: Vec<Member> = places.iter().map(member).collect();
+    let endpoints: Vec<String> = members.iter().map(Member::client_url).collect();
+    let initial = initial_cluster(&members);
+    for (place, mut member) in places.iter().zip(members) {
+        member.initial_cluster = Some(initial.clone());
+        member.flags = flags.to_vec();
+        let log = log_of(folder, place);
+        match fs::write(&log, "").and_then(|()| member.start(&log)) {
             Ok(process) => running.push((place, process)),
-            Err(failure) => {
-                end(running);
+            Err(error) => {
+                drop(running);
                 watchdog.watch(&[]);
-                return Err(failure);
+                return Err(Failure::new(format!(
+                    "cannot start {}: {error}",
+                    place.name
+                )));
             }
         }
         watchdog.watch(&running);
     }
-    let endpoints: Vec<&str> = places.iter().map(|place| place.client.as_str()).collect();
     println!("data and logs in {}; Ctrl-C stops all", folder.display());
     println!(
         "export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={}",
@@ -110,7 +122,9 @@ impl Watchdog {
     }
 
     fn watch(&mut self, running: &[(&Place, Process)]) {
-        let ids = running.iter().map(|(_, process)| process.id().to_string());
+        let ids = running
+            .iter()
+            .map(|(_, process)| process.child.id().to_string());
         let line = ids.collect::<Vec<_>>().join(" ") + "\n";
         if let Err(error) = self.0.write_all(line.as_bytes()) {
             eprintln!("cargo x cluster: members would outlive this process: {error}");
@@ -120,49 +134,11 @@ impl Watchdog {
 
 /// The first member is where a lone one would be.
 fn place(number: u16) -> Place {
-    let url = |port: u16| format!("http://127.0.0.1:{}", port + number * PORTS_APART);
+    let address = |port: u16| (Ipv4Addr::LOCALHOST, port + number * PORTS_APART).into();
     Place {
         name: format!("m{}", number + 1),
-        client: url(2379),
-        peer: url(2380),
-    }
-}
-
-fn start(
-    program: &Path,
-    folder: &Path,
-    places: &[Place],
-    place: &Place,
-    flags: &[String],
-) -> Result<Process, Failure> {
-    let members: Vec<String> = places
-        .iter()
-        .map(|place| format!("{}={}", place.name, place.peer))
-        .collect();
-    let log = log_of(folder, place);
-    let output = File::create(&log)
-        .map_err(|error| Failure::new(format!("cannot write {}: {error}", log.display())))?;
-    Command::new(program)
-        .arg(format!("--name={}", place.name))
-        .arg(format!("--data-dir={}", folder.join(&place.name).display()))
-        .arg(format!("--listen-client-urls={}", place.client))
-        .arg(format!("--advertise-client-urls={}", place.client))
-        .arg(format!("--listen-peer-urls={}", place.peer))
-        .arg(format!("--initial-advertise-peer-urls={}", place.peer))
-        .arg(format!("--initial-cluster={}", members.join(",")))
-        .args(flags)
-        .stdin(Stdio::null())
-        .stderr(output)
-        .spawn()
-        .map_err(|error| Failure::new(format!("cannot start {}: {error}", program.display())))
-}
-
-/// Ends the members that run where another cannot be started.
-fn end(running: Vec<(&Place, Process)>) {
-    for (place, mut process) in running {
-        if let Err(error) = process.kill().and_then(|()| process.wait()) {
-            eprintln!("cannot end {}: {error}", place.name);
-        }
+        client: address(2379),
+        peer: address(2380),
     }
 }
 
@@ -179,7 +155,7 @@ fn wait(mut running: Vec<(&Place, Process)>, folder: &Path, watchdog: &mut Watch
         let before = running.len();
         let mut left = Vec::new();
         for (place, mut process) in running {
-            match process.try_wait() {
+            match process.child.try_wait() {
                 Ok(None) => left.push((place, process)),
                 Ok(Some(status)) => {
                     println!("{} ended with {status}", place.name);
@@ -233,7 +209,10 @@ mod tests {
     #[test]
     fn members_are_stopped_when_whoever_started_them_is_gone() {
         let place = place(0);
-        let sleep = || Command::new("sleep").arg("60").spawn().expect("a program");
+        let sleep = || {
+            let mut sleep = Command::new("sleep");
+            Process::start(sleep.arg("60"), Path::new("/dev/null")).expect("a program")
+        };
         let mut members = vec![(&place, sleep()), (&place, sleep())];
         let mut watchdog = Watchdog::new().expect("a shell");
         watchdog.watch(&members);
@@ -241,24 +220,23 @@ mod tests {
         watchdog.watch(&members);
         // As the end of the process does it, whatever the reason.
         drop(watchdog);
-        let status = members[0].1.wait().expect("it was started here");
+        let status = members[0].1.child.wait().expect("it was started here");
         assert_eq!(status.signal(), Some(15));
-        let other = left_alone.try_wait().expect("it was started here");
+        let other = left_alone.child.try_wait().expect("it was started here");
         assert_eq!(other, None, "it is no member any more");
-        left_alone.kill().expect("it runs");
-        left_alone.wait().expect("it was started here");
     }
 
     #[test]
     fn ports_that_are_taken_are_named_and_free_ones_are_not() {
         let [taken, free] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
-        let [client, peer] = [&taken, &free].map(|it| it.local_addr().expect("bound").to_string());
+        let [client, peer] = [&taken, &free].map(|it| it.local_addr().expect("bound"));
         drop(free);
         let places = [Place {
             name: "m1".to_owned(),
-            client: format!("http://{client}"),
-            peer: format!("http://{peer}"),
+            client,
+            peer,
         }];
+        let (client, peer) = (client.to_string(), peer.to_string());
         // Another test that starts a program right now may hold the free port until that program runs.
         let began = Instant::now();
         let refused = loop {
@@ -276,14 +254,14 @@ mod tests {
     #[test]
     fn members_have_ports_of_their_own_and_the_first_the_usual_ones() {
         let places: Vec<Place> = (0..MEMBERS).map(place).collect();
-        assert_eq!(places[0].client, "http://127.0.0.1:2379");
-        assert_eq!(places[0].peer, "http://127.0.0.1:2380");
-        let mut urls: Vec<&String> = places
+        assert_eq!(places[0].client.to_string(), "127.0.0.1:2379");
+        assert_eq!(places[0].peer.to_string(), "127.0.0.1:2380");
+        let mut addresses: Vec<&SocketAddr> = places
             .iter()
             .flat_map(|it| [&it.client, &it.peer])
             .collect();
-        urls.sort_unstable();
-        urls.dedup();
-        assert_eq!(urls.len(), 6);
+        addresses.sort_unstable();
+        addresses.dedup();
+        assert_eq!(addresses.len(), 6);
     }
 }

@@ -110,7 +110,6 @@ mod tests {
     use super::{UnaryClient, call_once};
     use crate::client::fake_server::{Response, serve};
     use crate::client::status::Failure;
-    use crate::ports;
 
     const TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -138,9 +137,7 @@ mod tests {
         let silent = serve(|_| Vec::new());
         let result = call_once::<()>(silent, TIMEOUT, "/echo", &());
         assert_eq!(result, Err(Failure::NoResponse));
-        let ports = ports::reserve(1).expect("a free port");
-        let nobody = ports[0].local_addr().expect("an address");
-        drop(ports);
+        let nobody = metastore_launcher::free_addresses(1).expect("a free port")[0];
         let result = call_once::<()>(nobody, TIMEOUT, "/echo", &());
         assert!(
             matches!(result, Err(Failure::ConnectionLost(_))),

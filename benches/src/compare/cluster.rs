@@ -180,7 +180,7 @@ mod tests {
         let mut cluster = cluster.expect("a program");
         let error = cluster.start().expect_err("it is no server").to_string();
         assert!(
-            error.contains("ended with exit status: 1") && error.contains("--data-dir"),
+            error.contains("exited with exit status: 1") && error.contains("--name=m"),
             "{error}"
         );
     }
@@ -203,7 +203,7 @@ mod tests {
             std::fs::read_to_string(log).expect("each member has a log")
         };
         let initial_cluster = |log: &str| {
-            let (_, after) = log.split_once("--initial-cluster ").expect("the flag");
+            let (_, after) = log.split_once("--initial-cluster=").expect("the flag");
             let (list, _) = after.split_once(' ').expect("another flag");
             list.to_owned()
         };
@@ -211,9 +211,9 @@ mod tests {
         assert_eq!(all.matches("=http://127.0.0.1:").count(), endpoints.len());
         for (name, endpoint) in ["m1", "m2", "m3"].iter().zip(endpoints) {
             let log = read_log(name);
-            assert!(log.contains(&format!("--name {name} ")), "{log}");
+            assert!(log.contains(&format!("--name={name} ")), "{log}");
             assert!(
-                log.contains(&format!("--listen-client-urls http://{endpoint} ")),
+                log.contains(&format!("--listen-client-urls=http://{endpoint} ")),
                 "{log}"
             );
             assert_eq!(initial_cluster(&log), all);

@@ -1,36 +1,29 @@
 //! Starts and stops the servers that are measured.
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{self, Read as _};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+
+use metastore_launcher::{Member, Process, check_health, initial_cluster};
 
 use crate::client::request::{PreparedRequest, RangeOptions};
 use crate::client::session::Target;
 use crate::measurement::process::{self, Usage};
-use crate::ports;
 use crate::workloads::driver::{self, Plan};
 use crate::workloads::kv::Workload;
 
 /// A server program with its arguments, data directory and ports. Both servers take etcd's flags.
 pub(crate) struct ServerConfig {
-    binary: PathBuf,
-    arguments: Vec<String>,
-    directory: PathBuf,
-    name: String,
-    client: SocketAddr,
-    peer: SocketAddr,
-    /// Names and peer URLs of all initial members.
-    initial_cluster: String,
+    member: Member,
+    log: PathBuf,
 }
 
 /// A running server. Killed when dropped; [`stop`](Self::stop) ends it gracefully.
 pub(crate) struct Server {
-    child: Child,
+    process: Process,
     endpoint: SocketAddr,
-    log: PathBuf,
     /// Time from the start of the process to its first successful linearizable read.
     pub(crate) first_response: Duration,
 }
@@ -59,36 +52,26 @@ impl ServerConfig {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
-        let mut members = Vec::new();
-        for (name, ports) in names
-            .iter()
-            .zip(ports::reserve(2 * names.len())?.chunks_exact(2))
-        {
+        let mut configs = Vec::new();
+        for name in names {
             let directory = directory.join(name);
             std::fs::create_dir_all(&directory)?;
-            members.push(Self {
-                binary: binary.to_owned(),
-                arguments: arguments.to_vec(),
-                directory,
-                name: (*name).to_owned(),
-                client: ports[0].local_addr()?,
-                peer: ports[1].local_addr()?,
-                initial_cluster: String::new(),
-            });
+            let mut member = Member::new(binary, name, directory.join("data"))?;
+            member.flags.extend(FLAGS.map(str::to_owned));
+            member.flags.extend_from_slice(arguments);
+            let log = directory.join("log");
+            configs.push(Self { member, log });
         }
-        let peers = members
-            .iter()
-            .map(|member| format!("{}=http://{}", member.name, member.peer));
-        let initial_cluster = peers.collect::<Vec<_>>().join(",");
-        for member in &mut members {
-            member.initial_cluster.clone_from(&initial_cluster);
+        let members = initial_cluster(configs.iter().map(|it| &it.member));
+        for config in &mut configs {
+            config.member.initial_cluster = Some(members.clone());
         }
-        Ok(members)
+        Ok(configs)
     }
 
     /// Removes all data.
     pub(crate) fn clear(&self) -> io::Result<()> {
-        match std::fs::remove_dir_all(self.data()) {
+        match std::fs::remove_dir_all(&self.member.data_dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -98,68 +81,29 @@ impl ServerConfig {
     pub(crate) fn start(&self) -> io::Result<Server> {
         let start = Instant::now();
         let mut server = self.spawn()?;
-        server.wait_until("respond", responds)?;
+        server.wait_until(responds)?;
         server.first_response = start.elapsed();
-        server.wait_until("be healthy", healthy)?;
+        server.wait_until(healthy)?;
         Ok(server)
     }
 
     /// Starts the server without waiting for it.
     pub(crate) fn spawn(&self) -> io::Result<Server> {
-        let log = File::options().create(true).append(true).open(self.log())?;
-        let (client, peer) = (
-            format!("http://{}", self.client),
-            format!("http://{}", self.peer),
-        );
-        let child = Command::new(&self.binary)
-            .arg("--data-dir")
-            .arg(self.data())
-            .args(["--name", &self.name])
-            .args([
-                "--listen-client-urls",
-                &client,
-                "--advertise-client-urls",
-                &client,
-            ])
-            .args([
-                "--listen-peer-urls",
-                &peer,
-                "--initial-advertise-peer-urls",
-                &peer,
-            ])
-            .args(["--initial-cluster", &self.initial_cluster])
-            .args(["--initial-cluster-token", CLUSTER_TOKEN])
-            .args(["--initial-cluster-state", "new"])
-            .args(["--quota-backend-bytes", QUOTA_BYTES])
-            .args(&self.arguments)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
         Ok(Server {
-            child,
-            endpoint: self.client,
-            log: self.log(),
+            process: self.member.start(&self.log)?,
+            endpoint: self.member.client,
             first_response: Duration::ZERO,
         })
     }
 
     /// The client address.
     pub(crate) fn endpoint(&self) -> SocketAddr {
-        self.client
+        self.member.client
     }
 
     /// Total size of the data directory.
     pub(crate) fn data_bytes(&self) -> io::Result<u64> {
-        directory_bytes(&self.data())
-    }
-
-    fn data(&self) -> PathBuf {
-        self.directory.join("data")
-    }
-
-    fn log(&self) -> PathBuf {
-        self.directory.join("log")
+        directory_bytes(&self.member.data_dir)
     }
 }
 
@@ -171,7 +115,7 @@ impl Server {
 
     /// The process id.
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.child.id()
     }
 
     /// Processor time and memory of the process.
@@ -183,14 +127,14 @@ impl Server {
     pub(crate) fn stop(mut self) -> io::Result<()> {
         process::end(self.pid(), false)?;
         let deadline = Instant::now() + STOP_TIMEOUT;
-        while self.child.try_wait()?.is_none() {
+        while self.process.child.try_wait()?.is_none() {
             if Instant::now() >= deadline {
                 eprintln!(
                     "process {} did not end within {STOP_TIMEOUT:?} and is killed",
                     self.pid()
                 );
                 process::end(self.pid(), true)?;
-                self.child.wait()?;
+                self.process.child.wait()?;
                 break;
             }
             std::thread::sleep(POLL);
@@ -200,63 +144,24 @@ impl Server {
 
     /// Kills the server and waits until its process has ended.
     pub(crate) fn kill(mut self) -> io::Result<()> {
-        self.child.kill()?;
-        self.child.wait().map(drop)
+        self.process.child.kill()?;
+        self.process.child.wait().map(drop)
     }
 
     /// Waits until the server answers linearizable reads and is healthy.
     pub(crate) fn wait_healthy(&mut self) -> io::Result<()> {
-        self.wait_until("respond", responds)?;
-        self.wait_until("be healthy", healthy)
+        self.wait_until(responds)?;
+        self.wait_until(healthy)
     }
 
     /// Fails with the end of the log if the server has exited.
     pub(crate) fn check_running(&mut self) -> io::Result<()> {
-        match self.child.try_wait()? {
-            None => Ok(()),
-            Some(status) => Err(self.error_with_log(&format!("the server ended with {status}"))),
-        }
+        self.process.check_running()
     }
 
-    fn wait_until(
-        &mut self,
-        what: &str,
-        reached: impl Fn(SocketAddr) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        while let Err(error) = reached(self.endpoint) {
-            let ended = self.child.try_wait()?;
-            if ended.is_none() && Instant::now() < deadline {
-                std::thread::sleep(POLL);
-                continue;
-            }
-            let how = ended.map_or_else(
-                || "is still running".to_owned(),
-                |status| format!("ended with {status}"),
-            );
-            return Err(
-                self.error_with_log(&format!("the server did not {what} ({error}) and {how}"))
-            );
-        }
-        Ok(())
-    }
-
-    /// Creates an error that includes the end of the log.
-    fn error_with_log(&self, what: &str) -> io::Error {
-        let log = std::fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().rev().take(20).collect();
-        let tail = lines.into_iter().rev().collect::<Vec<_>>().join("\n");
-        io::Error::other(format!("{what}:\n{tail}"))
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // After `stop` there is nothing to kill. The process id cannot have been reused before `try_wait` has reaped
-        // the process.
-        if matches!(self.child.try_wait(), Ok(None)) && self.child.kill().is_ok() {
-            self.child.wait().ok();
-        }
+    fn wait_until(&mut self, probe: fn(SocketAddr) -> io::Result<()>) -> io::Result<()> {
+        self.process
+            .wait_until(START_TIMEOUT, || probe(self.endpoint))
     }
 }
 
@@ -278,21 +183,7 @@ fn responds(endpoint: SocketAddr) -> io::Result<()> {
 
 /// Whether `/health` reports a healthy server.
 fn healthy(endpoint: SocketAddr) -> io::Result<()> {
-    let mut socket = TcpStream::connect(endpoint)?;
-    socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    // Sent in one piece: the server may respond and close the connection after the first line.
-    let request = format!("GET /health HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes())?;
-    let mut response = String::new();
-    socket.read_to_string(&mut response)?;
-    if response.starts_with("HTTP/1.1 200 ") && response.contains(r#""health":"true""#) {
-        Ok(())
-    } else {
-        Err(io::Error::other(format!(
-            "/health returns {:?}",
-            response.lines().next().unwrap_or_default()
-        )))
-    }
+    check_health(endpoint, "/health")
 }
 
 fn directory_bytes(directory: &Path) -> io::Result<u64> {
@@ -313,15 +204,15 @@ const POLL: Duration = Duration::from_millis(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Eight GiB: more than any comparison stores.
-const QUOTA_BYTES: &str = "8589934592";
-const CLUSTER_TOKEN: &str = "metastore-bench";
+/// The quota is 8 GiB, which is more than any comparison stores.
+const FLAGS: [&str; 2] = [
+    "--initial-cluster-token=metastore-bench",
+    "--quota-backend-bytes=8589934592",
+];
 
 #[cfg(test)]
 mod tests {
-    use super::{ServerConfig, directory_bytes, healthy};
-    use std::io::{Read as _, Write as _};
-    use std::net::TcpListener;
+    use super::{ServerConfig, directory_bytes};
     use std::path::Path;
 
     #[test]
@@ -347,7 +238,7 @@ mod tests {
             .expect("it is no server")
             .to_string();
         assert!(
-            error.contains("ended with exit status: 1") && error.contains("--data-dir"),
+            error.contains("exited with exit status: 1") && error.contains("--name=default"),
             "{error}"
         );
     }
@@ -362,33 +253,5 @@ mod tests {
             directory_bytes(directory.path()).expect("the directory is readable"),
             34
         );
-    }
-
-    #[test]
-    fn health_is_read_from_the_response() {
-        for (response, expect) in [
-            (
-                "HTTP/1.1 200 OK\r\n\r\n{\"health\":\"true\",\"reason\":\"\"}",
-                true,
-            ),
-            (
-                "HTTP/1.1 503 Service Unavailable\r\n\r\n{\"health\":\"false\"}",
-                false,
-            ),
-        ] {
-            let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-            let endpoint = listener.local_addr().expect("an address");
-            let server = std::thread::spawn(move || {
-                let (mut socket, _) = listener.accept().expect("a client");
-                let mut request = [0; 1024];
-                let length = socket.read(&mut request).expect("a request");
-                socket
-                    .write_all(response.as_bytes())
-                    .expect("the client listens");
-                request[..length].starts_with(b"GET /health HTTP/1.1\r\n")
-            });
-            assert_eq!(healthy(endpoint).is_ok(), expect);
-            assert!(server.join().expect("the server ends"));
-        }
     }
 }

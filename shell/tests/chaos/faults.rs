@@ -55,7 +55,7 @@ async fn inject(run: &Rc<Run>, planned: &Planned) {
             let index = index_of(run, target).await;
             members.pause(index);
             sleep(planned.lasts).await;
-            members.go_on(index);
+            members.resume(index);
         }
         Fault::Restart(target) => {
             let index = index_of(run, target).await;

@@ -54,10 +54,8 @@ fn round(seed: u64, count: usize, length: Duration) {
         if let Err(failure) = phases::run_phases(&run, plan, length).await {
             let kept = run.members.keep();
             panic!(
-                "{}: {}\nseed {seed}; the members' files are kept in {}",
-                failure.checker,
-                failure.details,
-                kept.display()
+                "{}: {}\nseed {seed}; the members' files are kept in {kept:?}",
+                failure.checker, failure.details,
             );
         }
     });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::Place;
 use super::auth::with_each_token;
 use super::results::{Ended, got_through};
-use super::tls::{Tls, broken, free_addresses};
+use super::tls::{Tls, broken};
 use crate::command::{Child, Failure, Outcome, at_root};
 
 pub(super) fn clientv3(place: &Place) -> Result<Vec<Ended>, Failure> {
@@ -78,7 +78,7 @@ fn with_api_server(
     let tls = Tls::new(place, kind)?;
     let cluster = tls.start("member", 3, "")?;
     tls.etcdctl(&cluster, "endpoint health")?;
-    let address = free_addresses(1)?[0];
+    let address = metastore_launcher::free_addresses(1).map_err(broken(&tls.folder))?[0];
     let template = place.kept.join("kubeconfig.yaml");
     let text = fs::read_to_string(&template).map_err(broken(&template))?;
     let config = tls.folder.join("kubeconfig");
@@ -91,7 +91,7 @@ fn with_api_server(
     let ids: Vec<String> = cluster
         .members
         .iter()
-        .map(|it| it.id().to_string())
+        .map(|it| it.child.id().to_string())
         .collect();
     let runner = runner(place)
         .variable("METASTORE_CLIENTS_ENDPOINT", endpoints)

@@ -1,12 +1,12 @@
 //! Certificates made for one run, and clusters that speak only TLS and want a certificate of everyone.
 
-use std::fs::{self, File};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::Command;
+
+use metastore_launcher::{Member, Process, clean_command, initial_cluster};
 
 use super::Place;
-use super::server::blank;
 use crate::command::{Child, Failure, Outcome};
 use crate::tools;
 
@@ -35,34 +35,34 @@ impl Tls {
         issue("nameless", "/O=nameless", LEAF)?;
         Ok(Self {
             folder,
-            program: place.program.clone(),
+            program: absolute(&place.program),
             etcdctl: tools::etcd()?.etcdctl,
         })
     }
 
     /// Starts a cluster without waiting for it. Files in `flags` are named from the folder.
     pub(super) fn start(&self, name: &str, size: usize, flags: &str) -> Result<Cluster, Failure> {
-        let urls: Vec<String> = free_addresses(2 * size)?
-            .iter()
-            .map(|address| format!("https://{address}"))
-            .collect();
-        let (clients, peers) = urls.split_at(size);
-        let named = |(index, peer)| format!("{name}-{index}={peer}");
-        let initial: Vec<String> = peers.iter().enumerate().map(named).collect();
         let mut members = Vec::new();
-        for (index, (client, peer)) in clients.iter().zip(peers).enumerate() {
-            let member = format!("{name}-{index}");
-            let words = format!(
-                "--name={member} --data-dir={member} --initial-cluster={} \
-                 --listen-client-urls={client} --advertise-client-urls={client} \
-                 --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} {SERVER} {flags}",
-                initial.join(",")
-            );
-            members.push(self.spawn(&member, &self.program, &words)?);
+        for index in 0..size {
+            let name = format!("{name}-{index}");
+            let member = Member::new(&self.program, &name, name.clone().into());
+            let mut member = member.map_err(broken(&self.folder))?;
+            member.scheme = "https";
+            member.flags = format!("{SERVER} {flags}")
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect();
+            members.push(member);
         }
+        let initial = initial_cluster(&members);
+        let endpoints: Vec<String> = members.iter().map(Member::client_url).collect();
+        let start = |mut member: Member| {
+            member.initial_cluster = Some(initial.clone());
+            self.run(&member.name, &mut member.command())
+        };
         Ok(Cluster {
-            endpoints: clients.join(","),
-            members,
+            endpoints: endpoints.join(","),
+            members: members.into_iter().map(start).collect::<Result<_, _>>()?,
         })
     }
 
@@ -73,19 +73,13 @@ impl Tls {
         program: &Path,
         words: &str,
     ) -> Result<Process, Failure> {
+        let mut command = clean_command(&absolute(program));
+        self.run(name, command.args(words.split_whitespace()))
+    }
+
+    fn run(&self, name: &str, command: &mut Command) -> Result<Process, Failure> {
         let log = self.folder.join(format!("{name}.log"));
-        let output = File::create(&log).map_err(broken(&log))?;
-        // A relative path would be looked for in the folder.
-        let program = program.canonicalize().unwrap_or_else(|_| program.into());
-        blank(&program)
-            .args(words.split_whitespace())
-            .current_dir(&self.folder)
-            .stdin(Stdio::null())
-            .stdout(output.try_clone().map_err(broken(&log))?)
-            .stderr(output)
-            .spawn()
-            .map(Process)
-            .map_err(broken(&program))
+        Process::start(command.current_dir(&self.folder), &log).map_err(broken(&self.folder))
     }
 
     /// Runs etcdctl, which waits for a cluster that is still starting.
@@ -106,30 +100,9 @@ pub(super) struct Cluster {
     pub(super) members: Vec<Process>,
 }
 
-/// A running program. Dropping it ends it.
-pub(super) struct Process(std::process::Child);
-
-impl Process {
-    pub(super) fn id(&self) -> u32 {
-        self.0.id()
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both fail only if the process is gone already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Addresses nobody listens on now. All are held until all are known, so they differ.
-pub(super) fn free_addresses(count: usize) -> Result<Vec<SocketAddr>, Failure> {
-    (0..count)
-        .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
-        .collect::<Result<Vec<_>, _>>()
-        .and_then(|held| held.iter().map(TcpListener::local_addr).collect())
-        .map_err(|error| Failure::new(format!("no free port: {error}")))
+/// A relative path would be resolved in the folder in which the program runs.
+fn absolute(program: &Path) -> PathBuf {
+    program.canonicalize().unwrap_or_else(|_| program.into())
 }
 
 pub(super) fn broken(path: &Path) -> impl Fn(std::io::Error) -> Failure {

@@ -42,11 +42,7 @@ impl Cluster {
 
     /// The value of `--initial-cluster` for these members.
     pub fn initial_cluster(&self) -> String {
-        let each = self
-            .members
-            .iter()
-            .map(|member| format!("{}={}", member.name(), member.peer_url()));
-        each.collect::<Vec<_>>().join(",")
+        metastore_launcher::initial_cluster(self.members.iter().map(|it| &it.member))
     }
 
     /// Starts all members and waits until each is healthy.

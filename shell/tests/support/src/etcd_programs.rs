@@ -3,8 +3,9 @@
 use std::{
     env,
     path::{Path, PathBuf},
-    process::Command,
 };
+
+pub use metastore_launcher::clean_command;
 
 /// The program that `variable` names, or else the one that `cargo x etcd` built.
 fn program(variable: &str, name: &str) -> PathBuf {
@@ -31,16 +32,4 @@ pub fn etcdctl() -> PathBuf {
 /// The real etcdutl.
 pub fn etcdutl() -> PathBuf {
     program("METASTORE_TEST_ETCDUTL", "etcdutl")
-}
-
-/// A command without the caller's `ETCD_*` and `ETCDCTL_*` variables, which would change what the program does.
-pub fn clean_command(program: &Path) -> Command {
-    let mut command = Command::new(program);
-    for (name, _) in env::vars_os() {
-        let shown = name.to_string_lossy();
-        if shown.starts_with("ETCD_") || shown.starts_with("ETCDCTL_") {
-            command.env_remove(&name);
-        }
-    }
-    command
 }

@@ -15,8 +15,6 @@ pub mod http_client;
 pub mod json_client;
 pub mod membership;
 pub mod operation;
-#[path = "../../../../benches/src/ports.rs"]
-mod ports;
 pub mod random;
 pub mod raw_client;
 pub mod server_process;

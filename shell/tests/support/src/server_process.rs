@@ -1,37 +1,28 @@
 //! A server as a child process with its own data directory and ports.
 
 use std::{
-    env,
-    fs::{self, File},
-    io::{self, Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
+    env, fs,
+    io::{self, Read},
+    net::SocketAddr,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
-    sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
+pub use metastore_launcher::spawn;
+use metastore_launcher::{Member, Process, check_health, log_tail};
 use tempfile::TempDir;
 
-use crate::{connection::Connection, etcd_programs::clean_command, ports};
+use crate::connection::Connection;
 
-/// A member, by default of a cluster of one. Dropping it kills the process. If the test fails, the end of the
-/// server's stderr is printed.
+/// A member, by default the only one of its cluster. Dropping it kills the process. If the test fails, the data is kept
+/// and the end of the server's output is printed.
 pub struct ServerProcess {
-    program: PathBuf,
-    extra_flags: Vec<String>,
-    /// Has `data/` and one stderr file for each start.
+    pub(crate) member: Member,
+    /// Holds `data/` and one log file for each start.
     folder: TempDir,
-    name: String,
-    scheme: &'static str,
-    client_port: u16,
-    peer_port: u16,
-    /// The advertised peer URL, if it is not the one it listens on.
-    advertised_peer_url: Option<String>,
-    /// `--initial-cluster` and its state; this member alone if not set.
-    cluster: Option<(String, &'static str)>,
     /// Limit of the size of a file, in bytes.
     file_size_max: Option<u64>,
     /// Limit of open files and sockets.
@@ -39,7 +30,7 @@ pub struct ServerProcess {
     /// Limit of its memory, in bytes.
     memory_max: Option<u64>,
     starts: u32,
-    child: Option<Child>,
+    process: Option<Process>,
 }
 
 /// Exit status and output of a process.
@@ -58,55 +49,56 @@ impl ServerProcess {
 
     /// Another program with etcd's flags, not yet started.
     pub fn of(program: &Path, extra_flags: &[&str]) -> Self {
-        let [client_port, peer_port] = free_ports();
-        Self {
-            program: program.to_owned(),
-            extra_flags: extra_flags.iter().map(|flag| (*flag).to_owned()).collect(),
-            folder: TempDir::new().expect("a temporary folder"),
-            name: NAME.to_owned(),
-            scheme: "http",
-            client_port,
-            peer_port,
-            advertised_peer_url: None,
-            cluster: None,
+        let folder = TempDir::new().expect("a temporary folder");
+        let mut server = Self {
+            member: Member::new(program, NAME, folder.path().join("data")).expect("free ports"),
+            folder,
             file_size_max: None,
             open_files_max: None,
             memory_max: None,
             starts: 0,
-            child: None,
-        }
+            process: None,
+        };
+        server.set_extra_flags(extra_flags);
+        server
     }
 
     /// Makes all its URLs https, and adds these flags.
     pub fn use_tls(&mut self, flags: &[String]) {
-        self.scheme = "https";
-        self.extra_flags.extend_from_slice(flags);
+        self.member.scheme = "https";
+        self.member.flags.extend_from_slice(flags);
     }
 
     /// Sets its `--name`.
     pub fn named(mut self, name: &str) -> Self {
-        name.clone_into(&mut self.name);
+        self.set_name(name);
         self
+    }
+
+    /// Sets its `--name` for its next start.
+    pub fn set_name(&mut self, name: &str) {
+        name.clone_into(&mut self.member.name);
     }
 
     /// Sets the peer URL that it advertises, such as that of a proxy before [`Self::peer_address`].
     pub fn advertise_peer_url(&mut self, url: &str) {
-        self.advertised_peer_url = Some(url.to_owned());
+        self.member.advertised_peer_url = Some(url.to_owned());
     }
 
     /// Sets `--initial-cluster` and `--initial-cluster-state` for its next start.
     pub fn set_cluster(&mut self, members: &str, state: &'static str) {
-        self.cluster = Some((members.to_owned(), state));
+        self.member.initial_cluster = Some(members.to_owned());
+        self.member.initial_cluster_state = state;
     }
 
     /// Replaces the program for its next start.
     pub fn set_program(&mut self, program: PathBuf) {
-        self.program = program;
+        self.member.program = program;
     }
 
     /// Replaces the extra flags for its next start.
     pub fn set_extra_flags(&mut self, extra_flags: &[&str]) {
-        self.extra_flags = extra_flags.iter().map(|flag| (*flag).to_owned()).collect();
+        self.member.flags = extra_flags.iter().map(|flag| (*flag).to_owned()).collect();
     }
 
     /// Limits the size of its files from its next start on; `None` for no limit.
@@ -126,7 +118,7 @@ impl ServerProcess {
 
     /// Removes its data directory.
     pub fn wipe(&mut self) {
-        assert!(self.child.is_none(), "the server runs");
+        assert!(self.process.is_none(), "the server runs");
         fs::remove_dir_all(self.data_dir()).expect("the data can be removed");
     }
 
@@ -138,17 +130,10 @@ impl ServerProcess {
 
     /// Starts the server without waiting until it is ready.
     pub fn spawn(&mut self) {
-        assert!(self.child.is_none(), "the server runs already");
+        assert!(self.process.is_none(), "the server runs already");
         self.starts += 1;
-        let stderr = File::create(self.stderr_file()).expect("a file for stderr");
-        let mut command = self.command();
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(stderr);
-        let child = spawn(&mut command);
-        self.child =
-            Some(child.unwrap_or_else(|error| panic!("{}: {error}", self.program.display())));
+        let process = Process::start(&mut self.command(), &self.stderr_file());
+        self.process = Some(process.unwrap_or_else(|error| panic!("{error}")));
     }
 
     /// Runs the server, which must exit with an error.
@@ -163,7 +148,7 @@ impl ServerProcess {
 
     /// Waits until `/health` says that it is healthy; with TLS, until it is ready.
     pub fn wait_until_healthy(&mut self) {
-        if self.scheme == "https" {
+        if self.member.scheme == "https" {
             return self.wait_until_ready();
         }
         self.wait_for_health("/health");
@@ -171,54 +156,39 @@ impl ServerProcess {
 
     /// The same for this path with its query.
     pub fn wait_for_health(&mut self, path: &str) {
-        let deadline = Instant::now() + START_LIMIT;
-        while !is_healthy(self.client_address(), path) {
-            let child = self.child.as_mut().expect("the server was started");
-            if let Some(status) = child.try_wait().expect("the child can be asked") {
-                panic!(
-                    "the server ended during its start with {status}:\n{}",
-                    self.stderr()
-                );
-            }
-            assert!(
-                Instant::now() < deadline,
-                "not healthy after {START_LIMIT:?}:\n{}",
-                self.stderr()
-            );
-            thread::sleep(Duration::from_millis(2));
-        }
+        let address = self.client_address();
+        self.wait_until(|| check_health(address, path));
     }
 
     /// Waits until it logs that it is ready. A learner never becomes healthy.
     pub fn wait_until_ready(&mut self) {
-        let deadline = Instant::now() + START_LIMIT;
-        while !self.stderr().contains("ready to serve client requests") {
-            assert!(
-                self.is_running(),
-                "it ended during its start:\n{}",
-                self.stderr()
-            );
-            assert!(Instant::now() < deadline, "not ready:\n{}", self.stderr());
-            thread::sleep(Duration::from_millis(5));
-        }
+        let log = self.stderr_file();
+        self.wait_until(|| match read_log(&log).contains(READY) {
+            true => Ok(()),
+            false => Err(io::Error::other(format!("it has not logged {READY:?}"))),
+        });
+    }
+
+    fn wait_until(&mut self, probe: impl FnMut() -> io::Result<()>) {
+        let process = self.process.as_mut().expect("the server was started");
+        let ready = process.wait_until(START_LIMIT, probe);
+        ready.unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Waits until the process exits by itself.
     pub fn wait_for_exit(&mut self) -> ExitStatus {
-        let mut child = self.child.take().expect("the server runs");
-        wait_with_timeout(&mut child, STOP_LIMIT)
+        let mut process = self.process.take().expect("the server runs");
+        wait_with_timeout(&mut process.child, STOP_LIMIT)
     }
 
     /// Gives it another peer port from its next start on.
     pub fn move_peer_port(&mut self) {
-        [_, self.peer_port] = free_ports();
+        self.member.peer = free_addresses(1)[0];
     }
 
     /// Sends SIGKILL and waits until the process is gone.
     pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("the server runs");
-        child.kill().expect("the child can be killed");
-        child.wait().expect("the child can be awaited");
+        drop(self.process.take().expect("the server runs"));
     }
 
     /// Sends SIGTERM and waits until the process exits.
@@ -229,7 +199,7 @@ impl ServerProcess {
 
     /// Its process id.
     pub fn pid(&self) -> i32 {
-        let child = self.child.as_ref().expect("the server runs");
+        let child = &self.process.as_ref().expect("the server runs").child;
         i32::try_from(child.id()).expect("a pid is small")
     }
 
@@ -243,8 +213,26 @@ impl ServerProcess {
 
     /// Whether the process has not exited by itself.
     pub fn is_running(&mut self) -> bool {
-        let child = self.child.as_mut().expect("the server was started");
-        child.try_wait().expect("the child can be asked").is_none()
+        let process = self.process.as_mut().expect("the server was started");
+        process.check_running().is_ok()
+    }
+
+    /// Whether it was started, and has not been stopped, killed or reaped since.
+    pub fn is_started(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// If the process has exited by itself, forgets it and returns its exit status with the end of its log.
+    pub fn reap(&mut self) -> Option<io::Error> {
+        let exit = self.process.as_mut()?.check_running().err()?;
+        self.process = None;
+        Some(exit)
+    }
+
+    /// Keeps its data and its logs after the test, and returns their folder.
+    pub fn keep(&mut self) -> &Path {
+        self.folder.disable_cleanup(true);
+        self.folder.path()
     }
 
     /// Connects a client. The server must be ready.
@@ -255,60 +243,42 @@ impl ServerProcess {
 
     /// The address that it serves clients on.
     pub fn client_address(&self) -> SocketAddr {
-        SocketAddr::from((Ipv4Addr::LOCALHOST, self.client_port))
+        self.member.client
     }
 
     /// The same as a URL.
     pub fn client_url(&self) -> String {
-        format!("{}://127.0.0.1:{}", self.scheme, self.client_port)
+        self.member.client_url()
     }
 
     /// The peer URL that a member advertises.
     pub fn peer_url(&self) -> String {
-        let own = || format!("{}://{}", self.scheme, self.peer_address());
-        self.advertised_peer_url.clone().unwrap_or_else(own)
+        self.member.peer_url()
     }
 
     /// The address that it serves peers on.
     pub fn peer_address(&self) -> SocketAddr {
-        SocketAddr::from((Ipv4Addr::LOCALHOST, self.peer_port))
+        self.member.peer
     }
 
     /// Its `--name`.
     pub fn name(&self) -> &str {
-        &self.name
+        &self.member.name
     }
 
     /// Its `--data-dir`.
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.member.data_dir.clone()
     }
 
-    /// Its stderr since its last start.
+    /// Its stderr and stdout since its last start.
     pub fn stderr(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.stderr_file()).unwrap_or_default()).into_owned()
+        read_log(&self.stderr_file())
     }
 
     /// The command that starts this server. The child is killed when the thread that spawned it exits.
     pub fn command(&self) -> Command {
-        let (client, peer) = (self.client_url(), self.peer_url());
-        let alone = || (format!("{}={peer}", self.name), "new");
-        let (members, state) = self.cluster.clone().unwrap_or_else(alone);
-        let mut command = clean_command(&self.program);
-        command
-            .arg(format!("--name={}", self.name))
-            .arg(format!("--data-dir={}", self.data_dir().display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!(
-                "--listen-peer-urls={}://{}",
-                self.scheme,
-                self.peer_address()
-            ))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster={members}"))
-            .arg(format!("--initial-cluster-state={state}"))
-            .args(&self.extra_flags);
+        let mut command = self.member.command();
         kill_with_parent_thread(&mut command);
         // A write beyond this size fails, as on a full disk. It also sends SIGXFSZ, which ends a process that does
         // not handle it.
@@ -331,22 +301,20 @@ impl ServerProcess {
 
 impl Drop for ServerProcess {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // Both fail only if the child has already exited.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.process = None;
         if thread::panicking() {
-            self.folder.disable_cleanup(true);
-            eprintln!("--- the data is kept in {}", self.data_dir().display());
-            let stderr = self.stderr();
-            let shown: Vec<_> = stderr.lines().rev().take(STDERR_LINES_SHOWN).collect();
-            eprintln!("--- the end of stderr of {}", self.program.display());
-            for line in shown.iter().rev() {
-                eprintln!("{line}");
-            }
+            eprintln!(
+                "--- the data and the logs are kept in {}",
+                self.keep().display()
+            );
+            eprintln!("--- the end of stderr of {}", self.member.program.display());
+            eprintln!("{}", log_tail(&self.stderr_file()));
         }
     }
+}
+
+fn read_log(path: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 /// Runs a command until it exits by itself.
@@ -431,22 +399,9 @@ fn limit(command: &mut Command, resource: libc::__rlimit_resource_t, most: u64) 
     }
 }
 
-/// Held while a process is spawned and while ports are tried. A forked child holds a copy of every open socket until
-/// its exec, and would keep a port that is tried meanwhile.
-static SPAWN_LOCK: Mutex<()> = Mutex::new(());
-
-/// Spawns a process while no thread tries ports.
-pub fn spawn(command: &mut Command) -> io::Result<Child> {
-    let _no_ports_are_tried = SPAWN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    command.spawn()
-}
-
 /// Different free loopback addresses, with ports that the kernel gives to no outgoing connection.
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    let _nothing_is_spawned = SPAWN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let listeners = ports::reserve(count).expect("free ports");
-    let address = |listener: &TcpListener| listener.local_addr().expect("a bound socket");
-    listeners.iter().map(address).collect()
+    metastore_launcher::free_addresses(count).expect("free ports")
 }
 
 /// Two free ports.
@@ -455,24 +410,7 @@ pub fn free_ports() -> [u16; 2] {
     [0, 1].map(|index: usize| addresses[index].port())
 }
 
-/// Sends `GET /health` over a plain socket.
-fn is_healthy(address: SocketAddr, path: &str) -> bool {
-    let Ok(mut stream) = TcpStream::connect_timeout(&address, Duration::from_secs(1)) else {
-        return false;
-    };
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    let mut response = Vec::new();
-    let exchanged = stream
-        .set_read_timeout(Some(Duration::from_secs(2)))
-        .and_then(|()| stream.write_all(request.as_bytes()))
-        .and_then(|()| stream.read_to_end(&mut response));
-    let response = String::from_utf8_lossy(&response);
-    exchanged.is_ok()
-        && response.starts_with("HTTP/1.1 200")
-        && response.contains(r#""health":"true""#)
-}
-
 const NAME: &str = "one";
 const START_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
-const STDERR_LINES_SHOWN: usize = 40;
+const READY: &str = "ready to serve client requests";

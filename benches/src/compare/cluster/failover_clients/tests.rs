@@ -8,7 +8,6 @@ use super::{ClientConfig, FailoverClients, Puts, expected_in_failover, version_e
 use crate::client::fake_server::serve;
 use crate::client::fake_server::store::Store;
 use crate::client::status::Failure;
-use crate::ports;
 
 const CLIENTS: ClientConfig = ClientConfig {
     // Each of three members gets one client first.
@@ -34,8 +33,7 @@ fn member(store: &Arc<Mutex<Store>>, forgets: Option<u64>) -> SocketAddr {
 }
 
 fn nobody() -> SocketAddr {
-    let ports = ports::reserve(1).expect("a free port");
-    ports[0].local_addr().expect("an address")
+    metastore_launcher::free_addresses(1).expect("a free port")[0]
 }
 
 #[test]

@@ -1,14 +1,33 @@
-//! Ports for servers that come and go.
+//! Finds free ports for servers that are stopped and restarted.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Listeners on `count` ports of the loopback address that are free now; no port is answered twice by one process.
+/// Returns `count` loopback addresses that are free now. Successive calls in one process return different ports.
 ///
-/// They lie below those the kernel gives to outgoing connections: while a server is down, a client that tries to reach
-/// it could otherwise be given the very port as its own, be connected to itself, and keep the server from coming back.
-pub(crate) fn reserve(count: usize) -> io::Result<Vec<TcpListener>> {
+/// The ports lie below the kernel's range for outgoing connections. Otherwise a client that dials a stopped server
+/// could be assigned that server's port, connect to itself, and keep the server from restarting.
+///
+/// # Errors
+/// Fails if that range cannot be read, or if too few ports below it are free.
+pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
+    let _nothing_is_spawned = lock();
+    reserve(count)?
+        .iter()
+        .map(TcpListener::local_addr)
+        .collect()
+}
+
+/// Held while a process is spawned and while ports are tried. A forked child holds a copy of every open socket until it
+/// calls exec, so it would keep a port open that is being tried at that moment.
+pub(crate) fn lock() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn reserve(count: usize) -> io::Result<Vec<TcpListener>> {
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")?;
     let outgoing = range.split_whitespace().next().map(str::parse);
     let end = match outgoing {
@@ -38,7 +57,7 @@ pub(crate) fn reserve(count: usize) -> io::Result<Vec<TcpListener>> {
     Ok(listeners)
 }
 
-/// Counts up from a number of this process's own, so that two processes rarely want the same port.
+/// Counts up from a number derived from the process id, so that two processes rarely try the same port.
 fn offset() -> u16 {
     let [.., low, lower] = std::process::id().to_be_bytes();
     u16::from_be_bytes([low, lower])
@@ -48,7 +67,7 @@ fn offset() -> u16 {
 
 static NEXT: AtomicU16 = AtomicU16::new(0);
 const FIRST: u16 = 10_240;
-/// Processes with numbers that follow each other begin so far apart.
+/// The distance between the first ports of processes with consecutive ids.
 const SPREAD: u16 = 64;
 
 #[cfg(test)]
@@ -58,7 +77,7 @@ mod tests {
     use super::{FIRST, reserve};
 
     #[test]
-    fn no_port_is_given_twice_though_it_be_free_again() {
+    fn a_port_is_not_returned_twice_even_if_it_is_free_again() {
         let mut ports = BTreeSet::new();
         for _ in 0..4 {
             for listener in reserve(6).expect("free ports") {
