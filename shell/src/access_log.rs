@@ -14,12 +14,14 @@ mod ring;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use metastore_core::api::auth::Caller;
 use metastore_proto::metastorepb::list_accesses_request::Kind;
 use metastore_proto::metastorepb::{Access, Client};
+use parking_lot::Mutex;
 
 pub(crate) use self::entry::Entry;
 pub(crate) use self::record::Filter;
@@ -95,24 +97,22 @@ impl AccessLog {
     ///
     /// # Errors
     /// What to do if they are not recorded, or why they cannot be read.
-    pub(crate) fn find(
-        &self,
-        kind: Kind,
-        filter: &Filter,
-        limit: usize,
-    ) -> Result<Vec<Access>, String> {
+    pub(crate) fn find(&self, kind: Kind, filter: &Filter, limit: usize) -> Result<Vec<Access>> {
         if kind == Kind::Slow {
             let slow = self
                 .slow
                 .as_ref()
-                .ok_or("it runs with --console=disabled")?;
-            let records = lock(&slow.records).clone();
+                .context("it runs with --console=disabled")?;
+            let records = slow.records.lock().clone();
             let found = records.iter().rev().filter(|it| filter.passes(it));
             return Ok(found.take(limit).map(Record::to_access).collect());
         }
-        let files = self.files.as_ref().ok_or("it runs without --access-log")?;
+        let files = self
+            .files
+            .as_ref()
+            .context("it runs without --access-log")?;
         files.flush();
-        let opened = lock(&files.writer).rings[usize::from(kind == Kind::Reads)].open_all();
+        let opened = files.writer.lock().rings[usize::from(kind == Kind::Reads)].open_all();
         let mut found = Vec::new();
         let read = opened.and_then(|files| {
             ring::read_backwards(&files, |record| {
@@ -120,13 +120,13 @@ impl AccessLog {
                 found.len() < limit
             })
         });
-        read.map_err(|error| format!("cannot read its access log: {error}"))?;
+        read.map_err(|error| anyhow!("cannot read its access log: {error}"))?;
         Ok(found)
     }
 
     fn push(&self, record: &Record, is_change: bool) {
         if let Some(files) = &self.files {
-            let pending = &mut lock(&files.pending)[usize::from(!is_change)];
+            let pending = &mut files.pending.lock()[usize::from(!is_change)];
             match pending.len() < PENDING_BYTES_MAX {
                 true => pending.extend_from_slice(record.as_bytes()),
                 false => metrics::LOST_ACCESS_RECORDS.inc(),
@@ -168,8 +168,8 @@ impl Files {
             rings,
             batches,
             log_limit,
-        } = &mut *lock(&self.writer);
-        std::mem::swap(batches, &mut *lock(&self.pending));
+        } = &mut *self.writer.lock();
+        std::mem::swap(batches, &mut *self.pending.lock());
         for (ring, batch) in rings.iter_mut().zip(batches) {
             if let Err(error) = ring.append(batch) {
                 metrics::LOST_ACCESS_RECORDS.inc_by((batch.len() / RECORD_BYTES) as u64);
@@ -186,7 +186,7 @@ impl Files {
 
 impl SlowCalls {
     fn push(&self, record: &Record) {
-        let mut records = lock(&self.records);
+        let mut records = self.records.lock();
         if records.len() == SLOW_MAX {
             records.pop_front();
         }
@@ -208,10 +208,6 @@ fn user_of(caller: &Caller) -> &str {
         Caller::User(name, _) => name,
         Caller::Anonymous | Caller::InvalidToken | Caller::Server => "",
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

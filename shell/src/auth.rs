@@ -5,13 +5,15 @@ mod passwords;
 mod tokens;
 mod worker;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use anyhow::{Result, anyhow};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use metastore_core::api::auth::{Caller, Credential};
 use metastore_core::auth::token::SimpleToken;
+use parking_lot::Mutex;
 
 pub(crate) use self::jwt::{Jwt, SignError};
 pub(crate) use self::passwords::{PASSWORD_BYTES_MAX, Passwords};
@@ -63,11 +65,11 @@ impl ConnectionAuth {
 impl Authenticator {
     /// # Errors
     /// One line for the operator, if the options or the keys of JWTs cannot be used.
-    pub(crate) fn new(config: &AuthConfig) -> Result<Self, String> {
+    pub(crate) fn new(config: &AuthConfig) -> Result<Self> {
         let jwt = match &config.token {
             AuthToken::Simple => None,
             AuthToken::Jwt(options) => {
-                Some(Jwt::new(options).map_err(|error| format!("--auth-token: {error}"))?)
+                Some(Jwt::new(options).map_err(|error| anyhow!("--auth-token: {error}"))?)
             }
         };
         Ok(Self {
@@ -79,12 +81,7 @@ impl Authenticator {
 
     /// Whose token this is. The core checks whether the password has changed since.
     pub(crate) async fn identify(&self, token: &[u8], connection: &ConnectionAuth) -> Caller {
-        let last = || {
-            connection
-                .last
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let last = || connection.last.lock();
         // In constant time: behind a proxy, several clients share a connection.
         if let Some((known, session)) = &*last()
             && verify_slices_are_equal(known, token).is_ok()
@@ -111,7 +108,7 @@ impl Authenticator {
         let Some(jwt) = &self.jwt else {
             return self.tokens.find_simple(&SimpleToken::parse(token)?);
         };
-        let _turn = connection.verifying.lock().await;
+        let _permit = connection.verifying.lock().await;
         self.tokens.find_jwt(token, jwt.verify(token)).await
     }
 }

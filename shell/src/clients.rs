@@ -1,10 +1,11 @@
 //! The open connections of clients, and their orderly end: all of them in a drain or a stop, some in a rebalance.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use slab::Slab;
 
 use crate::overload::ConnectionLoad;
@@ -40,7 +41,7 @@ pub(crate) struct Registration<'a>(&'a Clients, usize);
 
 impl Clients {
     pub(crate) fn register(&self, connection: &Arc<ConnectionLoad>) -> Registration<'_> {
-        let mut registry = self.lock();
+        let mut registry = self.0.lock();
         if registry.is_stopping {
             connection.shutdown.close();
         } else if registry.drain.is_some() {
@@ -51,19 +52,19 @@ impl Clients {
 
     /// All connections but those of operators.
     pub(crate) fn list(&self) -> Vec<Arc<ConnectionLoad>> {
-        let registry = self.lock();
+        let registry = self.0.lock();
         let open = registry.open.iter().map(|(_, it)| it);
         let of_clients = open.filter(|it| !it.is_operator.load(Relaxed));
         of_clients.cloned().collect()
     }
 
     pub(crate) fn drain(&self) -> Option<Drain> {
-        self.lock().drain
+        self.0.lock().drain
     }
 
     /// Closes each connection at a random time within `jitter`, and later ones soon. Returns the drain if it is new.
     pub(crate) fn begin_drain(&self, jitter: Duration, is_forced: bool) -> Option<Drain> {
-        let mut registry = self.lock();
+        let mut registry = self.0.lock();
         if registry.drain.is_some_and(|it| it.is_forced == is_forced) {
             return None;
         }
@@ -77,7 +78,7 @@ impl Clients {
 
     /// Connections that have not begun to close stay. Returns whether there was a drain.
     pub(crate) fn end_drain(&self) -> bool {
-        self.lock().drain.take().is_some()
+        self.0.lock().drain.take().is_some()
     }
 
     /// Closes connections with no more than so many streams in all, and so many without any. Returns their number.
@@ -102,7 +103,7 @@ impl Clients {
 
     /// No connection takes new calls any more.
     pub(crate) fn stop(&self) {
-        let mut registry = self.lock();
+        let mut registry = self.0.lock();
         registry.is_stopping = true;
         registry.open.iter().for_each(|(_, it)| it.shutdown.close());
     }
@@ -120,15 +121,11 @@ impl Clients {
             }
         });
     }
-
-    fn lock(&self) -> MutexGuard<'_, Registry> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.lock().open.remove(self.1);
+        self.0.0.lock().open.remove(self.1);
     }
 }
 

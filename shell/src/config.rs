@@ -33,7 +33,6 @@ use std::time::Duration;
 pub use backup::BackupConfig;
 pub use discovery::{Discovery, DiscoveryService};
 pub use error::{ConfigError, Setting, SettingOrigin};
-pub use feature_gates::{FEATURES, FeatureGates};
 pub use help::{ETCD_CLUSTER_VERSION, ETCD_VERSION, usage, version_text};
 pub use metastore_core::config::AutoCompaction;
 pub use security::Side;
@@ -108,8 +107,6 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// The election timeout, in whole milliseconds; at least five heartbeats and at most 50 s.
     pub election_timeout: Duration,
-    /// Shorten the wait for the first election.
-    pub initial_election_tick_advance: bool,
     /// Check whether an election can be won before starting it.
     pub pre_vote: bool,
     /// Applied entries between two snapshots. Not 0.
@@ -127,8 +124,6 @@ pub struct Config {
     pub overload: OverloadConfig,
     /// Pings on client connections.
     pub grpc_keepalive: KeepaliveConfig,
-    /// Options of all listening sockets.
-    pub socket_options: SocketOptions,
     /// Do not sync: a crash loses acknowledged writes.
     pub unsafe_no_fsync: bool,
 
@@ -141,15 +136,11 @@ pub struct Config {
     pub log: LogConfig,
     /// Which metrics are recorded.
     pub metrics: MetricsLevel,
-    /// Serve runtime profiles.
-    pub enable_pprof: bool,
-    /// A warning is logged if applying an entry takes longer.
-    pub warning_apply_duration: Duration,
     /// A warning is logged if a request takes longer.
     pub warning_unary_request_duration: Duration,
 
     /// How history is compacted.
-    pub compaction: CompactionConfig,
+    pub auto_compaction: AutoCompaction,
     /// `None` without backups.
     pub backup: Option<BackupConfig>,
     /// `None` if it is off.
@@ -162,14 +153,8 @@ pub struct Config {
     pub pages: PagesConfig,
     /// Interval of watch progress notifications, at least 100 ms.
     pub watch_progress_notify_interval: Duration,
-    /// The interval of the corruption check; `None` is never.
-    pub corrupt_check_time: Option<Duration>,
     /// Serve the JSON gateway under /v3/.
     pub enable_grpc_gateway: bool,
-    /// Features that are switched on or off.
-    pub feature_gates: FeatureGates,
-    /// The configuration file, if there is one.
-    pub config_file: Option<PathBuf>,
 }
 
 /// The ring of the member's last inputs.
@@ -237,21 +222,10 @@ pub struct OverloadConfig {
 /// Pings on client connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeepaliveConfig {
-    /// A client that pings more often is disconnected.
-    pub min_time: Duration,
     /// The interval of pings to an idle client; `None` is never.
     pub interval: Option<Duration>,
     /// How long after an unanswered ping the connection is closed; `None` is never.
     pub timeout: Option<Duration>,
-}
-
-/// Options of listening sockets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SocketOptions {
-    /// SO_REUSEPORT.
-    pub reuse_port: bool,
-    /// SO_REUSEADDR.
-    pub reuse_address: bool,
 }
 
 /// TLS, and who may connect.
@@ -388,17 +362,6 @@ pub enum MetricsLevel {
     Extensive,
 }
 
-/// How history is compacted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CompactionConfig {
-    /// The automatic compaction.
-    pub auto: AutoCompaction,
-    /// The largest number of records that one step removes. Not 0.
-    pub batch_limit: u32,
-    /// Pause between two steps. Not zero.
-    pub sleep_interval: Duration,
-}
-
 /// The variables of this process, for [`parse`]. Those that are not UTF-8 are left out.
 pub fn variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
@@ -468,7 +431,7 @@ pub fn parse(
             settings
         }
     };
-    let config = assemble::assemble(&settings, config_file, &mut warnings)?;
+    let config = assemble::assemble(&settings, &mut warnings)?;
     Ok(Startup {
         action: action(Box::new(config)),
         warnings,

@@ -2,8 +2,7 @@
 //! which the simulator runs, too.
 
 pub(crate) mod checkpoint_thread;
-pub mod log_stats;
-pub(crate) mod log_thread;
 #[cfg(test)]
 pub(crate) mod scheduled_files;
 pub(crate) mod segment_thread;
+pub(crate) mod wal_thread;

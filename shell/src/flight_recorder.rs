@@ -7,9 +7,9 @@ pub(crate) mod ring;
 
 use std::io;
 use std::panic;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use metastore_core::flight_recorder::{
     Base, Status, record_entries, record_gap, record_input, record_panic,
 };
 use metastore_core::member::{Input, Member, Output};
+use parking_lot::Mutex;
 
 use self::ring::{Recording, SegmentWriter};
 use crate::background;
@@ -98,7 +99,7 @@ impl FlightRecorder {
     pub(crate) fn begin_segment(&mut self, base: Base) {
         let shared = &self.link.shared;
         shared.is_writing_base.store(true, Ordering::Relaxed);
-        let mut pending = shared.pending();
+        let mut pending = shared.pending.lock();
         pending.base = Some((pending.events.len(), base));
         (self.recorded, self.is_in_gap) = (0, false);
     }
@@ -126,7 +127,7 @@ impl FlightRecorder {
         if (is_full || self.is_in_gap || status.installed != self.installed)
             && !shared.is_writing_base.load(Ordering::Relaxed)
             && !shared.has_failed.load(Ordering::Relaxed)
-            && shared.pending().events.len() < BUFFER_BYTES_MAX / 2
+            && shared.pending.lock().events.len() < BUFFER_BYTES_MAX / 2
         {
             self.installed = status.installed;
             self.begin_segment(Base::of(member, now));
@@ -137,7 +138,7 @@ impl FlightRecorder {
         if self.is_in_gap || self.link.shared.has_failed.load(Ordering::Relaxed) {
             return;
         }
-        let events = &mut self.link.shared.pending().events;
+        let events = &mut self.link.shared.pending.lock().events;
         let before = events.len();
         append(events);
         if events.len() > BUFFER_BYTES_MAX {
@@ -161,7 +162,7 @@ impl Link {
         let (done, is_done) = channel();
         // The thread that panics may hold the lock.
         let _ = thread::Builder::new().spawn(move || {
-            record_panic(&mut link.shared.pending().events, &message);
+            record_panic(&mut link.shared.pending.lock().events, &message);
             link.flush();
             while link.shared.is_writing_base.load(Ordering::Relaxed)
                 && !link.shared.has_failed.load(Ordering::Relaxed)
@@ -182,14 +183,10 @@ impl Link {
 }
 
 impl Shared {
-    fn pending(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn stop_after_error(&self, result: io::Result<()>) {
         if let Err(error) = result {
             self.has_failed.store(true, Ordering::Relaxed);
-            *self.pending() = Pending::default();
+            *self.pending.lock() = Pending::default();
             tracing::error!(
                 %error,
                 "the flight recorder cannot write and has stopped; the member goes on. Make room in --flight-recorder, and restart"
@@ -209,7 +206,7 @@ fn write(
     loop {
         let flush = flushes.recv_timeout(WRITE_INTERVAL);
         let base = {
-            let mut pending = shared.pending();
+            let mut pending = shared.pending.lock();
             std::mem::swap(&mut events, &mut pending.events);
             pending.base.take()
         };

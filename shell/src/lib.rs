@@ -27,7 +27,6 @@
 
 pub mod commands;
 pub mod config;
-pub mod disk;
 pub mod logging;
 pub mod notify;
 pub mod server;
@@ -40,6 +39,7 @@ mod background;
 mod backup;
 mod clients;
 mod cluster;
+mod disk;
 mod flight_recorder;
 mod grpc;
 mod http;

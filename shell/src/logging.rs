@@ -5,7 +5,6 @@
 
 mod line;
 pub(crate) mod rate_limit;
-mod timestamp;
 
 #[cfg(test)]
 mod tests;
@@ -13,9 +12,8 @@ mod tests;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
-use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::SetGlobalDefaultError;
 use tracing::{Event, Subscriber};
@@ -132,15 +130,9 @@ impl Sink {
                 stdout.write_all(line)?;
                 stdout.flush()
             }
-            Sink::File(file) => file
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .write_all(line),
+            Sink::File(file) => file.lock().write_all(line),
             #[cfg(test)]
-            Sink::Writer(writer) => writer
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .write_all(line),
+            Sink::Writer(writer) => writer.lock().write_all(line),
         }
     }
 }
@@ -153,7 +145,7 @@ struct Lines {
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = line::format(self.format, SystemTime::now(), event);
+        let line = line::format(self.format, chrono::Utc::now(), event);
         for sink in &self.sinks {
             // There is no place to report an error, and a full or closed output must not stop the member.
             let _ = sink.write(line.as_bytes());

@@ -1,6 +1,7 @@
 //! All metrics. Those that etcd has keep its names, types, labels and buckets; the others begin with `metastore_`.
 
 mod rpc;
+mod wal;
 
 use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use prometheus::{
 };
 
 pub(crate) use self::rpc::{Rpc, RpcMetrics, code_name};
+pub(crate) use self::wal::{log_wal_summary, record_wal_batch};
 use crate::config::{Config, MetricsLevel};
 
 const METHOD: &[&str] = &["grpc_type", "grpc_service", "grpc_method"];
@@ -90,15 +92,15 @@ metrics! {
         "Waits above --warning-unary-request-duration.", &["cause"]);
 
     // The disk.
-    SYNC_SECONDS: Histogram = register_histogram!("etcd_disk_wal_fsync_duration_seconds",
+    FSYNC_SECONDS: Histogram = register_histogram!("etcd_disk_wal_fsync_duration_seconds",
         "Syncs of the log.", doubling(0.001, 14));
-    LOG_BYTES: IntGauge = register_int_gauge!("etcd_disk_wal_write_bytes_total",
+    WAL_BYTES: IntGauge = register_int_gauge!("etcd_disk_wal_write_bytes_total",
         "Bytes written to the log.");
-    BATCH_RECORDS: Histogram = register_histogram!("metastore_wal_batch_records",
+    WAL_BATCH_RECORDS: Histogram = register_histogram!("metastore_wal_batch_records",
         "Records in one write to the log.", doubling(1.0, 14));
-    LOG_STALL_SECONDS: Gauge = register_gauge!("metastore_wal_stall_seconds",
+    WAL_STALL_SECONDS: Gauge = register_gauge!("metastore_wal_stall_seconds",
         "How long a write of the log has waited for its sync, in halves of an election timeout.");
-    LOG_STALLS: IntCounter = register_int_counter!("metastore_wal_stalls_total",
+    WAL_STALLS: IntCounter = register_int_counter!("metastore_wal_stalls_total",
         "Times that a write of the log began to wait for longer than half an election timeout.");
     CHECKPOINT_SECONDS: Histogram = register_histogram!("etcd_debugging_snap_save_total_duration_seconds",
         "Checkpoints, with their pauses.", doubling(0.001, 14));

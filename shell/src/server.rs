@@ -7,7 +7,7 @@
 //! | main | waits for a signal, or for a thread that cannot go on |
 //! | `recovery` | loads the checkpoint at a start, see `shell/disk/src/recovery.rs` |
 //! | `member` | runs the core, see `member/driver.rs` |
-//! | `wal` | writes the log, see `disk/log_thread.rs` |
+//! | `wal` | writes the log, see `disk/wal_thread.rs` |
 //! | `wal-segments` | prepares and removes files of the log, see `disk/segment_thread.rs` |
 //! | `checkpoint` | writes checkpoints, see `disk/checkpoint_thread.rs` |
 //! | `backup` | writes and checks backups, see `backup.rs` |
@@ -55,8 +55,7 @@ use crate::backup::{Backups, PendingReadiness};
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
 use crate::cluster::discovery;
 use crate::config::{Config, Side, Url};
-use crate::disk::log_stats::LogStats;
-use crate::disk::log_thread::LogThread;
+use crate::disk::wal_thread::WalThread;
 use crate::flight_recorder::FlightRecorder;
 use crate::flight_recorder::ring::Recording;
 use crate::grpc::admin::AdminState;
@@ -87,8 +86,8 @@ pub enum StartError {
     #[error("{0}")]
     Bootstrap(String),
     /// A certificate or a key cannot be used.
-    #[error("{0}")]
-    Security(String),
+    #[error("{0:#}")]
+    Security(anyhow::Error),
     /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
@@ -146,7 +145,7 @@ pub struct Server {
     peers: PeerThread,
     calls: CallQueue,
     member: JoinHandle<()>,
-    log: LogThread,
+    wal: WalThread,
     access_log: AccessLog,
     stopped: Receiver<Stopped>,
     signals_end_at_once: Arc<AtomicBool>,
@@ -217,7 +216,7 @@ impl Server {
             calls.clone(),
             Arc::clone(&bootstrap.known_members),
         )?;
-        let log = threads::spawn_log(opened.wal, calls.clone())?;
+        let wal = threads::spawn_wal(opened.wal, calls.clone())?;
         let queues = ThreadQueues::for_threads(options::connection_threads());
         let (ready, readiness) = sync_channel(2);
         let member = MemberThread {
@@ -225,7 +224,7 @@ impl Server {
             recovered: opened.recovered,
             origin,
             calls: receiver,
-            log: log.ops(),
+            wal: wal.ops(),
             checkpoints: threads::spawn_checkpoints(opened.checkpoints, calls.clone())?,
             replaced: threads::spawn_dropper()?,
             compaction_hasher: shared.compaction_hashes.spawn()?,
@@ -250,7 +249,7 @@ impl Server {
             peers,
             calls,
             member,
-            log,
+            wal,
             access_log: context.access_log,
             stopped,
             signals_end_at_once,
@@ -277,9 +276,8 @@ impl Server {
         // A panic is reported already, in the log and as the reason why the server stopped.
         let _ = self.member.join();
         self.peers.stop();
-        let stats = self.log.stats();
-        self.log.stop();
-        log_stats(&stats);
+        self.wal.stop();
+        metrics::log_wal_summary();
         self.access_log.flush();
         tracing::info!("closed etcd server");
         stopped
@@ -356,23 +354,6 @@ impl Shared {
     }
 }
 
-/// Logs what was written to the log, and how long its syncs took. That tells a slow disk from a slow server afterwards.
-/// The quantiles are upper bounds, the maximum is exact; all are in microseconds.
-fn log_stats(stats: &LogStats) {
-    let sync = stats.sync();
-    let micros = |took: Duration| u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-    tracing::info!(
-        batches = stats.batches(),
-        records = stats.records(),
-        bytes = stats.bytes(),
-        sync_p50_us = micros(sync.quantile_bound(500)),
-        sync_p99_us = micros(sync.quantile_bound(990)),
-        sync_p999_us = micros(sync.quantile_bound(999)),
-        sync_max_us = micros(sync.max()),
-        "log written"
-    );
-}
-
 /// Waits until the member runs, and then for a while until it is ready. Gives `readiness` back if it is not.
 fn wait_until_ready(
     config: &Config,
@@ -425,7 +406,7 @@ fn start_recorder(
 }
 
 /// The keys of tokens, and the TLS of clients and of members.
-fn load_keys(config: &Config) -> Result<(Authenticator, Option<Tls>, Option<Tls>), String> {
+fn load_keys(config: &Config) -> anyhow::Result<(Authenticator, Option<Tls>, Option<Tls>)> {
     Ok((
         Authenticator::new(&config.auth)?,
         Tls::start(config, Side::Client)?,

@@ -5,8 +5,10 @@
 //! tests are one build. They have only the methods that are in use.
 
 #[cfg(not(test))]
+pub(crate) use parking_lot::{Mutex, MutexGuard};
+#[cfg(not(test))]
 pub(crate) use std::{
-    sync::{Mutex, MutexGuard, atomic, mpsc},
+    sync::{atomic, mpsc},
     thread, thread_local,
     time::Instant,
 };

@@ -10,10 +10,12 @@ mod protocol;
 mod self_signed;
 mod verifier;
 
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use std::{fmt, io};
 
+use anyhow::{Result, anyhow};
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
@@ -47,7 +49,7 @@ impl Tls {
     ///
     /// # Errors
     /// One line for the operator, if a file cannot be used.
-    pub(crate) fn start(config: &Config, side: Side) -> Result<Option<Self>, String> {
+    pub(crate) fn start(config: &Config, side: Side) -> Result<Option<Self>> {
         let mut settings = config.security.tls(side).clone();
         settings.auto_tls &= settings.cert_file.is_none();
         if settings.auto_tls {
@@ -61,18 +63,14 @@ impl Tls {
     }
 
     /// The same with other files than those of the flags of that side.
-    pub(crate) fn with_settings(
-        config: &Config,
-        side: Side,
-        settings: TlsConfig,
-    ) -> Result<Self, String> {
+    pub(crate) fn with_settings(config: &Config, side: Side, settings: TlsConfig) -> Result<Self> {
         let uses_names = match side {
             Side::Client => settings.client_cert_auth,
             Side::Peer => !settings.skip_client_san_verification,
         };
         let files = Files::load(side, settings, protocol::Protocol::new(&config.security)?)?;
         let handshakes =
-            spawn_thread(side).map_err(|error| format!("cannot start a thread: {error}"))?;
+            spawn_thread(side).map_err(|error| anyhow!("cannot start a thread: {error}"))?;
         Ok(Self(Arc::new(Shared {
             side,
             files: Mutex::new(files),
@@ -124,22 +122,18 @@ impl Tls {
     }
 
     /// Shakes hands with the member at a URL.
-    pub(crate) async fn connect(
-        &self,
-        stream: Stream,
-        url: &Url,
-    ) -> Result<MaybeTlsStream, String> {
+    pub(crate) async fn connect(&self, stream: Stream, url: &Url) -> Result<MaybeTlsStream> {
         let host = match &url.endpoint {
             Endpoint::Tcp { host, .. } => host,
             Endpoint::Unix(_) => "localhost",
         };
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+        let name = ServerName::try_from(host.to_owned())?;
         let connected = self.handshake(async |configs| {
             TlsConnector::from(configs.client)
                 .connect(name, stream)
                 .await
         });
-        let stream = connected.await.map_err(|error| explain(&error))?;
+        let stream = connected.await.map_err(|error| anyhow!(explain(&error)))?;
         Ok(Either::Right(Box::new(stream.into())))
     }
 
@@ -154,11 +148,7 @@ impl Tls {
     {
         let shared = Arc::clone(&self.0);
         let handshake = async move {
-            let configs = shared
-                .files
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .reload();
+            let configs = shared.files.lock().reload();
             begin(configs).await
         };
         // Dropping the set ends the task.
@@ -184,9 +174,7 @@ pub(crate) fn log_rejection(side: Side, remote: Option<std::net::SocketAddr>, er
     static LIMITS: LazyLock<[Mutex<LogRateLimit>; 2]> = LazyLock::new(Default::default);
     // It has names from the certificate, which anybody can choose.
     let error = &format!("{error:.ERROR_LETTERS_MAX$}");
-    let mut limit = LIMITS[side as usize]
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut limit = LIMITS[side as usize].lock();
     if limit.allows(
         &format!("{:?} {error}", remote.map(|it| it.ip())),
         Instant::now(),

@@ -31,13 +31,13 @@ pub struct DataDir<F = RealFiles> {
     root: PathBuf,
     identity: Option<MemberIdentity>,
     /// The directory of the log, if it is a separate one.
-    log: Option<LogDir>,
+    wal: Option<WalDir>,
     _lock: Lock,
 }
 
 /// A separate directory for the log.
 #[derive(Debug)]
-struct LogDir {
+struct WalDir {
     path: PathBuf,
     _lock: Lock,
 }
@@ -174,7 +174,7 @@ pub enum DataDirError {
     #[error(
         "log directory {path}: another process is using it; stop that one, or give another path with --wal-dir"
     )]
-    LogLocked {
+    WalLocked {
         /// The path.
         path: PathBuf,
     },
@@ -182,7 +182,7 @@ pub enum DataDirError {
     #[error(
         "log directory {path}: cannot {action} it: {source}; change --wal-dir, or the rights on that path"
     )]
-    LogUnusable {
+    WalUnusable {
         /// The operation.
         action: &'static str,
         /// The path.
@@ -253,7 +253,7 @@ impl<F: Files> DataDir<F> {
             files: shared,
             root: root.to_owned(),
             identity,
-            log: None,
+            wal: None,
             _lock: lock,
         })
     }
@@ -268,7 +268,7 @@ impl<F: Files> DataDir<F> {
     /// ```
     pub fn set_wal_dir(&mut self, path: &Path) -> Result<(), DataDirError> {
         let failed = |action| {
-            move |source| DataDirError::LogUnusable {
+            move |source| DataDirError::WalUnusable {
                 action,
                 path: path.to_owned(),
                 source,
@@ -282,10 +282,10 @@ impl<F: Files> DataDir<F> {
             .files
             .lock(&path.join("wal.lock"))
             .map_err(failed("lock"))?;
-        let lock = lock.ok_or_else(|| DataDirError::LogLocked {
+        let lock = lock.ok_or_else(|| DataDirError::WalLocked {
             path: path.to_owned(),
         })?;
-        self.log = Some(LogDir {
+        self.wal = Some(WalDir {
             path: path.to_owned(),
             _lock: lock,
         });
@@ -326,8 +326,8 @@ impl<F: Files> DataDir<F> {
             "a data directory never changes its owner"
         );
         let files = &*self.files;
-        let log = self.log.as_ref().map(|log| &log.path);
-        for dir in [Some(&self.root), log].into_iter().flatten() {
+        let wal = self.wal.as_ref().map(|wal| &wal.path);
+        for dir in [Some(&self.root), wal].into_iter().flatten() {
             directories::sync_names_to(files, dir)
                 .map_err(|error| failed("fsync what holds", dir, error))?;
         }
@@ -340,7 +340,7 @@ impl<F: Files> DataDir<F> {
 
     /// Where the log is.
     pub fn wal_dir(&self) -> PathBuf {
-        let separate = self.log.as_ref().map(|log| log.path.clone());
+        let separate = self.wal.as_ref().map(|wal| wal.path.clone());
         separate.unwrap_or_else(|| self.root.join(WAL_DIR))
     }
 

@@ -7,7 +7,8 @@ use std::{io, panic, thread};
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
 use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
-use metastore_core::storage::codec;
+use metastore_core::state::checkpoint::BadMetadata;
+use metastore_core::storage::codec::{self, DecodeError};
 use metastore_core::storage::snapshot::{Decoder, SnapshotError};
 use metastore_core::storage::wal::Replayed;
 
@@ -108,8 +109,25 @@ pub enum RecoveryError {
         /// The directory of the log.
         path: PathBuf,
         /// What is wrong.
-        what: String,
+        what: MalformedLog,
     },
+}
+
+/// Why records with valid checksums do not form a raft log.
+#[derive(Debug, thiserror::Error)]
+pub enum MalformedLog {
+    /// The vote or the commit index cannot be decoded.
+    #[error(transparent)]
+    Record(#[from] DecodeError),
+    /// The entry with this index cannot be decoded.
+    #[error("entry {0}: {1}")]
+    Entry(u64, DecodeError),
+    /// The metadata of the checkpoint cannot be decoded.
+    #[error(transparent)]
+    Metadata(#[from] BadMetadata),
+    /// The checkpoint's file name has this index, but its metadata has another.
+    #[error("the checkpoint that is named after entry {0} was taken at another entry")]
+    WrongCheckpoint(u64),
 }
 
 /// When the checkpoint is loaded.
@@ -230,21 +248,21 @@ pub fn decode_log(
     replayed: Replayed,
     file: Option<&CheckpointFile>,
     checkpoint: Option<&(Store, Vec<u8>)>,
-) -> Result<RecoveredLog, String> {
+) -> Result<RecoveredLog, MalformedLog> {
     after_checkpoint(decode_records(replayed)?, file, checkpoint)
 }
 
-fn decode_records(replayed: Replayed) -> Result<RecoveredLog, String> {
+fn decode_records(replayed: Replayed) -> Result<RecoveredLog, MalformedLog> {
     let mut log = RecoveredLog::default();
     if let Some(vote) = replayed.vote {
-        log.vote = Some(codec::decode(&vote).map_err(|e| e.to_string())?);
+        log.vote = Some(codec::decode(&vote)?);
     }
     if let Some(committed) = replayed.committed {
-        log.committed = Some(codec::decode(&committed).map_err(|e| e.to_string())?);
+        log.committed = Some(codec::decode(&committed)?);
     }
     log.entries.reserve_exact(replayed.entries.len());
     for (index, payload) in replayed.entries {
-        let entry = codec::decode(&payload).map_err(|e| format!("entry {index}: {e}"))?;
+        let entry = codec::decode(&payload).map_err(|it| MalformedLog::Entry(index, it))?;
         log.entries.push(entry);
     }
     Ok(log)
@@ -255,14 +273,11 @@ fn after_checkpoint(
     mut log: RecoveredLog,
     file: Option<&CheckpointFile>,
     checkpoint: Option<&(Store, Vec<u8>)>,
-) -> Result<RecoveredLog, String> {
+) -> Result<RecoveredLog, MalformedLog> {
     if let (Some(file), Some((_, description))) = (file, checkpoint) {
-        let position = raft::position_of(description).map_err(|e| e.to_string())?;
+        let position = raft::position_of(description)?;
         if position.map(|at| at.index()) != Some(file.index) {
-            return Err(format!(
-                "the checkpoint named for entry {} holds another",
-                file.index
-            ));
+            return Err(MalformedLog::WrongCheckpoint(file.index));
         }
         log.purged = position;
     }
@@ -282,7 +297,7 @@ mod tests {
 
     /// Opens a data directory without a log, with a checkpoint at this index if there is one. Returns the error, or an
     /// empty text.
-    fn open_without_log(fresh: bool, checkpoint: Option<u64>) -> String {
+    fn open_without_wal(fresh: bool, checkpoint: Option<u64>) -> String {
         let root = TempDir::new().expect("a folder");
         let mut data = DataDir::open(root.path()).expect("a data directory");
         let identity = MemberIdentity::new(1, 2, "m2".into());
@@ -305,15 +320,15 @@ mod tests {
 
     #[test]
     fn an_incomplete_data_directory_is_an_error() {
-        assert_eq!(open_without_log(true, None), "", "a new member has no data");
-        let without_identity = open_without_log(true, Some(7));
+        assert_eq!(open_without_wal(true, None), "", "a new member has no data");
+        let without_identity = open_without_wal(true, Some(7));
         assert!(
             without_identity.contains("names no member"),
             "{without_identity}"
         );
         for checkpoint in [None, Some(7)] {
-            let without_log = open_without_log(false, checkpoint);
-            assert!(without_log.contains("the log is missing"), "{without_log}");
+            let without_wal = open_without_wal(false, checkpoint);
+            assert!(without_wal.contains("the log is missing"), "{without_wal}");
         }
     }
 

@@ -50,7 +50,7 @@ pub struct Wal<F: Files> {
     head: SegmentHead,
     /// The changes of the records that are pushed but not written.
     pending: SegmentHead,
-    observer: Option<Arc<dyn LogObserver>>,
+    observer: Option<Box<dyn Fn(WrittenBatch) + Send>>,
     failed: bool,
 }
 
@@ -65,10 +65,15 @@ pub struct WalOptions {
     pub sync: bool,
 }
 
-/// Counts what a log writes.
-pub trait LogObserver: Send + Sync {
-    /// A batch of so many records and bytes is written. `sync` is how long its sync took, if it had one.
-    fn batch_written(&self, records: u32, bytes: usize, sync: Option<Duration>);
+/// A batch that has been written, as reported to the callback of [`Wal::observe`].
+#[derive(Debug, Clone, Copy)]
+pub struct WrittenBatch {
+    /// The number of records.
+    pub records: u32,
+    /// The size in bytes, including framing and padding.
+    pub bytes: usize,
+    /// How long the fsync took; `None` if fsync is turned off.
+    pub fsync: Option<Duration>,
 }
 
 /// What an opened log contains.
@@ -319,8 +324,8 @@ impl<F: Files> Wal<F> {
     }
 
     /// Tells the observer of each further batch.
-    pub fn observe(&mut self, observer: Arc<dyn LogObserver>) {
-        self.observer = Some(observer);
+    pub fn observe(&mut self, observer: impl Fn(WrittenBatch) + Send + 'static) {
+        self.observer = Some(Box::new(observer));
     }
 
     /// One more than the highest index of any entry that the log ever had; 0 without any.
@@ -440,8 +445,11 @@ impl<F: Files> Wal<F> {
         let next_index = self.pending.last_index.map_or(0, |last| last + 1);
         self.next_index = self.next_index.max(next_index);
         if let Some((observer, began)) = observed {
-            let sync = self.options.sync.then(|| began.elapsed());
-            observer.batch_written(self.encoder.records(), self.encoder.sealed_len(), sync);
+            observer(WrittenBatch {
+                records: self.encoder.records(),
+                bytes: self.encoder.sealed_len(),
+                fsync: self.options.sync.then(|| began.elapsed()),
+            });
         }
         self.next_batch += 1;
         self.encoder.clear();

@@ -265,9 +265,9 @@ impl Entry<'_> {
             self.log.push(&record((many, keys)), may_have_happened);
         }
         if let Some(slow) = self.log.slow.as_ref().filter(|_| is_slow)
-            && let Some((dearest, _)) = operations.iter().max_by_key(|(_, keys)| *keys)
+            && let Some((most_expensive, _)) = operations.iter().max_by_key(|(_, keys)| *keys)
         {
-            slow.push(&record((*dearest, keys)));
+            slow.push(&record((*most_expensive, keys)));
         }
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use anyhow::{Context, Result, anyhow, bail};
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hmac;
 use aws_lc_rs::rand::SystemRandom;
@@ -55,11 +56,11 @@ enum KeyKind {
 }
 
 impl Jwt {
-    pub(super) fn new(options: &str) -> Result<Self, String> {
+    pub(super) fn new(options: &str) -> Result<Self> {
         let options = parse_options(options)?;
         let read = |name| {
             let read = |path| {
-                std::fs::read(path).map_err(|error| format!("cannot read {name} {path}: {error}"))
+                std::fs::read(path).map_err(|error| anyhow!("cannot read {name} {path}: {error}"))
             };
             options.get(name).copied().map(read).transpose()
         };
@@ -77,7 +78,7 @@ impl Jwt {
         {
             None | Some(Ok(0)) => DEFAULT_TTL,
             Some(Ok(nanoseconds @ 1..)) => Duration::from_nanos(nanoseconds.unsigned_abs()),
-            Some(_) => return Err("ttl must be a duration such as 10m".into()),
+            Some(_) => bail!("ttl must be a duration such as 10m"),
         };
         Ok(Self {
             method: method.to_owned(),
@@ -128,12 +129,12 @@ pub(super) fn unix_time() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-fn parse_options(text: &str) -> Result<BTreeMap<&str, &str>, String> {
+fn parse_options(text: &str) -> Result<BTreeMap<&str, &str>> {
     let mut options = BTreeMap::new();
     for option in text.split(',').filter(|it| !it.is_empty()) {
         let (name, value) = option
             .split_once('=')
-            .ok_or("write each option as name=value")?;
+            .context("write each option as name=value")?;
         if !["sign-method", "priv-key", "pub-key", "ttl"].contains(&name) {
             tracing::warn!(
                 option = name,
@@ -141,7 +142,7 @@ fn parse_options(text: &str) -> Result<BTreeMap<&str, &str>, String> {
             );
         }
         if !value.is_empty() && options.insert(name, value).is_some() {
-            return Err(format!("{name} is given twice"));
+            bail!("{name} is given twice");
         }
     }
     Ok(options)
@@ -151,10 +152,10 @@ fn parse_options(text: &str) -> Result<BTreeMap<&str, &str>, String> {
 fn shared_key(
     algorithm: hmac::Algorithm,
     secret: Option<Vec<u8>>,
-) -> Result<(Option<Sign>, Verify), String> {
+) -> Result<(Option<Sign>, Verify)> {
     let secret = secret.filter(|it| !it.trim_ascii().is_empty());
     let secret = secret
-        .ok_or("priv-key must name a file with a secret; make one with `openssl rand -hex 32`")?;
+        .context("priv-key must name a file with a secret; make one with `openssl rand -hex 32`")?;
     let (signing, verifying) = (
         hmac::Key::new(algorithm, &secret),
         hmac::Key::new(algorithm, &secret),
@@ -171,11 +172,11 @@ fn key_pair(
     method: &str,
     private: Option<Vec<u8>>,
     public: Option<Vec<u8>>,
-) -> Result<(Option<Sign>, Verify), String> {
+) -> Result<(Option<Sign>, Verify)> {
     let (kind, algorithm, options) =
-        algorithms(method).ok_or(format!("sign-method must be {METHODS}"))?;
+        algorithms(method).with_context(|| format!("sign-method must be {METHODS}"))?;
     let unfit = |name| {
-        format!(
+        anyhow!(
             "{name} is no unencrypted PEM key for {method}; make one with `openssl genpkey -algorithm {options}`"
         )
     };
@@ -186,14 +187,14 @@ fn key_pair(
         .transpose()?;
     let public = public
         .or(derived)
-        .ok_or("give priv-key, or pub-key to accept the tokens of another issuer")?;
+        .context("give priv-key, or pub-key to accept the tokens of another issuer")?;
     let public = ParsedPublicKey::new(algorithm, public).map_err(|_| unfit("pub-key"))?;
     if sign.as_ref().is_some_and(|sign| {
         sign(b"")
             .and_then(|it| public.verify_sig(b"", &it))
             .is_err()
     }) {
-        return Err("pub-key does not belong to priv-key; leave it out".into());
+        bail!("pub-key does not belong to priv-key; leave it out");
     }
     Ok((
         sign,

@@ -8,9 +8,10 @@
 //! response comes at once, without ever waiting for bcrypt.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use aws_lc_rs::hmac;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::tokens::random;
@@ -84,9 +85,9 @@ impl Passwords {
         let (last, mut taken) = (self.last_passwords(user), Tags::default());
         // A remembered password need not wait for the logins of other users.
         if let Ok(mut last) = last.try_lock()
-            && let Some(is_right) = self.recall(&mut last, &both, &mut taken)
+            && let Some(is_correct) = self.recall(&mut last, &both, &mut taken)
         {
-            return Ok(is_right);
+            return Ok(is_correct);
         }
         let turn = async {
             (
@@ -95,37 +96,37 @@ impl Passwords {
             )
         };
         let (places, mut last) = timeout_at(deadline, turn).await.map_err(|_| Overloaded)?;
-        let is_right = match self.recall(&mut last, &both, &mut taken) {
-            Some(is_right) => is_right,
+        let is_correct = match self.recall(&mut last, &both, &mut taken) {
+            Some(is_correct) => is_correct,
             None => {
                 let (tag, user) = (hmac::sign(&self.key, &both), user.to_owned());
                 let hash = String::from_utf8_lossy(hash).into_owned();
                 // The job remembers the result, so a client that gave up meanwhile succeeds the next time.
                 let verify = move || {
                     let _places = places;
-                    let is_right = bcrypt::verify(password, &hash).unwrap_or(false);
-                    if !is_right {
+                    let is_correct = bcrypt::verify(password, &hash).unwrap_or(false);
+                    if !is_correct {
                         tracing::warn!(user, "invalid authentication was requested");
                     }
-                    taken[usize::from(is_right)] = Some(tag);
+                    taken[usize::from(is_correct)] = Some(tag);
                     *last = taken;
-                    is_right
+                    is_correct
                 };
                 self.worker.run(deadline, verify).await?
             }
         };
-        if is_right {
+        if is_correct {
             source.succeeded();
         }
-        Ok(is_right)
+        Ok(is_correct)
     }
 
     /// Whether a password is right, if it is remembered. Otherwise this moves what is remembered to `taken`.
     fn recall(&self, last: &mut Tags, both: &[u8], taken: &mut Tags) -> Option<bool> {
-        let [is_wrong, is_right] = last
+        let [is_wrong, is_correct] = last
             .map(|tag| tag.is_some_and(|it| hmac::verify(&self.key, both, it.as_ref()).is_ok()));
-        if is_wrong || is_right {
-            return Some(is_right);
+        if is_wrong || is_correct {
+            return Some(is_correct);
         }
         for (last, taken) in last.iter_mut().zip(taken) {
             *taken = last.take().or(*taken);
@@ -134,7 +135,7 @@ impl Passwords {
     }
 
     fn last_passwords(&self, user: &str) -> Arc<LastPasswords> {
-        let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.users.lock();
         if users.len() >= USERS_MAX {
             users.retain(|_, last| Arc::strong_count(last) > 1);
         }

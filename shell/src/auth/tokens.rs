@@ -3,14 +3,15 @@
 //! They are kept in memory and by their digests only. As in etcd, a restart ends simple tokens.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aws_lc_rs::digest::SHA256;
 use metastore_core::api::auth::{Caller, Credential, Login};
 use metastore_core::auth::token::{Claims, JWT_BYTES_MAX, SECRET_LETTERS, SimpleToken};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::jwt::unix_time;
@@ -117,7 +118,7 @@ impl Tokens {
     }
 
     fn find(&self, id: &TokenId) -> Option<Arc<Session>> {
-        self.lock().sessions.get(id).cloned()
+        self.table.lock().sessions.get(id).cloned()
     }
 
     fn insert(
@@ -128,7 +129,7 @@ impl Tokens {
         claims: Option<Claims>,
     ) -> Arc<Session> {
         let now = self.now();
-        let Table { sessions, queue } = &mut *self.lock();
+        let Table { sessions, queue } = &mut *self.table.lock();
         let mut samples: Vec<TokenId> = queue.drain(..SAMPLES.min(queue.len())).collect();
         // Who logs in without end loses their own tokens first.
         samples.sort_by_cached_key(|id| {
@@ -158,10 +159,6 @@ impl Tokens {
 
     fn now(&self) -> u64 {
         u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -227,7 +224,7 @@ mod tests {
         for index in 2..TOKENS_MAX as u64 * 13 / 10 {
             log_in(&tokens, "bob", index);
         }
-        assert_eq!(tokens.lock().sessions.len(), TOKENS_MAX);
+        assert_eq!(tokens.table.lock().sessions.len(), TOKENS_MAX);
         assert!(tokens.find_simple(&token).is_some());
         assert!(
             tokens

@@ -109,7 +109,7 @@ pub(crate) fn bootstrap(
 ) -> Result<Bootstrap, BootstrapError> {
     match (stored, config.initial_cluster_state) {
         (Some(stored), _) => from_data(config, stored),
-        (None, ClusterState::New) => found_cluster(config, tls),
+        (None, ClusterState::New) => bootstrap_new_cluster(config, tls),
         (None, ClusterState::Existing) => join_cluster(config, tls),
     }
 }
@@ -200,7 +200,7 @@ impl Bootstrap {
 /// If nobody responds in time, the member starts. That is safe, because the others reject its new data directory (see
 /// `core/src/member/peer_directories.rs`). Asking first only refuses it before anything is written, and covers peers of
 /// older releases.
-fn found_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
+fn bootstrap_new_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
     let bootstrap = from_flags(config)?;
     let MemberIdentity {
         cluster_id,
@@ -267,7 +267,7 @@ fn join_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, Bootstr
     for result in discovery::discover(&others, tls, MEMBERS_TIMEOUT)? {
         match result {
             Ok(cluster) => clusters.push(cluster),
-            Err(reason) => failed.push(reason),
+            Err(error) => failed.push(error.to_string()),
         }
     }
     let (member_id, cluster) = choose_cluster(config, clusters, failed)?;

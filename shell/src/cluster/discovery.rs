@@ -49,7 +49,8 @@ pub(crate) fn resolve(config: &Config) -> Result<Config, String> {
 }
 
 fn ask_service(config: &Config, service: &DiscoveryService) -> Result<Members, String> {
-    let tls = Tls::with_settings(config, Side::Client, service.tls.clone())?;
+    let tls = Tls::with_settings(config, Side::Client, service.tls.clone())
+        .map_err(|it| it.to_string())?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

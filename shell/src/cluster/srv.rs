@@ -1,11 +1,11 @@
 //! The members in the SRV records `_etcd-server-ssl._tcp` and `_etcd-server._tcp` of a domain.
 
-use std::error::Error;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail, ensure};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
@@ -28,23 +28,19 @@ pub(super) fn name_servers() -> Vec<SocketAddr> {
 }
 
 /// Any failed lookup is an error: members that see different lists would found different clusters.
-pub(super) fn peer_urls(
-    servers: &[SocketAddr],
-    domain: &str,
-    suffix: &str,
-) -> Result<Vec<Url>, String> {
+pub(super) fn peer_urls(servers: &[SocketAddr], domain: &str, suffix: &str) -> Result<Vec<Url>> {
     let mut urls = Vec::new();
     for (service, scheme) in [("etcd-server-ssl", "https"), ("etcd-server", "http")] {
         let name = format!("_{service}{suffix}._tcp.{domain}");
-        let mut found = Err("/etc/resolv.conf has no name server".into());
+        let mut found = Err(anyhow!("/etc/resolv.conf has no name server"));
         for server in servers.iter().chain(servers) {
             found = found.or_else(|_| look_up(*server, &name));
         }
-        for target in found.map_err(|error| format!("cannot look up {name}: {error}"))? {
+        for target in found.map_err(|error| anyhow!("cannot look up {name}: {error}"))? {
             urls.push(
                 format!("{scheme}://{target}")
-                    .parse()
-                    .map_err(|error| format!("{target}: {error}"))?,
+                    .parse::<Url>()
+                    .map_err(|error| anyhow!("{target}: {error}"))?,
             );
         }
     }
@@ -52,11 +48,7 @@ pub(super) fn peer_urls(
 }
 
 /// Gives this member its name, and each other one its URL as a name.
-pub(super) fn name_members(
-    urls: Vec<Url>,
-    name: &str,
-    advertised: &[Url],
-) -> Result<Members, String> {
+pub(super) fn name_members(urls: Vec<Url>, name: &str, advertised: &[Url]) -> Result<Members> {
     let addresses = |url: &Url| match &url.endpoint {
         Endpoint::Tcp { host, port } => (host.as_str(), *port)
             .to_socket_addrs()
@@ -73,11 +65,11 @@ pub(super) fn name_members(
     // A second record would be a voter that never starts.
     let own: Vec<usize> = (0..urls.len()).filter(is_own).collect();
     let [own] = own[..] else {
-        return Err(format!(
+        bail!(
             "{} of its {} SRV records lead to --initial-advertise-peer-urls; exactly one must",
             own.len(),
             urls.len()
-        ));
+        );
     };
     let named = urls.into_iter().enumerate().map(|(at, url)| {
         (
@@ -93,7 +85,7 @@ pub(super) fn name_members(
 }
 
 /// Each record as `host:port`.
-fn look_up(server: SocketAddr, name: &str) -> Result<Vec<String>, Box<dyn Error>> {
+fn look_up(server: SocketAddr, name: &str) -> Result<Vec<String>> {
     let mut query = Packet::new_query(u16::try_from(RandomState::new().hash_one(name) >> 48)?);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     query.questions.push(Question::new(
@@ -107,7 +99,7 @@ fn look_up(server: SocketAddr, name: &str) -> Result<Vec<String>, Box<dyn Error>
     if response.id() != query.id()
         || ![RCODE::NoError, RCODE::NameError].contains(&response.rcode())
     {
-        return Err(format!("{server} answers {:?}", response.rcode()).into());
+        bail!("{server} answers {:?}", response.rcode());
     }
     let targets = response
         .answers
@@ -122,7 +114,7 @@ fn look_up(server: SocketAddr, name: &str) -> Result<Vec<String>, Box<dyn Error>
 }
 
 /// By UDP, and again by TCP if the response did not fit.
-fn exchange(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
+fn exchange(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>> {
     const HEADER_BYTES: usize = 12;
     let udp = UdpSocket::bind(if server.is_ipv4() {
         "0.0.0.0:0"
@@ -143,11 +135,8 @@ fn exchange(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>, Box<dyn Error>>
         tcp.read_exact(&mut response[..length])?;
     }
     response.truncate(length);
-    if length < HEADER_BYTES {
-        Err("the response is too short".into())
-    } else {
-        Ok(response)
-    }
+    ensure!(length >= HEADER_BYTES, "the response is too short");
+    Ok(response)
 }
 
 #[cfg(test)]

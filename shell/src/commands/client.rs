@@ -149,7 +149,7 @@ impl Client {
             "https://"
         };
         let tls = Tls::with_settings(&super::member_config(&[], [])?, Side::Client, settings)
-            .map_err(|it| anyhow!(with_own_flags(&it)))?;
+            .map_err(|it| anyhow!(with_own_flags(&it.to_string())))?;
         let endpoints = endpoints.split(',').map(|text| {
             let scheme = if text.contains("://") { "" } else { scheme };
             let url: Url = format!("{scheme}{}", text.trim_end_matches('/'))
@@ -506,7 +506,7 @@ impl Service<http::Uri> for Connector {
             let stream = dial::secure(stream, &url, Some(&tls)).await;
             stream
                 .map(TokioIo::new)
-                .map_err(|it| io::Error::other(with_own_flags(&it)))
+                .map_err(|it| io::Error::other(with_own_flags(&it.to_string())))
         })
     }
 }

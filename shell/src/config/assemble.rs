@@ -7,15 +7,14 @@ use std::time::Duration;
 use super::error::ConfigError;
 use super::value::{FlagValues, Value};
 use super::{
-    AuthConfig, AuthToken, AutoCompaction, ClusterState, CompactionConfig, Config, KeepaliveConfig,
-    LogConfig, LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side,
-    SocketOptions, TlsConfig, TlsVersion, Url, backup, discovery, duration, security, support,
+    AuthConfig, AuthToken, AutoCompaction, ClusterState, Config, KeepaliveConfig, LogConfig,
+    LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side, TlsConfig, TlsVersion,
+    Url, backup, discovery, duration, security, support,
 };
 
 /// The configuration, or its first error.
 pub(super) fn assemble(
     settings: &FlagValues,
-    config_file: Option<PathBuf>,
     warnings: &mut Vec<String>,
 ) -> Result<Config, ConfigError> {
     check_bootstraps(settings)?;
@@ -49,7 +48,6 @@ pub(super) fn assemble(
         max_learners: settings.unsigned_32("max-learners"),
         heartbeat_interval,
         election_timeout,
-        initial_election_tick_advance: settings.bool("initial-election-tick-advance"),
         pre_vote: settings.bool("pre-vote"),
         snapshot_count: unless_zero(settings.unsigned("snapshot-count"), SNAPSHOT_COUNT),
         snapshot_catchup_entries: settings.unsigned("snapshot-catchup-entries"),
@@ -58,26 +56,20 @@ pub(super) fn assemble(
         max_request_bytes: max_request_bytes(settings, warnings)?,
         overload: overload(settings),
         grpc_keepalive: keepalive(settings),
-        socket_options: socket_options(settings),
         unsafe_no_fsync: settings.bool("unsafe-no-fsync"),
         security: security(settings),
         auth: auth(settings),
         log: log(settings),
         metrics: metrics(settings),
-        enable_pprof: settings.bool("enable-pprof"),
-        warning_apply_duration: settings.duration("warning-apply-duration"),
         warning_unary_request_duration: settings.duration("warning-unary-request-duration"),
         backup: backup::read(settings)?,
         flight_recorder: flight_recorder(settings),
         access_log: access_log(settings),
         console: console(settings),
         pages: pages(settings),
-        compaction: compaction(settings)?,
+        auto_compaction: auto_compaction(settings)?,
         watch_progress_notify_interval: progress_interval(settings, warnings),
-        corrupt_check_time: unless_off(settings.duration("corrupt-check-time")),
         enable_grpc_gateway: settings.bool("enable-grpc-gateway"),
-        feature_gates: feature_gates(settings),
-        config_file,
     };
     check_listeners(&config, warnings)?;
     warn(&config, warnings);
@@ -110,20 +102,6 @@ fn pages(settings: &FlagValues) -> super::PagesConfig {
     super::PagesConfig {
         retention: unless_off(settings.duration("page-retention")),
         bytes_max: Some(settings.unsigned("max-page-bytes")).filter(|it| *it > 0),
-    }
-}
-
-fn socket_options(settings: &FlagValues) -> SocketOptions {
-    SocketOptions {
-        reuse_port: settings.bool("socket-reuse-port"),
-        reuse_address: settings.bool("socket-reuse-address"),
-    }
-}
-
-fn feature_gates(settings: &FlagValues) -> super::FeatureGates {
-    match settings.value("feature-gates") {
-        Value::FeatureGates(gates) => gates,
-        other => panic!("--feature-gates is a list of gates, not {other:?}"),
     }
 }
 
@@ -307,18 +285,6 @@ pub(super) fn auto_compaction(settings: &FlagValues) -> Result<AutoCompaction, C
     })
 }
 
-fn compaction(settings: &FlagValues) -> Result<CompactionConfig, ConfigError> {
-    Ok(CompactionConfig {
-        auto: auto_compaction(settings)?,
-        batch_limit: unless_zero(
-            settings.unsigned_32("compaction-batch-limit"),
-            COMPACTION_BATCH,
-        ),
-        sleep_interval: unless_off(settings.duration("compaction-sleep-interval"))
-            .unwrap_or(COMPACTION_SLEEP),
-    })
-}
-
 fn security(settings: &FlagValues) -> SecurityConfig {
     SecurityConfig {
         client_tls: client_tls(settings),
@@ -401,7 +367,6 @@ fn overload(settings: &FlagValues) -> OverloadConfig {
 
 fn keepalive(settings: &FlagValues) -> KeepaliveConfig {
     KeepaliveConfig {
-        min_time: settings.duration("grpc-keepalive-min-time"),
         interval: unless_off(settings.duration("grpc-keepalive-interval")),
         timeout: unless_off(settings.duration("grpc-keepalive-timeout")),
     }
@@ -456,7 +421,5 @@ const QUOTA_BYTES_ADVISED: u64 = 8 << 30;
 const REQUEST_BYTES_ADVISED: u32 = 10 << 20;
 /// A batch of the log and a message to another member may have 256 MiB, and a request is wrapped in them.
 const REQUEST_BYTES_MAX: u32 = 128 << 20;
-const COMPACTION_BATCH: u32 = 1_000;
-const COMPACTION_SLEEP: Duration = Duration::from_millis(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);

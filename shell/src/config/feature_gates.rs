@@ -2,21 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::{Context, Result, bail};
+
 /// The state of all features. Those that are not mentioned have their default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FeatureGates {
+pub(super) struct FeatureGates {
     switched: BTreeMap<&'static str, bool>,
 }
 
 impl FeatureGates {
-    /// Whether a feature is on. `None` for a name that is not in [`FEATURES`].
-    pub fn is_on(&self, name: &str) -> Option<bool> {
+    /// Whether a feature is on. `None` for a name that is not in `FEATURES`.
+    fn is_on(&self, name: &str) -> Option<bool> {
         let (name, default) = FEATURES.iter().find(|(known, _)| *known == name)?;
         Some(self.switched.get(name).copied().unwrap_or(*default))
     }
 
     /// Parses `Name=true,Other=false`; the error says what was expected.
-    pub(super) fn parse(text: &str) -> Result<FeatureGates, String> {
+    pub(super) fn parse(text: &str) -> Result<FeatureGates> {
         let mut gates = FeatureGates::default();
         for item in text
             .split(',')
@@ -25,11 +27,11 @@ impl FeatureGates {
         {
             let (name, switch) = item
                 .split_once('=')
-                .ok_or_else(|| format!("expected Name=true or Name=false (at {item:?})"))?;
+                .with_context(|| format!("expected Name=true or Name=false (at {item:?})"))?;
             let (name, default) = FEATURES
                 .iter()
                 .find(|(known, _)| *known == name.trim())
-                .ok_or_else(|| {
+                .with_context(|| {
                     format!(
                         "unrecognized feature gate: {name}; known are {}",
                         known_names()
@@ -38,7 +40,7 @@ impl FeatureGates {
             let on = match switch.trim().to_ascii_lowercase().as_str() {
                 "true" | "t" | "1" => true,
                 "false" | "f" | "0" => false,
-                _ => return Err(format!("expected {name}=true or {name}=false")),
+                _ => bail!("expected {name}=true or {name}=false"),
             };
             // Only deviations are stored, so that giving a default equals leaving it out.
             if on == *default {
@@ -50,7 +52,7 @@ impl FeatureGates {
         if gates.is_on("LeaseCheckpointPersist") == Some(true)
             && gates.is_on("LeaseCheckpoint") != Some(true)
         {
-            return Err("LeaseCheckpointPersist=true needs LeaseCheckpoint=true".to_owned());
+            bail!("LeaseCheckpointPersist=true needs LeaseCheckpoint=true");
         }
         Ok(gates)
     }
@@ -74,7 +76,7 @@ fn known_names() -> String {
 }
 
 /// Every feature and its default.
-pub const FEATURES: &[(&str, bool)] = &[
+const FEATURES: &[(&str, bool)] = &[
     ("StopGRPCServiceOnDefrag", false),
     ("InitialCorruptCheck", false),
     ("CompactHashCheck", false),
@@ -99,14 +101,14 @@ mod tests {
         assert_eq!(gates.is_on("TxnModeWriteWithSharedBuffer"), Some(true));
         assert_eq!(gates.is_on("Nonsense"), None);
         assert_eq!(
-            FeatureGates::parse("PriorityRequest=false"),
-            Ok(FeatureGates::default())
+            FeatureGates::parse("PriorityRequest=false").unwrap(),
+            FeatureGates::default()
         );
     }
 
     #[test]
     fn unknown_gates_and_unmet_needs_are_refused() {
-        let fault = |text: &str| FeatureGates::parse(text).unwrap_err();
+        let fault = |text: &str| FeatureGates::parse(text).unwrap_err().to_string();
         assert!(fault("Nonsense=true").starts_with("unrecognized feature gate: Nonsense"));
         assert!(fault("PriorityRequest").starts_with("expected Name=true"));
         assert!(fault("PriorityRequest=maybe").starts_with("expected PriorityRequest=true"));

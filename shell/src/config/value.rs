@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow, bail};
+
 use super::error::{ConfigError, Setting, SettingOrigin};
 use super::feature_gates::FeatureGates;
 use super::flag_table::{self, Flag, Kind};
@@ -25,19 +27,18 @@ pub(super) enum Value {
 }
 
 /// Parses a value of the command line or the environment. The error says what was expected.
-pub(super) fn parse(flag: &Flag, text: &str) -> Result<Value, String> {
+pub(super) fn parse(flag: &Flag, text: &str) -> Result<Value> {
     match flag.kind {
         Kind::Text | Kind::Ignored => Ok(Value::Text(text.to_owned())),
         Kind::Bool => parse_bool(text).map(Value::Bool),
         Kind::Integer(min, max) => parse_integer(text, min, max).map(Value::Integer),
         Kind::Duration => {
-            let nanoseconds =
-                duration::parse_nanoseconds(text).map_err(|error| error.to_string())?;
+            let nanoseconds = duration::parse_nanoseconds(text)?;
             from_nanoseconds(nanoseconds)
         }
         Kind::ListenUrls | Kind::AdvertiseUrls => url::parse_list(text)
             .map(Value::Urls)
-            .map_err(|(item, error)| format!("{error} (at {item:?})")),
+            .map_err(|(item, error)| anyhow!("{error} (at {item:?})")),
         Kind::Cluster => parse_cluster(text).map(Value::Cluster),
         Kind::List => Ok(Value::List(split_list(text).map(str::to_owned).collect())),
         Kind::Choice(words) => parse_choice(text, words).map(Value::Text),
@@ -49,14 +50,14 @@ pub(super) fn parse(flag: &Flag, text: &str) -> Result<Value, String> {
 }
 
 /// A duration of the configuration file, which has nanoseconds.
-pub(super) fn from_nanoseconds(nanoseconds: i64) -> Result<Value, String> {
+pub(super) fn from_nanoseconds(nanoseconds: i64) -> Result<Value> {
     u64::try_from(nanoseconds)
         .map(|nanoseconds| Value::Duration(Duration::from_nanos(nanoseconds)))
-        .map_err(|_| "a duration must not be negative here".to_owned())
+        .map_err(|_| anyhow!("a duration must not be negative here"))
 }
 
 /// Checks a number against the bounds of its flag.
-pub(super) fn check_bounds(number: i64, min: i64, max: i64) -> Result<i64, String> {
+pub(super) fn check_bounds(number: i64, min: i64, max: i64) -> Result<i64> {
     if (min..=max).contains(&number) {
         Ok(number)
     } else {
@@ -219,7 +220,7 @@ pub(super) fn default_value(flag: &Flag) -> Value {
 pub(super) fn invalid(
     flag: &Flag,
     value: &str,
-    reason: String,
+    reason: anyhow::Error,
     origin: SettingOrigin,
 ) -> ConfigError {
     ConfigError::InvalidValue {
@@ -228,7 +229,7 @@ pub(super) fn invalid(
             origin,
         },
         value: value.to_owned(),
-        reason,
+        reason: reason.to_string(),
     }
 }
 
@@ -250,12 +251,10 @@ pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
 /// The outputs of the log, from their names.
 pub(super) fn parse_log_outputs<'a>(
     names: impl Iterator<Item = &'a str>,
-) -> Result<Vec<LogOutput>, String> {
+) -> Result<Vec<LogOutput>> {
     let names: Vec<&str> = names.collect();
     if names.len() > 1 && names.contains(&"default") {
-        return Err(
-            "default cannot be combined with other outputs; write stderr instead".to_owned(),
-        );
+        bail!("default cannot be combined with other outputs; write stderr instead");
     }
     let mut outputs = Vec::new();
     for name in names {
@@ -270,20 +269,20 @@ pub(super) fn parse_log_outputs<'a>(
         }
     }
     if outputs.is_empty() {
-        return Err("expected default, stderr, stdout or a file path".to_owned());
+        bail!("expected default, stderr, stdout or a file path");
     }
     Ok(outputs)
 }
 
-fn parse_bool(text: &str) -> Result<bool, String> {
+fn parse_bool(text: &str) -> Result<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("expected true or false".to_owned()),
+        _ => bail!("expected true or false"),
     }
 }
 
-fn parse_integer(text: &str, min: i64, max: i64) -> Result<i64, String> {
+fn parse_integer(text: &str, min: i64, max: i64) -> Result<i64> {
     let number = whole_number(text).ok_or_else(|| expected_number(min, max))?;
     check_bounds(number, min, max)
 }
@@ -308,39 +307,39 @@ fn whole_number(text: &str) -> Option<i64> {
     i64::from_str_radix(&format!("{sign}{}", digits.replace('_', "")), radix).ok()
 }
 
-fn expected_number(min: i64, max: i64) -> String {
+fn expected_number(min: i64, max: i64) -> anyhow::Error {
     match (min, max) {
-        (i64::MIN, _) => "expected a whole number".to_owned(),
-        (_, i64::MAX) => format!("expected a whole number of at least {min}"),
-        _ => format!("expected a whole number from {min} to {max}"),
+        (i64::MIN, _) => anyhow!("expected a whole number"),
+        (_, i64::MAX) => anyhow!("expected a whole number of at least {min}"),
+        _ => anyhow!("expected a whole number from {min} to {max}"),
     }
 }
 
 /// One of some words, in lower or upper case.
-fn parse_choice(text: &str, words: &[&str]) -> Result<String, String> {
+fn parse_choice(text: &str, words: &[&str]) -> Result<String> {
     let known = words.iter().find(|word| word.eq_ignore_ascii_case(text));
     known
         .map(|word| (*word).to_owned())
-        .ok_or_else(|| format!("expected {}", words.join(" or ")))
+        .with_context(|| format!("expected {}", words.join(" or ")))
 }
 
-fn parse_auth_token(text: &str) -> Result<String, String> {
+fn parse_auth_token(text: &str) -> Result<String> {
     if text == "simple" || text == "jwt" || text.starts_with("jwt,") {
         return Ok(text.to_owned());
     }
-    Err("expected simple, or jwt with its options".to_owned())
+    bail!("expected simple, or jwt with its options")
 }
 
 /// A retention of zero in any unit becomes the text `0`, which means off in both modes.
-fn parse_retention(text: &str) -> Result<String, String> {
+fn parse_retention(text: &str) -> Result<String> {
     let is_zero = match text.parse::<u64>() {
         Ok(number) => number == 0,
         Err(_) => match duration::parse_nanoseconds(text) {
             Ok(nanoseconds) if nanoseconds < 0 => {
-                return Err("a retention must not be negative".to_owned());
+                bail!("a retention must not be negative");
             }
             Ok(nanoseconds) => nanoseconds == 0,
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         },
     };
     Ok(if is_zero {
@@ -350,16 +349,16 @@ fn parse_retention(text: &str) -> Result<String, String> {
     })
 }
 
-fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, String> {
+fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for item in split_list(text) {
         let (name, url) = item
             .split_once('=')
             .filter(|(name, _)| !name.is_empty())
-            .ok_or_else(|| format!("expected name=url (at {item:?})"))?;
+            .with_context(|| format!("expected name=url (at {item:?})"))?;
         let url = url
             .parse::<Url>()
-            .map_err(|error| format!("{error} (at {item:?})"))?;
+            .map_err(|error| anyhow!("{error} (at {item:?})"))?;
         members.entry(name.to_owned()).or_default().push(url);
     }
     for urls in members.values_mut() {

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use anyhow::{Context, Result, anyhow, bail};
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::error::{ConfigError, SettingOrigin};
@@ -118,7 +119,7 @@ impl Reading<'_> {
             Yaml::Hash(entries) => entries,
             _ => {
                 let flag = flag_table::find(keys[0].1).expect("sections name flags of the table");
-                let reason = format!("expected a mapping under {section}");
+                let reason = anyhow!("expected a mapping under {section}");
                 return Err(value::invalid(
                     flag,
                     &scalar(node).unwrap_or_default(),
@@ -151,9 +152,9 @@ impl Reading<'_> {
         let origin = SettingOrigin::File(key.to_owned());
         let parsed = match (flag.kind, node) {
             (Kind::Duration, Yaml::Integer(nanoseconds)) => value::from_nanoseconds(*nanoseconds),
-            (Kind::Duration, _) => {
-                Err("expected whole nanoseconds, such as 5000000000 for 5s".to_owned())
-            }
+            (Kind::Duration, _) => Err(anyhow!(
+                "expected whole nanoseconds, such as 5000000000 for 5s"
+            )),
             (Kind::Bool, Yaml::String(word)) => parse_old_bool(word).map(Value::Bool),
             (Kind::List, Yaml::Array(items)) if items.is_empty() => return Ok(()),
             (Kind::List, Yaml::Array(items)) => texts(items).map(Value::List),
@@ -162,7 +163,7 @@ impl Reading<'_> {
                 .map(Value::LogOutputs),
             _ => match scalar(node) {
                 Some(text) => return self.settings.set(flag, &text, origin),
-                None => Err("expected a single value".to_owned()),
+                None => Err(anyhow!("expected a single value")),
             },
         };
         match parsed {
@@ -187,18 +188,18 @@ impl Reading<'_> {
 }
 
 /// The booleans of YAML 1.1, which etcd accepts.
-fn parse_old_bool(word: &str) -> Result<bool, String> {
+fn parse_old_bool(word: &str) -> Result<bool> {
     match word.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "y" => Ok(true),
         "false" | "no" | "off" | "n" => Ok(false),
-        _ => Err("expected true or false".to_owned()),
+        _ => bail!("expected true or false"),
     }
 }
 
-fn texts(items: &[Yaml]) -> Result<Vec<String>, String> {
+fn texts(items: &[Yaml]) -> Result<Vec<String>> {
     items
         .iter()
-        .map(|item| scalar(item).ok_or_else(|| "expected a list of plain values".to_owned()))
+        .map(|item| scalar(item).context("expected a list of plain values"))
         .collect()
 }
 

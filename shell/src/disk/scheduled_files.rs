@@ -27,7 +27,7 @@ struct DiskState {
 
 impl ScheduledFiles {
     /// A new log with segments of this size. The directory has to exist, and stays empty.
-    pub(crate) fn create_log(self: &Arc<Self>, dir: &Path, segment_bytes: u64) -> Wal<Self> {
+    pub(crate) fn create_wal(self: &Arc<Self>, dir: &Path, segment_bytes: u64) -> Wal<Self> {
         let identity = LogIdentity {
             cluster_id: 1,
             member_id: 1,

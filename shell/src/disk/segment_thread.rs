@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_gets_its_segments_from_the_thread_and_gives_them_back() {
+    fn a_wal_gets_its_segments_from_the_thread_and_gives_them_back() {
         let (dir, files) = (tempfile::tempdir().unwrap(), Arc::new(RealFiles));
         let identity = LogIdentity {
             cluster_id: 7,

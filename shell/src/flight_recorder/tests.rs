@@ -108,7 +108,7 @@ fn after_an_error_nothing_is_buffered() {
     recorder.begin_segment(base());
     wait_until(|| recorder.link.shared.has_failed.load(Ordering::Relaxed));
     recorder.input(Duration::ZERO, &Input::Tick);
-    assert!(recorder.link.shared.pending().events.is_empty());
+    assert!(recorder.link.shared.pending.lock().events.is_empty());
 }
 
 #[test]

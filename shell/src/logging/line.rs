@@ -2,22 +2,21 @@
 
 use std::error::Error;
 use std::fmt;
-use std::time::SystemTime;
 
+use chrono::{DateTime, SecondsFormat, Utc};
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata};
 
-use super::timestamp;
 use crate::config::LogFormat;
 
 /// The line of an event, with its line end.
-pub(super) fn format(format: LogFormat, time: SystemTime, event: &Event<'_>) -> String {
+pub(super) fn format(format: LogFormat, time: DateTime<Utc>, event: &Event<'_>) -> String {
     let mut fields = Fields::default();
     event.record(&mut fields);
     let metadata = event.metadata();
     let level = level_name(*metadata.level());
-    let ts = timestamp::format(time);
+    let ts = time.to_rfc3339_opts(SecondsFormat::Micros, true);
     let caller = caller(metadata);
     match format {
         LogFormat::Json => {

@@ -6,11 +6,12 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use metastore_core::mvcc::{COMPACTIONS_MAX, Compaction, View};
 use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::HashKvResponse;
+use parking_lot::Mutex;
 
 use crate::background;
 use crate::sync::mpsc::{Receiver, Sender, channel};
@@ -50,15 +51,11 @@ impl CompactionHashes {
     /// all keys.
     pub(crate) fn get(&self, revision: i64) -> Option<HashKvResponse> {
         let found = {
-            let all = self.lock();
+            let all = self.0.lock();
             let found = all.iter().find(|it| it.compaction.revision == revision);
             Arc::clone(found?)
         };
         Some(*found.compute())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<CompactionHash>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -78,7 +75,7 @@ impl CompactionHasher {
             return;
         }
         let kept_bytes_max = now.limits.memory.map_or(u64::MAX, |it| it.bytes / 4);
-        self.hashes.lock().retain(|it| {
+        self.hashes.0.lock().retain(|it| {
             it.hash.get().is_some()
                 || now.removed_bytes.saturating_sub(it.removed_bytes) <= kept_bytes_max
         });
@@ -93,7 +90,7 @@ impl CompactionHasher {
             });
             // If the thread has ended, the first client that asks computes the hash.
             let _ = self.to_hash.send(Arc::downgrade(&hash));
-            let mut all = self.hashes.lock();
+            let mut all = self.hashes.0.lock();
             if all.len() == COMPACTIONS_MAX {
                 all.pop_front();
             }
@@ -105,7 +102,7 @@ impl CompactionHasher {
 impl CompactionHash {
     fn compute(&self) -> &HashKvResponse {
         self.hash.get_or_init(|| {
-            let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut view = self.view.lock();
             let view = view.take().expect("a compaction is hashed once");
             self.compaction.hash(&view)
         })
@@ -194,7 +191,7 @@ mod tests {
             while store.remove_compacted(9) == CompactionProgress::More {}
             before = now;
         }
-        let kept = Vec::from_iter(hashes.lock().iter().map(|it| it.compaction.revision));
+        let kept = Vec::from_iter(hashes.0.lock().iter().map(|it| it.compaction.revision));
         assert_eq!(kept, [9, 10, 11]);
     }
 }

@@ -21,13 +21,13 @@ use self::call_batch::CallBatch;
 use super::compacted_views::CompactedViews;
 use super::compaction_hashes::CompactionHasher;
 use super::group_commit::GroupCommit;
-use super::log_queue::LogQueue;
-use super::log_stall;
 use super::outbound_queue::{OutboundMessage, OutboundQueue};
 use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
 use super::space_alarm;
 use super::view_feed::ViewFeed;
+use super::wal_queue::WalQueue;
+use super::wal_stall;
 use crate::auth::Tokens;
 use crate::flight_recorder::FlightRecorder;
 use crate::metrics;
@@ -41,7 +41,7 @@ const STEP_DOWN_TOKEN: u64 = u64::MAX - 1;
 pub(crate) struct Driver {
     pub(crate) member: Member,
     pub(crate) calls: CallReceiver,
-    pub(crate) log: LogQueue,
+    pub(crate) wal: WalQueue,
     pub(crate) checkpoints: SyncSender<Checkpoint>,
     pub(crate) published: Arc<ArcSwap<Published>>,
     /// Drops replaced views on another thread: freeing a large tree would delay the next write.
@@ -83,7 +83,7 @@ pub(crate) enum DriverExit {
     /// The server stops.
     Stopped,
     /// The log cannot be written any more, so nothing more can be acknowledged.
-    LogFailed(String),
+    WalFailed(String),
     /// The cluster has this version, which this release does not know.
     TooOld(u32),
     /// The member was removed from the cluster.
@@ -127,8 +127,8 @@ impl Driver {
             if let Some(up_to) = batch.synced_to {
                 self.group_commit.synced(up_to);
             }
-            if let Some(reason) = batch.log_failure {
-                return DriverExit::LogFailed(reason);
+            if let Some(reason) = batch.wal_failure {
+                return DriverExit::WalFailed(reason);
             }
             if batch.stop {
                 return DriverExit::Stopped;
@@ -173,7 +173,7 @@ impl Driver {
     /// Waits for calls, or for the member's next timeout.
     fn receive(&mut self) -> CallBatch {
         let now = self.origin.elapsed();
-        let deadlines = [self.member.poll_timeout(), self.log.handle_timeout(now)];
+        let deadlines = [self.member.poll_timeout(), self.wal.handle_timeout(now)];
         let timeout = deadlines
             .into_iter()
             .flatten()
@@ -265,7 +265,7 @@ impl Driver {
             return;
         }
         self.log_leader_change(&published);
-        log_stall::report(&self.published.load(), &published);
+        wal_stall::report(&self.published.load(), &published);
         space_alarm::report(&self.published.load(), &published);
         self.compaction_hasher
             .record(&self.published.load(), &published);
@@ -350,7 +350,7 @@ impl Driver {
                 sync,
             } => {
                 if sync {
-                    self.group_commit.sync_started(ticket, Instant::now());
+                    self.group_commit.fsync_started(ticket, Instant::now());
                 }
                 if let [Record::TruncateFrom { index }] = records[..] {
                     tracing::warn!(
@@ -358,10 +358,10 @@ impl Driver {
                         "dropping the log from this entry on, as far as there is any: the leader has other entries"
                     );
                 }
-                self.log.write(self.origin.elapsed(), ticket, records, sync);
+                self.wal.write(self.origin.elapsed(), ticket, records, sync);
             }
-            DiskOp::Directories(directories) => self.log.set_directories(directories),
-            DiskOp::DropCovered { index } => self.log.drop_covered(index),
+            DiskOp::Directories(directories) => self.wal.set_directories(directories),
+            DiskOp::DropCovered { index } => self.wal.drop_covered(index),
             DiskOp::Checkpoint(checkpoint) => {
                 if self.checkpoints.send(checkpoint).is_err() {
                     tracing::debug!("the checkpoint thread has ended");

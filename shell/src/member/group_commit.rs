@@ -37,8 +37,8 @@ impl GroupCommit {
     }
 
     /// Notes that the log was given a write that needs a sync.
-    pub(crate) fn sync_started(&mut self, ticket: u64, now: Instant) {
-        if !self.sync_in_progress() && !self.deferred {
+    pub(crate) fn fsync_started(&mut self, ticket: u64, now: Instant) {
+        if !self.fsync_in_progress() && !self.deferred {
             self.deferring_since = now;
         }
         self.last_started = ticket;
@@ -52,7 +52,7 @@ impl GroupCommit {
     /// How to treat proposals when calls are received next.
     pub(crate) fn proposal_mode(&mut self, leads: bool, now: Instant) -> ProposalMode {
         let waited = now.saturating_duration_since(self.deferring_since);
-        let mode = match self.sync_in_progress() {
+        let mode = match self.fsync_in_progress() {
             false => ProposalMode::Wake,
             true if leads && waited < DEFER_MAX => ProposalMode::Defer,
             true => ProposalMode::Piggyback,
@@ -61,7 +61,7 @@ impl GroupCommit {
         mode
     }
 
-    fn sync_in_progress(&self) -> bool {
+    fn fsync_in_progress(&self) -> bool {
         self.last_started > self.last_synced
     }
 }
@@ -73,33 +73,33 @@ mod tests {
     const SYNC: Duration = Duration::from_micros(300);
 
     #[test]
-    fn during_a_sync_a_leader_defers_proposals_and_a_follower_takes_them_with_other_calls() {
+    fn during_an_fsync_a_leader_defers_proposals_and_a_follower_takes_them_with_other_calls() {
         let now = Instant::now();
         let mut commit = GroupCommit::new(now);
         assert_eq!(commit.proposal_mode(true, now), ProposalMode::Wake);
-        commit.sync_started(1, now);
+        commit.fsync_started(1, now);
         assert_eq!(commit.proposal_mode(false, now), ProposalMode::Piggyback);
         assert_eq!(commit.proposal_mode(true, now), ProposalMode::Defer);
         commit.synced(1);
         assert_eq!(commit.proposal_mode(true, now + SYNC), ProposalMode::Wake);
         let second = now + DEFER_MAX;
-        commit.sync_started(2, second);
+        commit.fsync_started(2, second);
         assert_eq!(commit.proposal_mode(true, second), ProposalMode::Defer);
         let late = now + 2 * DEFER_MAX;
         assert_eq!(commit.proposal_mode(true, late), ProposalMode::Piggyback);
     }
 
     #[test]
-    fn proposals_are_taken_in_time_even_if_each_sync_is_followed_by_another() {
+    fn proposals_are_taken_in_time_even_if_each_fsync_is_followed_by_another() {
         let mut now = Instant::now();
         let mut commit = GroupCommit::new(now);
         let mut taken_at = now;
         let mut deferred = 0;
-        commit.sync_started(0, now);
+        commit.fsync_started(0, now);
         for ticket in 1..1000 {
             // The end of the last sync is taken together with a message that is written at once.
             commit.synced(ticket - 1);
-            commit.sync_started(ticket, now);
+            commit.fsync_started(ticket, now);
             match commit.proposal_mode(true, now) {
                 ProposalMode::Defer => deferred += 1,
                 ProposalMode::Wake | ProposalMode::Piggyback => taken_at = now,

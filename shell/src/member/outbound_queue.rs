@@ -1,14 +1,14 @@
 //! Messages to other members, on their way from the member thread to the thread of the peer connections.
 
 use std::future::poll_fn;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use metastore_core::api::response::MemberInfo;
 use metastore_core::member::DirectoryCheck;
 use metastore_core::raft::PeerMessage;
 
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 #[cfg(test)]
 mod interleavings;
@@ -64,7 +64,7 @@ impl OutboundQueue {
     /// Waits for a batch; `None` once the queue is closed.
     pub(crate) async fn take(&self) -> Option<OutboundBatch> {
         poll_fn(|cx| {
-            let mut batch = self.lock();
+            let mut batch = self.0.lock();
             if batch.closed {
                 return Poll::Ready(None);
             }
@@ -78,16 +78,12 @@ impl OutboundQueue {
     }
 
     fn update(&self, change: impl FnOnce(&mut OutboundBatch)) {
-        let mut batch = self.lock();
+        let mut batch = self.0.lock();
         change(&mut batch);
         let waker = batch.waker.take();
         drop(batch);
         if let Some(waker) = waker {
             waker.wake();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OutboundBatch> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

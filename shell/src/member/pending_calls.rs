@@ -8,7 +8,7 @@
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ impl ResponseQueue {
     }
 
     fn update(&self, change: impl FnOnce(&mut QueuedResponses)) {
-        let mut queued = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queued = self.0.lock();
         change(&mut queued);
         let waker = queued.waker.take();
         drop(queued);
@@ -94,7 +94,7 @@ impl ResponseQueue {
     /// Waits for responses; `None` once the queue is closed and empty.
     async fn take(&self) -> Option<Vec<(Token, MemberResponse)>> {
         poll_fn(|cx| {
-            let mut queued = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut queued = self.0.lock();
             if !queued.responses.is_empty() {
                 return Poll::Ready(Some(std::mem::take(&mut queued.responses)));
             }

@@ -5,7 +5,7 @@
 //! and makes batches as large as possible, at no cost in latency. A leader leaves proposals in the queue even when it
 //! is woken for something else, because each batch costs every member a sync and a few messages.
 
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metastore_core::raft::PeerMessage;
@@ -227,7 +227,7 @@ impl QueueState {
     }
 
     fn lock(&self) -> MutexGuard<'_, QueuedCalls> {
-        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queued.lock()
     }
 }
 
@@ -246,7 +246,7 @@ mod tests {
         )
     }
 
-    fn log_written() -> MemberCall {
+    fn wal_written() -> MemberCall {
         MemberCall::Written {
             up_to: 1,
             result: Ok(()),
@@ -254,10 +254,10 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_waits_for_the_sync_and_is_taken_with_its_confirmation() {
+    fn a_proposal_waits_for_the_fsync_and_is_taken_with_its_confirmation() {
         let (queue, receiver) = new();
         queue.try_send(proposal()).expect("there is room");
-        queue.send(log_written()).expect("there is room");
+        queue.send(wal_written()).expect("there is room");
         assert_eq!(receiver.receive(None, ProposalMode::Piggyback).len(), 2);
     }
 
@@ -265,7 +265,7 @@ mod tests {
     fn a_deferred_proposal_is_taken_by_the_next_call_that_takes_proposals() {
         let (queue, receiver) = new();
         queue.try_send(proposal()).expect("there is room");
-        queue.send(log_written()).expect("there is room");
+        queue.send(wal_written()).expect("there is room");
         queue.try_send(proposal()).expect("there is room");
         let received = receiver.receive(None, ProposalMode::Defer);
         assert!(matches!(received[..], [MemberCall::Written { .. }]));
@@ -309,7 +309,7 @@ mod tests {
         queue.try_send(proposal()).expect("there is room");
         thread::sleep(Duration::from_millis(20));
         assert!(!receiving.is_finished());
-        queue.send(log_written()).expect("there is room");
+        queue.send(wal_written()).expect("there is room");
         thread::sleep(Duration::from_millis(20));
         queue.try_send(proposal()).expect("there is room");
         assert_eq!(receiving.join().expect("no panic"), (2, 1));
@@ -322,8 +322,8 @@ mod tests {
             queue.try_send(proposal()).expect("there is room");
         }
         assert_eq!(queue.try_send(proposal()), Err(QueueError::Full));
-        assert_eq!(queue.send(log_written()), Ok(()));
+        assert_eq!(queue.send(wal_written()), Ok(()));
         drop(receiver);
-        assert_eq!(queue.send(log_written()), Err(QueueError::Closed));
+        assert_eq!(queue.send(wal_written()), Err(QueueError::Closed));
     }
 }

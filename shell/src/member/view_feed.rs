@@ -1,13 +1,13 @@
 //! Published views on their way to the watchers of one connection thread.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use metastore_core::state::published::Published;
 use metastore_core::watch::ViewQueue;
 use tokio::sync::Notify;
 
+use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, Ordering};
-use crate::sync::{Mutex, MutexGuard};
 
 #[cfg(test)]
 mod interleavings;
@@ -32,7 +32,7 @@ impl ViewFeed {
         if !self.0.subscribed.load(Ordering::SeqCst) {
             return;
         }
-        let mut views = self.lock();
+        let mut views = self.0.views.lock();
         // The thread may have unsubscribed and cleared the queue meanwhile. Nobody would take the view then.
         if self.0.subscribed.load(Ordering::SeqCst) {
             views.put(published);
@@ -56,7 +56,7 @@ impl ViewFeed {
     pub(crate) fn subscribe(&self, subscribed: bool) {
         self.0.subscribed.store(subscribed, Ordering::SeqCst);
         if !subscribed {
-            *self.lock() = ViewQueue::default();
+            *self.0.views.lock() = ViewQueue::default();
             self.0.has_views.store(false, Ordering::SeqCst);
         }
     }
@@ -66,7 +66,7 @@ impl ViewFeed {
         if !self.0.has_views.load(Ordering::SeqCst) {
             return Vec::new();
         }
-        let mut views = self.lock();
+        let mut views = self.0.views.lock();
         self.0.has_views.store(false, Ordering::SeqCst);
         views.take()
     }
@@ -74,10 +74,6 @@ impl ViewFeed {
     /// Returns when the thread was woken since the last call.
     pub(crate) async fn woken(&self) {
         self.0.wakeup.notified().await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ViewQueue> {
-        self.0.views.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -98,7 +98,7 @@ fn the_escapes_of_the_kernel_are_removed_from_paths() {
 }
 
 #[test]
-fn the_budget_has_room_for_the_state_twice_and_for_the_log() {
+fn the_budget_fits_the_state_and_the_raft_log_twice() {
     let budget = |bytes: u64, source| MemoryBudget::within(&MemoryLimit { bytes, source });
     for bytes in [1, 100 << 20, 300 << 20, 4 << 30, u64::MAX] {
         let MemoryBudget {

@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::body::{Body, Incoming};
@@ -307,7 +308,7 @@ impl PeerConnection {
                         next = next.max(Instant::now() + ACCEPT_GRACE + jitter());
                         handshakes.push(self.shake_hands(permit, stream, url));
                     }
-                    Err(reason) => self.log_long_failure(began, reason),
+                    Err(error) => self.log_long_failure(began, error.to_string()),
                 },
                 Some(accepted) = handshakes.next() => match accepted {
                     Ok(stream) => return stream,
@@ -335,15 +336,14 @@ impl PeerConnection {
     }
 
     /// A connection before its handshake, and its permit.
-    async fn open_stream(&self, url: Url) -> Result<(OwnedSemaphorePermit, Stream, Url), String> {
+    async fn open_stream(&self, url: Url) -> anyhow::Result<(OwnedSemaphorePermit, Stream, Url)> {
         let connect_timeout = self.peer.local.election_timeout;
         let permits = Arc::clone(&self.peer.permits.borrow());
-        let permit = permits.acquire_owned().await;
-        let permit = permit.map_err(|error| error.to_string())?;
+        let permit = permits.acquire_owned().await?;
         match timeout(connect_timeout, dial::connect(&url)).await {
             Ok(Ok(stream)) => Ok((permit, stream, url)),
-            Ok(Err(error)) => Err(format!("{url}: {error}")),
-            Err(_) => Err(format!("{url}: nobody answered within {connect_timeout:?}")),
+            Ok(Err(error)) => bail!("{url}: {error}"),
+            Err(_) => bail!("{url}: nobody answered within {connect_timeout:?}"),
         }
     }
 
@@ -401,7 +401,7 @@ impl PeerConnection {
                         self.acknowledge(receipt);
                         losses = self.peer.losses.get();
                     }
-                    Err(reason) => return ConnectionEnd::Lost(reason),
+                    Err(error) => return ConnectionEnd::Lost(error.to_string()),
                 },
                 () = self.peer.lost.notified(), if self.bulk => ticks.reset_immediately(),
                 _ = ticks.tick() => match self.check_health(losses) {
@@ -449,26 +449,22 @@ impl PeerConnection {
 }
 
 /// The next acknowledgement of the receiver.
-async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> Result<Receipt, String> {
+async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> anyhow::Result<Receipt> {
     loop {
-        if let Some(ack) = frames.next_frame().map_err(|error| error.to_string())? {
-            return Receipt::decode(ack).map_err(|error| error.to_string());
+        if let Some(ack) = frames.next_frame()? {
+            return Ok(Receipt::decode(ack)?);
         }
         let frame = poll_fn(|cx| Pin::new(&mut *acks).poll_frame(cx)).await;
-        let frame = match frame {
-            Some(Ok(frame)) => frame,
-            Some(Err(error)) => return Err(error.to_string()),
-            None => return Err("the member closed the connection".into()),
-        };
+        let frame = frame.context("the member closed the connection")??;
         match frame.into_data() {
             Ok(data) => frames.push(&data),
             Err(trailers) => {
                 let trailers = trailers.into_trailers().unwrap_or_default();
                 let status = super::unary::read_status(&trailers);
-                return Err(status.map_or_else(
-                    || "the member ended the connection".into(),
-                    |status| status.message().to_owned(),
-                ));
+                bail!(
+                    "{}",
+                    status.context("the member closed the stream")?.message()
+                );
             }
         }
     }

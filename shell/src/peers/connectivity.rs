@@ -1,10 +1,11 @@
 //! Since when this member is connected to each other member. Other threads read it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use metastore_core::member::membership_rules::{Contact, HEALTHY_AFTER};
+use parking_lot::Mutex;
 
 /// The start of the present connection to each member; cloning gives another handle.
 #[derive(Clone, Debug, Default)]
@@ -13,12 +14,12 @@ pub(crate) struct PeerConnectivity(Arc<Mutex<BTreeMap<u64, Instant>>>);
 impl PeerConnectivity {
     /// There is a connection. It may replace another one, which does not count as an interruption.
     pub(super) fn connected(&self, id: u64) {
-        self.lock().entry(id).or_insert_with(Instant::now);
+        self.0.lock().entry(id).or_insert_with(Instant::now);
     }
 
     /// There is no connection any more.
     pub(super) fn disconnected(&self, id: u64) {
-        self.lock().remove(&id);
+        self.0.lock().remove(&id);
     }
 
     /// How this member is connected to another one.
@@ -27,15 +28,11 @@ impl PeerConnectivity {
     }
 
     fn at(&self, id: u64, now: Instant) -> Contact {
-        match self.lock().get(&id) {
+        match self.0.lock().get(&id) {
             None => Contact::None,
             Some(since) if now.saturating_duration_since(*since) < HEALTHY_AFTER => Contact::Fresh,
             Some(_) => Contact::Lasting,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

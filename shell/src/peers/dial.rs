@@ -224,11 +224,13 @@ pub(crate) async fn secure(
     stream: Stream,
     url: &Url,
     tls: Option<&Tls>,
-) -> Result<MaybeTlsStream, String> {
+) -> anyhow::Result<MaybeTlsStream> {
     match (url.scheme.is_tls(), tls) {
         (false, _) => Ok(Either::Left(stream)),
         (true, Some(tls)) => tls.connect(stream, url).await,
-        (true, None) => Err("this member has no --peer-trusted-ca-file to verify it with".into()),
+        (true, None) => {
+            anyhow::bail!("this member has no --peer-trusted-ca-file to verify it with")
+        }
     }
 }
 

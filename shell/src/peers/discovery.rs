@@ -4,6 +4,7 @@
 use std::io;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use metastore_core::api::response::MemberInfo;
 use metastore_proto::peer::{ListMembersRequest, ListMembersResponse};
 use tokio::sync::mpsc;
@@ -42,7 +43,7 @@ pub(crate) struct DiscoveredCluster {
 #[derive(Debug)]
 enum DiscoveryError {
     /// A member is there that does not know the members yet.
-    Starting(String),
+    Starting,
     /// Anything else.
     Failed(String),
 }
@@ -61,7 +62,7 @@ pub(crate) fn discover(
     urls: &[Url],
     tls: Option<&Tls>,
     timeout: DiscoveryTimeout,
-) -> io::Result<Vec<Result<DiscoveredCluster, String>>> {
+) -> io::Result<Vec<anyhow::Result<DiscoveredCluster>>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -75,8 +76,8 @@ async fn ask_all(
     urls: &[Url],
     tls: Option<&Tls>,
     timeout: DiscoveryTimeout,
-) -> Vec<Result<DiscoveredCluster, String>> {
-    let no_response = |url| Err(format!("{url}: no answer within {:?}", timeout.total));
+) -> Vec<anyhow::Result<DiscoveredCluster>> {
+    let no_response = |url| Err(anyhow!("{url}: no answer within {:?}", timeout.total));
     let mut results: Vec<_> = urls.iter().map(no_response).collect();
     let (sender, mut responses) = mpsc::unbounded_channel();
     let requests = urls.iter().cloned().enumerate();
@@ -98,13 +99,13 @@ async fn ask_all(
                 deadline = deadline.min(Instant::now() + timeout.after_first);
                 Ok(cluster)
             }
-            Err(DiscoveryError::Starting(reason)) => {
+            Err(DiscoveryError::Starting) => {
                 if !has_response {
                     deadline = deadline.max(began + STARTING_TIMEOUT);
                 }
-                Err(format!("{}: {reason}", urls[index]))
+                Err(anyhow!("{}: {MEMBERS_UNKNOWN}", urls[index]))
             }
-            Err(DiscoveryError::Failed(reason)) => Err(format!("{}: {reason}", urls[index])),
+            Err(DiscoveryError::Failed(reason)) => Err(anyhow!("{}: {reason}", urls[index])),
         };
     }
     results
@@ -131,7 +132,7 @@ async fn list_members(url: &Url, tls: Option<&Tls>) -> Result<DiscoveredCluster,
     let response = unary::call(url, tls, None, LIST_MEMBERS, &ListMembersRequest {}).await;
     // A proxy in front of a dead member has the same code, but not this text.
     let response: ListMembersResponse = response.map_err(|status| match status.message() {
-        MEMBERS_UNKNOWN => DiscoveryError::Starting(MEMBERS_UNKNOWN.into()),
+        MEMBERS_UNKNOWN => DiscoveryError::Starting,
         reason => DiscoveryError::Failed(reason.into()),
     })?;
     let members = response.members.into_iter().map(|member| MemberInfo {

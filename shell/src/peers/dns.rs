@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
 /// The result of a lookup, once there is one.
-type LookupResult = Option<Result<Rc<[IpAddr]>, String>>;
+type LookupResult = Option<Result<Rc<[IpAddr]>, Arc<io::Error>>>;
 
 thread_local! {
     /// Lookups in progress, by host.
@@ -28,7 +29,7 @@ pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
     // The sender is dropped without a result only when the thread ends.
     let found = lookup.wait_for(Option::is_some).await;
     let found = found.map_err(io::Error::other)?.clone();
-    let addresses = found.unwrap_or_else(|| Err("no answer".to_owned()));
+    let addresses = found.expect("the lookup has finished");
     let addresses = addresses.map_err(io::Error::other)?;
     let addresses = addresses.iter().map(|ip| SocketAddr::new(*ip, port));
     Ok(addresses.collect())
@@ -51,7 +52,7 @@ fn shared_lookup(host: &str) -> watch::Receiver<LookupResult> {
 async fn look_up(host: String, result: watch::Sender<LookupResult>) {
     let found = match lookup_host((host.as_str(), 0)).await {
         Ok(addresses) => Ok(addresses.map(|address| address.ip()).collect()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(Arc::new(error)),
     };
     LOOKUPS.with_borrow_mut(|lookups| lookups.remove(&host));
     // All callers may have gone.

@@ -564,6 +564,6 @@ fn discovery_finds_a_member_that_starts_late_and_does_not_wait_for_one_that_neve
     assert!(began.elapsed() < Duration::from_secs(2));
     assert!(results[0].is_ok(), "{results:?}");
     let failed = results[1].as_ref().expect_err("nothing listens there");
-    assert!(failed.contains("127.0.0.1:1"), "{failed}");
+    assert!(failed.to_string().contains("127.0.0.1:1"), "{failed}");
     starting.join().expect("no panic").peers.stop();
 }

@@ -66,7 +66,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
         checkpoint_entries: (config.snapshot_count != DEFAULT_SNAPSHOT_COUNT)
             .then_some(config.snapshot_count),
         lease_record_interval: Some(LEASE_RECORD_INTERVAL),
-        auto_compaction: match config.compaction.auto {
+        auto_compaction: match config.auto_compaction {
             AutoCompaction::Periodic(kept) => AutoCompaction::Periodic(kept.min(FOREVER)),
             other => other,
         },

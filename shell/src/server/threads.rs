@@ -22,17 +22,17 @@ use crate::auth::Tokens;
 use crate::background;
 use crate::cluster::bootstrap::after_lost_data;
 use crate::disk::checkpoint_thread;
-use crate::disk::log_thread::{LogLimits, LogOp, LogThread};
 use crate::disk::segment_thread::SegmentThread;
+use crate::disk::wal_thread::{WalLimits, WalOp, WalThread};
 use crate::flight_recorder::FlightRecorder;
 use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHasher;
 use crate::member::driver::{Driver, DriverExit, Readiness};
 use crate::member::group_commit::GroupCommit;
 use crate::member::handle::MemberCall;
-use crate::member::log_queue::LogQueue;
 use crate::member::outbound_queue::OutboundQueue;
 use crate::member::queue::{CallQueue, CallReceiver};
+use crate::member::wal_queue::WalQueue;
 use crate::signals;
 use crate::sync::Instant;
 use crate::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
@@ -52,7 +52,7 @@ pub(super) const REMOVED: &str = "the member has been permanently removed from t
                                   unless you have done so, and start it on an empty --data-dir with --initial-cluster-state existing";
 
 /// Logged when the log cannot be written.
-const LOG_FAILED: &str =
+const WAL_FAILED: &str =
     "the log cannot be written; stopping before anything is acknowledged that is not durable";
 
 /// The choices of an operator whose cluster has lost writes that this member still has.
@@ -95,7 +95,7 @@ pub(super) struct MemberThread {
     pub(super) recovered: Recovered,
     pub(super) origin: Instant,
     pub(super) calls: CallReceiver,
-    pub(super) log: SyncSender<LogOp>,
+    pub(super) wal: SyncSender<WalOp>,
     pub(super) checkpoints: SyncSender<Checkpoint>,
     pub(super) replaced: Sender<Arc<Published>>,
     pub(super) compaction_hasher: CompactionHasher,
@@ -119,8 +119,8 @@ impl MemberThread {
             queues.iter().for_each(|it| it.responses.close());
             match exit {
                 None | Some(DriverExit::Stopped) => {}
-                Some(DriverExit::LogFailed(reason)) => {
-                    tracing::error!(error = %reason, "{LOG_FAILED}");
+                Some(DriverExit::WalFailed(reason)) => {
+                    tracing::error!(error = %reason, "{WAL_FAILED}");
                     let _ = stopped.send(Stopped::DiskFailed(reason));
                 }
                 Some(DriverExit::TooOld(version)) => {
@@ -178,7 +178,7 @@ impl MemberThread {
         let driver = Driver {
             member,
             calls: self.calls,
-            log: LogQueue::new(self.log),
+            wal: WalQueue::new(self.wal),
             checkpoints: self.checkpoints,
             published,
             replaced: self.replaced,
@@ -214,9 +214,10 @@ impl Drop for PanicGuard {
     }
 }
 
-pub(super) fn spawn_log(mut wal: Wal<impl Files>, calls: CallQueue) -> io::Result<LogThread> {
+pub(super) fn spawn_wal(mut wal: Wal<impl Files>, calls: CallQueue) -> io::Result<WalThread> {
     wal.start_background(SegmentThread::spawn)?;
-    LogThread::spawn(wal, LogLimits::default(), move |done| {
+    wal.observe(crate::metrics::record_wal_batch);
+    WalThread::spawn(wal, WalLimits::default(), move |done| {
         let result = done.result.map_err(|error| error.to_string());
         // An error means that the member thread has ended first.
         let _ = calls.send(MemberCall::Written {

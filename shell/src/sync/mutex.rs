@@ -1,20 +1,20 @@
 //! A mutex for which the threads of a model can wait.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::{LockResult, PoisonError};
+use std::sync::LockResult;
 
 use super::model;
 
 /// The standard library's mutex. In a model a thread first takes the scheduler's, so it always finds this one free.
 #[derive(Default)]
 pub(crate) struct Mutex<T> {
-    value: std::sync::Mutex<T>,
+    value: parking_lot::Mutex<T>,
     scheduled: shuttle::sync::Mutex<()>,
 }
 
 /// The fields are dropped in this order.
 pub(crate) struct MutexGuard<'a, T> {
-    value: std::sync::MutexGuard<'a, T>,
+    value: parking_lot::MutexGuard<'a, T>,
     _scheduled: Option<LockResult<shuttle::sync::MutexGuard<'a, ()>>>,
     _unlocked: SwitchOnDrop,
 }
@@ -22,16 +22,12 @@ pub(crate) struct MutexGuard<'a, T> {
 struct SwitchOnDrop;
 
 impl<T> Mutex<T> {
-    pub(crate) fn lock(&self) -> LockResult<MutexGuard<'_, T>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         let scheduled = model::is_running().then(|| self.scheduled.lock());
-        let guard = |value| MutexGuard {
-            value,
+        MutexGuard {
+            value: self.value.lock(),
             _scheduled: scheduled,
             _unlocked: SwitchOnDrop,
-        };
-        match self.value.lock() {
-            Ok(value) => Ok(guard(value)),
-            Err(poisoned) => Err(PoisonError::new(guard(poisoned.into_inner()))),
         }
     }
 }

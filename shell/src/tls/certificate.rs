@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use anyhow::{Result, anyhow, bail};
 use rustls::pki_types::UnixTime;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
 
@@ -57,9 +58,9 @@ impl Names {
     }
 }
 
-pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
     let parsed = X509Certificate::from_der(der)
-        .map_err(|error| format!("a certificate cannot be read: {error}"))?;
+        .map_err(|error| anyhow!("a certificate cannot be read: {error}"))?;
     Ok(parsed.1)
 }
 
@@ -76,44 +77,39 @@ pub(super) fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
     certificate.subject().as_raw() == certificate.issuer().as_raw()
 }
 
-pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), String> {
+pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<()> {
     let (from, to) = (
         certificate.validity().not_before,
         certificate.validity().not_after,
     );
     match (from.timestamp()..=to.timestamp()).contains(&now.as_secs().cast_signed()) {
         true => Ok(()),
-        false => Err(format!(
+        false => bail!(
             "the certificate of {} is valid only from {from} to {to}; renew it, or set the clock",
             certificate.subject()
-        )),
+        ),
     }
 }
 
-pub(super) fn check_purpose(
-    certificate: &X509Certificate<'_>,
-    purpose: Purpose,
-) -> Result<(), String> {
-    let usage = certificate
-        .extended_key_usage()
-        .map_err(|error| error.to_string())?;
+pub(super) fn check_purpose(certificate: &X509Certificate<'_>, purpose: Purpose) -> Result<()> {
+    let usage = certificate.extended_key_usage()?;
     let missing = match (usage.map(|it| it.value).filter(|it| !it.any), purpose) {
         (Some(usage), Purpose::Server) if !usage.server_auth => "serverAuth",
         (Some(usage), Purpose::Client) if !usage.client_auth => "clientAuth",
         _ => return Ok(()),
     };
-    Err(format!(
+    bail!(
         "the certificate of {} lacks the extended key usage {missing}; {REISSUE}",
         certificate.subject()
-    ))
+    )
 }
 
-pub(super) fn check_version(certificate: &X509Certificate<'_>) -> Result<(), String> {
+pub(super) fn check_version(certificate: &X509Certificate<'_>) -> Result<()> {
     match certificate.version() {
         X509Version::V3 => Ok(()),
-        _ => Err(format!(
+        _ => bail!(
             "the certificate of {} is not of X.509 version 3; {REISSUE}",
             certificate.subject()
-        )),
+        ),
     }
 }

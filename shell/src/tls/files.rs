@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use anyhow::{Context, Result, anyhow};
 use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
@@ -42,17 +43,14 @@ pub(super) struct Files {
 struct Source<T> {
     /// Each with its flag. Empty if the flags are not set.
     paths: Vec<(String, PathBuf)>,
-    parse: fn(&[Vec<u8>]) -> Result<T, String>,
+    parse: fn(&[Vec<u8>]) -> Result<T>,
+    /// The contents at the last attempt, or the text of its error, so that each change is handled once.
     last_read: Result<Vec<Vec<u8>>, String>,
     value: Option<T>,
 }
 
 impl Files {
-    pub(super) fn load(
-        side: Side,
-        settings: TlsConfig,
-        protocol: Protocol,
-    ) -> Result<Self, String> {
+    pub(super) fn load(side: Side, settings: TlsConfig, protocol: Protocol) -> Result<Self> {
         let path = |flag, path: &Option<PathBuf>| Some((side.flag(flag), path.clone()?));
         let server = [
             path("cert-file", &settings.cert_file),
@@ -96,7 +94,7 @@ impl Files {
     }
 
     /// The other members will verify this one's certificate as it verifies theirs.
-    fn check_as_peer(&self) -> Result<(), String> {
+    fn check_as_peer(&self) -> Result<()> {
         let (Side::Peer, Some(pair), Some(_)) =
             (self.side, self.shown_as_client(), &self.trusted.value)
         else {
@@ -104,7 +102,7 @@ impl Files {
         };
         certificate::check_purpose(&certificate::parse(&pair.cert[0])?, Purpose::Client).map_err(
             |error| {
-                format!("--peer-cert-file is also shown when this member connects, and {error}")
+                anyhow!("--peer-cert-file is also shown when this member connects, and {error}")
             },
         )?;
         // Only a warning: their CA files may differ from this one's.
@@ -116,7 +114,7 @@ impl Files {
             UnixTime::now(),
         );
         if let Err(error) = verified.and_then(|()| verifier.check_allowed(&pair.cert[0])) {
-            tracing::warn!(error, "members with the same flags will reject this one");
+            tracing::warn!(%error, "members with the same flags will reject this one");
         }
         Ok(())
     }
@@ -181,8 +179,8 @@ impl Files {
 impl<T> Source<T> {
     fn load(
         paths: &[Option<(String, PathBuf)>],
-        parse: fn(&[Vec<u8>]) -> Result<T, String>,
-    ) -> Result<Self, String> {
+        parse: fn(&[Vec<u8>]) -> Result<T>,
+    ) -> Result<Self> {
         let paths = paths.iter().flatten().cloned().collect();
         let mut source = Self {
             paths,
@@ -200,16 +198,15 @@ impl<T> Source<T> {
         match &read {
             Ok(true) => tracing::info!(files = self.names(), "reloaded TLS files"),
             Ok(false) => {}
-            Err(error) => tracing::error!(
-                error,
+            Err(error) => tracing::error!(%error,
                 "cannot reload TLS files; the last good ones stay in use"
             ),
         }
-        read == Ok(true)
+        read.unwrap_or(false)
     }
 
     /// The same, but returns each error once.
-    fn read(&mut self) -> Result<bool, String> {
+    fn read(&mut self) -> Result<bool> {
         let read = self.paths.iter().map(|(flag, path)| {
             std::fs::read(path)
                 .map_err(|error| format!("{flag}: cannot read {}: {error}", path.display()))
@@ -219,8 +216,8 @@ impl<T> Source<T> {
             return Ok(false);
         }
         self.last_read = read;
-        let value = (self.parse)(self.last_read.as_ref()?);
-        self.value = Some(value.map_err(|error| format!("{}: {error}", self.names()))?);
+        let value = (self.parse)(self.last_read.as_ref().map_err(|it| anyhow!("{it}"))?);
+        self.value = Some(value.map_err(|error| anyhow!("{}: {error}", self.names()))?);
         Ok(true)
     }
 
@@ -248,10 +245,10 @@ fn system_roots() -> Vec<CertificateDer<'static>> {
 }
 
 /// At least one certificate. No error quotes the file, which may hold a key.
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let all = all.ok().filter(|all| !all.is_empty());
-    let all = all.ok_or("found no complete PEM certificate; check that it is not the key, and convert other formats with `openssl x509 -in FILE -out FILE.pem`")?;
+    let all = all.context("found no complete PEM certificate; check that it is not the key, and convert other formats with `openssl x509 -in FILE -out FILE.pem`")?;
     for der in &all {
         if let Err(error) = certificate::check_dates(&certificate::parse(der)?, UnixTime::now()) {
             tracing::warn!("{error}");
@@ -260,12 +257,12 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     Ok(all)
 }
 
-fn key_pair(files: &[Vec<u8>], purpose: Purpose) -> Result<Arc<CertifiedKey>, String> {
+fn key_pair(files: &[Vec<u8>], purpose: Purpose) -> Result<Arc<CertifiedKey>> {
     let chain = certificates(&files[0])?;
     let key = PrivateKeyDer::from_pem_slice(&files[1])
-        .map_err(|_| "found no unencrypted PEM key; decrypt or convert it with `openssl pkey -in FILE -out FILE.pem`")?;
+        .map_err(|_| anyhow!("found no unencrypted PEM key; decrypt or convert it with `openssl pkey -in FILE -out FILE.pem`"))?;
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(|_| {
-        format!(
+        anyhow!(
             "the key is not RSA of 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519; {REISSUE}"
         )
     })?;
@@ -274,10 +271,9 @@ fn key_pair(files: &[Vec<u8>], purpose: Purpose) -> Result<Arc<CertifiedKey>, St
     certificate::check_version(&leaf)?;
     pair.keys_match().map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
-            "the key is not that of the first certificate; put its CAs after it, or name its key"
-                .to_owned()
+            anyhow!("the key does not match the first certificate; put CA certificates after it, or use the matching key")
         }
-        other => format!("the certificate cannot be used ({other}); {REISSUE}"),
+        other => anyhow!("the certificate cannot be used ({other}); {REISSUE}"),
     })?;
     certificate::check_purpose(&leaf, purpose)?;
     // Some clients still go by the common name.
@@ -290,7 +286,7 @@ fn key_pair(files: &[Vec<u8>], purpose: Purpose) -> Result<Arc<CertifiedKey>, St
     Ok(Arc::new(pair))
 }
 
-fn trusted(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+fn trusted(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let all = certificates(pem)?;
     for parsed in all
         .iter()
@@ -306,10 +302,10 @@ fn trusted(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
 }
 
 /// PEM or DER. As in etcd, the file is trusted: its signature and dates are not looked at.
-fn revoked(file: &[u8]) -> Result<Revoked, String> {
+fn revoked(file: &[u8]) -> Result<Revoked> {
     const INVALID: &str = "found no complete revocation list; make one with `openssl ca -gencrl`";
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();
-    let lists = lists.map_err(|_| INVALID)?;
+    let lists = lists.map_err(|_| anyhow!(INVALID))?;
     let der = match lists.is_empty() {
         true => file.to_vec(),
         false => lists.iter().flat_map(|it| it.to_vec()).collect(),
@@ -317,7 +313,7 @@ fn revoked(file: &[u8]) -> Result<Revoked, String> {
     let (mut rest, mut revoked) = (der.as_slice(), Revoked::new());
     loop {
         let list;
-        (rest, list) = CertificateRevocationList::from_der(rest).map_err(|_| INVALID)?;
+        (rest, list) = CertificateRevocationList::from_der(rest).map_err(|_| anyhow!(INVALID))?;
         let serials = list
             .iter_revoked_certificates()
             .map(|it| it.serial().to_bytes_be());

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use anyhow::{Result, bail};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
@@ -15,7 +16,7 @@ pub(super) struct Protocol {
 
 impl Protocol {
     /// As in etcd, `--cipher-suites` limits TLS 1.2 only.
-    pub(super) fn new(config: &SecurityConfig) -> Result<Self, String> {
+    pub(super) fn new(config: &SecurityConfig) -> Result<Self> {
         let mut provider = aws_lc_rs::default_provider();
         let (suites, wanted) = (&mut provider.cipher_suites, &config.cipher_suites);
         for name in wanted
@@ -26,9 +27,9 @@ impl Protocol {
                 .iter()
                 .any(|weak| name.contains(weak))
             {
-                return Err(format!(
+                bail!(
                     "--cipher-suites: {name} is unknown; use names such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
-                ));
+                );
             }
             tracing::warn!(
                 suite = name,
@@ -49,7 +50,9 @@ impl Protocol {
             .map(|(_, version)| version)
             .collect();
         if versions.is_empty() {
-            return Err("--tls-min-version, --tls-max-version and --cipher-suites leave nothing to offer; unset one".into());
+            bail!(
+                "--tls-min-version, --tls-max-version and --cipher-suites leave nothing to offer; unset one"
+            );
         }
         Ok(Self {
             provider: Arc::new(provider),

@@ -1,12 +1,12 @@
 //! The certificates of `--auto-tls` and `--peer-auto-tls`, where etcd keeps them.
 
-use std::error::Error;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use metastore_disk::directories;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use rustls::pki_types::pem::PemObject;
@@ -18,7 +18,7 @@ use crate::config::{Config, Endpoint, Side};
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The paths of certificate and key. They are made if there are none, or the certificate has expired.
-pub(super) fn provide(config: &Config, side: Side) -> Result<(PathBuf, PathBuf), String> {
+pub(super) fn provide(config: &Config, side: Side) -> Result<(PathBuf, PathBuf)> {
     let folder = config.data_dir.join("fixtures").join(side.to_string());
     let (cert, key) = (folder.join("cert.pem"), folder.join("key.pem"));
     let is_valid = CertificateDer::from_pem_file(&cert).is_ok_and(|der| {
@@ -28,7 +28,7 @@ pub(super) fn provide(config: &Config, side: Side) -> Result<(PathBuf, PathBuf),
     });
     if !is_valid || !key.exists() {
         generate(config, side, &folder).map_err(|error| {
-            format!(
+            anyhow!(
                 "{}: cannot write to {}: {error}",
                 side.flag("auto-tls"),
                 folder.display()
@@ -39,7 +39,7 @@ pub(super) fn provide(config: &Config, side: Side) -> Result<(PathBuf, PathBuf),
     Ok((cert, key))
 }
 
-fn generate(config: &Config, side: Side, folder: &Path) -> Result<(), Box<dyn Error>> {
+fn generate(config: &Config, side: Side, folder: &Path) -> Result<()> {
     let advertised = match side {
         Side::Client => &config.advertise_client_urls,
         Side::Peer => &config.initial_advertise_peer_urls,

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use anyhow::{Result, anyhow, bail, ensure};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -40,7 +41,7 @@ impl Verifier {
         others: &[CertificateDer<'_>],
         purpose: Purpose,
         now: UnixTime,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let leaf = certificate::parse(der)?;
         certificate::check_version(&leaf)?;
         certificate::check_dates(&leaf, now)?;
@@ -64,7 +65,7 @@ impl Verifier {
                     }
                     other => format!("is rejected ({other}); {REISSUE}"),
                 };
-                format!("the certificate of {} {reason}", leaf.subject())
+                anyhow!("the certificate of {} {reason}", leaf.subject())
             })
     }
 
@@ -106,42 +107,39 @@ impl Verifier {
         .map(drop)
     }
 
-    fn check_revocation(&self, der: &[u8]) -> Result<(), String> {
+    fn check_revocation(&self, der: &[u8]) -> Result<()> {
         if self.revoked.is_empty() {
             return Ok(());
         }
         let parsed = certificate::parse(der)?;
-        match self
-            .revoked
-            .contains(&(parsed.issuer().to_string(), parsed.serial.to_bytes_be()))
-        {
-            true => Err(format!(
-                "the certificate of {} with serial {:x} is revoked",
-                parsed.subject(),
-                parsed.serial
-            )),
-            false => Ok(()),
-        }
+        let id = (parsed.issuer().to_string(), parsed.serial.to_bytes_be());
+        ensure!(
+            !self.revoked.contains(&id),
+            "the certificate of {} with serial {:x} is revoked",
+            parsed.subject(),
+            parsed.serial
+        );
+        Ok(())
     }
 
-    pub(super) fn check_allowed(&self, der: &CertificateDer<'_>) -> Result<(), String> {
+    pub(super) fn check_allowed(&self, der: &CertificateDer<'_>) -> Result<()> {
         let (cns, hosts) = (&self.settings.allowed_cns, &self.settings.allowed_hostnames);
         let (side, names) = (self.side, Names::of(der));
         if !cns.is_empty() && !cns.contains(&names.common_name) {
-            return Err(format!(
+            bail!(
                 "the common name {:?} is not in --{side}-cert-allowed-cn",
                 names.common_name
-            ));
+            );
         }
         let is_named = |host: &String| {
             names.hosts.contains(host)
                 || ServerName::try_from(host.as_str()).is_ok_and(|it| is_for(der, &it))
         };
         if !hosts.is_empty() && !hosts.iter().any(is_named) {
-            return Err(format!(
+            bail!(
                 "the certificate of {:?} has no name of --{side}-cert-allowed-hostname",
                 names.common_name
-            ));
+            );
         }
         Ok(())
     }
@@ -151,8 +149,8 @@ fn is_for(der: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     EndEntityCert::try_from(der).is_ok_and(|it| it.verify_is_valid_for_subject_name(name).is_ok())
 }
 
-fn rejection(reason: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into()
+fn rejection(reason: anyhow::Error) -> Error {
+    CertificateError::Other(OtherError(Arc::new(io::Error::other(reason.to_string())))).into()
 }
 
 /// The proof that the other side has the key of its certificate. Both traits of rustls ask for the same methods.
@@ -226,7 +224,7 @@ impl ServerCertVerifier for Verifier {
             .map_err(rejection)?;
         match is_for(der, name) {
             true => Ok(ServerCertVerified::assertion()),
-            false => Err(rejection(format!(
+            false => Err(rejection(anyhow!(
                 "its certificate does not name {}; {REISSUE}",
                 name.to_str()
             ))),

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn all_connections_together_leave_the_log_its_files() {
+    fn all_connections_together_leave_enough_files_for_the_wal() {
         assert_eq!(ConnectionLimits::for_files(RESERVED_MIN), None);
         for files in [RESERVED_MIN + 1, 1024, 4096, 65_536, 1 << 20, usize::MAX] {
             let ConnectionLimits {

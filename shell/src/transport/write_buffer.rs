@@ -9,11 +9,12 @@
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::frames::FrameCounter;
@@ -94,7 +95,7 @@ impl BufferedSocket {
         let mut connection = pin!(connection);
         poll_fn(|cx| {
             let result = connection.as_mut().poll(cx);
-            let mut socket = self.lock();
+            let mut socket = self.0.lock();
             // An error returns at the next read or write of the connection, which ends it.
             let _ = socket.write_out(cx);
             socket.frames.allow_pings(take_written());
@@ -116,7 +117,7 @@ impl BufferedSocket {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        let mut socket = self.lock();
+        let mut socket = self.0.lock();
         socket.peeked = first.into();
         Ok(socket.preface.is_http2())
     }
@@ -129,7 +130,7 @@ impl BufferedSocket {
         while frame < READ_BYTES {
             match read.get(frame..frame + FRAME_HEADER_BYTES) {
                 Some([_, _, _, HEADERS, ..]) => {
-                    let mut socket = self.lock();
+                    let mut socket = self.0.lock();
                     socket.peeked = [&read[..], &socket.peeked].concat().into();
                     return Ok(());
                 }
@@ -149,16 +150,12 @@ impl BufferedSocket {
 
     /// When the client last sent anything.
     pub(crate) fn last_read(&self) -> Instant {
-        self.lock().last_read
+        self.0.lock().last_read
     }
 
     /// Whether the client has sent a whole preface.
     pub(crate) fn has_received_preface(&self) -> bool {
-        self.lock().preface.is_complete()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SocketState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().preface.is_complete()
     }
 }
 
@@ -238,7 +235,7 @@ impl AsyncRead for BufferedSocket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut socket = self.lock();
+        let mut socket = self.0.lock();
         if !socket.peeked.is_empty() {
             let count = socket.peeked.len().min(buf.remaining());
             buf.put_slice(&socket.peeked.split_to(count));
@@ -291,7 +288,7 @@ impl AsyncWrite for BufferedSocket {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut socket = self.lock();
+        let mut socket = self.0.lock();
         ready!(socket.poll_space(cx))?;
         let mut taken = 0;
         for part in parts {
@@ -305,7 +302,7 @@ impl AsyncWrite for BufferedSocket {
 
     /// Without it, h2 gathers more frames for one write. HTTP/1 would copy whole bodies, which no call counts then.
     fn is_write_vectored(&self) -> bool {
-        !self.lock().preface.is_http2()
+        !self.0.lock().preface.is_http2()
     }
 
     /// Does nothing: [`BufferedSocket::drive`] writes the buffer at the end of the poll.
@@ -314,7 +311,7 @@ impl AsyncWrite for BufferedSocket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut socket = self.lock();
+        let mut socket = self.0.lock();
         ready!(socket.write_out(cx))?;
         Pin::new(&mut socket.io).poll_shutdown(cx)
     }
@@ -343,11 +340,12 @@ mod tests {
         let client = TcpStream::connect(listener.local_addr().expect("bound"))
             .await
             .expect("a connection");
+        (accept(&listener).await, client)
+    }
+
+    async fn accept(listener: &TcpListener) -> BufferedSocket {
         let (server, _) = listener.accept().await.expect("a connection");
-        (
-            BufferedSocket::new(Either::Left(Either::Left(server))),
-            client,
-        )
+        BufferedSocket::new(Either::Left(Either::Left(server)))
     }
 
     #[tokio::test]
@@ -400,11 +398,7 @@ mod tests {
             .connect(listener.local_addr().expect("bound"))
             .await
             .expect("a connection");
-        let (server, _) = listener.accept().await.expect("a connection");
-        (
-            BufferedSocket::new(Either::Left(Either::Left(server))),
-            client,
-        )
+        (accept(&listener).await, client)
     }
 
     #[tokio::test]
@@ -417,13 +411,13 @@ mod tests {
         while received < 8 * BUFFER_BYTES_MAX {
             poll_fn(|cx| {
                 // One poll: the socket takes a part, and the connection writes as much.
-                let _ = socket.lock().write_out(cx);
+                let _ = socket.0.lock().write_out(cx);
                 let _ = Pin::new(&mut socket).poll_write(cx, &[1; POLL_BYTES]);
                 Poll::Ready(())
             })
             .await;
-            assert!(socket.lock().unwritten() > 0, "the client is behind");
-            most = most.max(socket.lock().buffer.len());
+            assert!(socket.0.lock().unwritten() > 0, "the client is behind");
+            most = most.max(socket.0.lock().buffer.len());
             match client.try_read(&mut bytes) {
                 Ok(taken) => received += taken,
                 Err(_) => tokio::time::sleep(std::time::Duration::from_millis(1)).await,

@@ -4,7 +4,7 @@ mod anonymous;
 mod denied;
 mod matrix;
 mod openssl;
-mod rights;
+mod permissions;
 mod tls;
 mod tokens;
 

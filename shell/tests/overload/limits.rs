@@ -235,7 +235,7 @@ fn all_responses_together_have_a_limit() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
-fn unread_streams_stop_at_their_share_and_go_on_when_they_are_read() {
+fn unread_streams_stop_at_their_budget_and_resume_when_they_are_read() {
     let server = server(&["--max-inflight-response-bytes=16000000"], 0);
     let before = peak_memory(&server);
     let mut client = unread(
@@ -266,7 +266,7 @@ fn streams_have_a_limit_of_their_own() {
 }
 
 #[test]
-fn watchers_beyond_the_share_are_rejected_until_others_are_cancelled() {
+fn watchers_beyond_the_budget_are_rejected_until_others_are_cancelled() {
     let server = server(&["--max-open-streams=10"], 0);
     let watch = create(WatchCreateRequest {
         key: vec![b'k'; 10_000],

@@ -2,7 +2,6 @@
 
 use std::{fmt::Write, time::Duration};
 
-use metastore::disk::log_stats::BUCKET_BOUNDS_MICROS;
 use serde_json::Value;
 
 use crate::open_loop::Put;
@@ -100,7 +99,7 @@ impl Findings {
         )
     }
 
-    /// The number of puts in each histogram bucket of the server.
+    /// The number of puts in each histogram bucket.
     fn counts(&self) -> Vec<usize> {
         let below = |micros| {
             self.puts
@@ -181,5 +180,9 @@ const QUANTILES_HEAD: &str = "\
 | while | for | checkpoints | puts | p50 | p99 | p99.9 | max | sent late, max | batches | fdatasync p50 | p99 | max | put p99.9 − fdatasync max | put max − fdatasync max |
 |---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|";
 const CHECKPOINT_LINE: &str = "wrote a checkpoint";
-const WRITTEN_LINE: &str = r#""log written""#;
+const WRITTEN_LINE: &str = r#""closed the WAL""#;
+const BUCKET_BOUNDS_MICROS: [u64; 17] = [
+    125, 250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000,
+    1_024_000, 2_048_000, 4_096_000, 8_192_000,
+];
 const SLOWEST_SHOWN: usize = 8;

@@ -21,7 +21,7 @@ use tonic::Code;
 #[test]
 #[ignore = "a measurement of about two minutes; run it on a quiet machine"]
 fn a_put_is_delayed_at_most_ten_milliseconds_beyond_its_fdatasync() {
-    let mut server = ServerProcess::metastore(&[ROOM]);
+    let mut server = ServerProcess::metastore(&[LARGE_QUOTA]);
     server.start();
     filling::put_every_key(server.client_address());
     end(&mut server);
@@ -37,7 +37,7 @@ fn a_put_is_delayed_at_most_ten_milliseconds_beyond_its_fdatasync() {
     });
     drop(server);
 
-    let mut server = ServerProcess::metastore(&[ROOM, CHECKPOINT_OFTEN]);
+    let mut server = ServerProcess::metastore(&[LARGE_QUOTA, CHECKPOINT_OFTEN]);
     server.start();
     filling::put_every_key(server.client_address());
     end(&mut server);
@@ -218,5 +218,5 @@ const QUIET_BEFORE: Duration = Duration::from_secs(1);
 const AFTER_THE_PUTS: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Two million versions are more than the usual quota.
-const ROOM: &str = "--quota-backend-bytes=8589934592";
+const LARGE_QUOTA: &str = "--quota-backend-bytes=8589934592";
 const CHECKPOINT_OFTEN: &str = "--snapshot-count=5000";

@@ -14,7 +14,7 @@ use metastore_core::storage::wal::{Record, SegmentHeader};
 use metastore_disk::checkpoint_file::{Checkpoints, Pace};
 use metastore_disk::data_dir::{DataDir, MemberIdentity, SNAP_DIR, WAL_DIR};
 use metastore_disk::files::Files;
-use metastore_disk::log_writer::{BatchLimits, LogWriter};
+use metastore_disk::wal_writer::{BatchLimits, WalWriter};
 use metastore_disk::recovery::{self, Loading, OpenedData};
 use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_file::WalOptions;
@@ -72,7 +72,7 @@ struct Settings {
 
 /// What a process has open.
 struct OpenFiles {
-    writer: LogWriter<SimulatedFiles>,
+    writer: WalWriter<SimulatedFiles>,
     segments: SegmentQueue,
     checkpoints: Checkpoints<SimulatedFiles>,
     is_committing: bool,
@@ -194,11 +194,11 @@ impl Disk {
     }
 
     /// The log of the running process.
-    pub(crate) fn writer(&self) -> &LogWriter<SimulatedFiles> {
+    pub(crate) fn writer(&self) -> &WalWriter<SimulatedFiles> {
         &self.open.as_ref().expect("a process runs").writer
     }
 
-    /// See [`LogWriter::write`].
+    /// See [`WalWriter::write`].
     pub(crate) fn write(&mut self, now: Duration, ticket: u64, records: Vec<Record>, sync: bool) {
         for record in &records {
             if let Record::Purge { index, .. } = record {
@@ -209,7 +209,7 @@ impl Disk {
         written.expect("only commits fail");
     }
 
-    /// See [`LogWriter::set_directories`].
+    /// See [`WalWriter::set_directories`].
     pub(crate) fn set_directories(&mut self, directories: Directories) {
         self.open_files().writer.set_directories(directories);
     }
@@ -356,7 +356,7 @@ impl Disk {
         wal.start_background(|worker| Ok(segments.insert(SegmentQueue::new(worker)).clone()))
             .map_err(|it| it.to_string())?;
         self.open = Some(OpenFiles {
-            writer: LogWriter::new(wal, self.settings.batch),
+            writer: WalWriter::new(wal, self.settings.batch),
             segments: segments.expect("it has started"),
             checkpoints,
             is_committing: false,

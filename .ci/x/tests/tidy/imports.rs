@@ -50,11 +50,7 @@ const BANS: &[Ban] = &[
     },
     Ban {
         inside: &["shell/src/"],
-        except: &[
-            "shell/src/server/http2_response.rs",
-            "shell/src/logging.rs",
-            "shell/src/logging/",
-        ],
+        except: &["shell/src/server/http2_response.rs"],
         paths: &["std::time::SystemTime"],
         why: "a clock that is set must change nothing",
     },
@@ -131,12 +127,13 @@ const BANS: &[Ban] = &[
         inside: &[
             "shell/src/member/",
             "shell/src/disk/checkpoint_thread.rs",
-            "shell/src/disk/log_thread.rs",
+            "shell/src/disk/wal_thread.rs",
             "shell/src/disk/segment_thread.rs",
         ],
         // Its locks are never held while its thread waits for another.
         except: &["shell/src/member/compaction_hashes.rs"],
         paths: &[
+            "parking_lot",
             "std::sync::Condvar",
             "std::sync::Mutex",
             "std::sync::RwLock",

@@ -105,7 +105,7 @@ fn the_identity_becomes_durable_after_the_names_of_all_directories_above() {
 }
 
 #[test]
-fn a_separate_log_directory_is_locked_against_a_copy_of_the_data_directory() {
+fn a_separate_wal_directory_is_locked_against_a_copy_of_the_data_directory() {
     let temp = TempDir::new().unwrap();
     let log = temp.path().join("log");
     let mut first = DataDir::open(&temp.path().join("first")).unwrap();
@@ -113,7 +113,7 @@ fn a_separate_log_directory_is_locked_against_a_copy_of_the_data_directory() {
     assert_eq!(first.wal_dir(), log);
     let mut copy = DataDir::open(&temp.path().join("copy")).unwrap();
     let refused = copy.set_wal_dir(&log).unwrap_err();
-    assert!(matches!(refused, DataDirError::LogLocked { .. }));
+    assert!(matches!(refused, DataDirError::WalLocked { .. }));
     let text = refused.to_string();
     assert!(
         text.contains(log.to_str().unwrap()) && text.contains("--wal-dir"),

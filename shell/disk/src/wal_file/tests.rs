@@ -258,7 +258,7 @@ fn a_missing_segment_is_an_error() {
 }
 
 #[test]
-fn a_log_is_not_created_over_one_with_contents() {
+fn a_wal_is_not_created_over_one_with_contents() {
     let dir = TempDir::new().unwrap();
     drop(create(dir.path(), SMALL));
     let mut wal = create(dir.path(), SMALL);
@@ -468,7 +468,7 @@ fn check_recovered(recovered: &WalContents, now: Acknowledged) {
 }
 
 #[test]
-fn a_failed_sync_or_a_full_disk_is_final() {
+fn a_failed_fsync_or_a_full_disk_is_final() {
     for fault in [Fault::FailSync, Fault::NoSpace { written: 100 }] {
         let dir = TempDir::new().unwrap();
         let files = Arc::new(FaultyFiles::default());

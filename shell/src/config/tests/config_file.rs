@@ -31,14 +31,7 @@ fn a_file_sets_what_flags_set() {
     assert_eq!(config.quota_backend_bytes, Some(4_294_967_296));
     assert_eq!(config.heartbeat_interval, Duration::from_millis(200));
     assert_eq!(config.election_timeout, Duration::from_millis(2_000));
-    assert_eq!(config.grpc_keepalive.min_time, Duration::from_secs(5));
-    assert_eq!(
-        config.socket_options,
-        SocketOptions {
-            reuse_port: true,
-            reuse_address: false
-        }
-    );
+    assert_eq!(config.grpc_keepalive.timeout, Some(Duration::from_secs(5)));
     assert_eq!(
         config.log.outputs,
         [
@@ -48,7 +41,6 @@ fn a_file_sets_what_flags_set() {
     );
     assert_eq!(config.log.level, LogLevel::Warn);
     assert!(!config.pre_vote);
-    assert_eq!(config.config_file, Some(PathBuf::from("conf.yml")));
     assert!(config.check_bootstrap().is_ok());
 }
 
@@ -67,7 +59,7 @@ initial-cluster-state: new
 quota-backend-bytes: 4294967296
 heartbeat-interval: 200
 election-timeout: 2000
-grpc-keepalive-min-time: 5000000000
+grpc-keepalive-timeout: 5000000000
 auto-compaction-mode: periodic
 auto-compaction-retention: "0"
 cors: "*"
@@ -88,7 +80,7 @@ fn a_file_with_every_key_of_etcds_sample_starts() {
     let (config, warnings) = read(KEYS_OF_ETCDS_SAMPLE);
     assert_eq!(config.name, "s1");
     assert_eq!(
-        config.compaction.auto,
+        config.auto_compaction,
         AutoCompaction::Periodic(Duration::from_secs(7_200))
     );
     let mut expected: Vec<String> = [
@@ -266,14 +258,7 @@ fn a_variable_can_name_the_file() {
 #[test]
 fn an_empty_file_is_all_defaults() {
     for file in ["", "---\n", "# nothing\n", "{}"] {
-        assert_eq!(
-            read(file).0,
-            Config {
-                config_file: Some(PathBuf::from("conf.yml")),
-                ..config("")
-            },
-            "{file:?}"
-        );
+        assert_eq!(read(file).0, config(""), "{file:?}");
     }
 }
 

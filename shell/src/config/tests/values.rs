@@ -34,39 +34,25 @@ fn the_defaults_are_those_users_know() {
     assert_eq!(
         config.grpc_keepalive,
         KeepaliveConfig {
-            min_time: Duration::from_secs(5),
             interval: Some(Duration::from_secs(7_200)),
             timeout: Some(Duration::from_secs(20)),
         }
     );
-    assert!(
-        config.pre_vote && config.strict_reconfig_check && config.initial_election_tick_advance
-    );
+    assert!(config.pre_vote && config.strict_reconfig_check);
     assert!(config.enable_grpc_gateway && !config.unsafe_no_fsync && !config.force_new_cluster);
     assert_eq!(
         (config.auth.token_ttl, config.auth.bcrypt_cost),
         (Duration::from_secs(300), 10)
     );
-    assert_eq!(config.warning_apply_duration, Duration::from_millis(100));
     assert_eq!(
         config.warning_unary_request_duration,
         Duration::from_millis(300)
     );
     assert_eq!(
-        (
-            config.compaction.batch_limit,
-            config.compaction.sleep_interval
-        ),
-        (1_000, Duration::from_millis(10))
-    );
-    assert_eq!(
         config.watch_progress_notify_interval,
         Duration::from_secs(600)
     );
-    assert_eq!(
-        (config.compaction.auto, config.corrupt_check_time),
-        (AutoCompaction::Off, None)
-    );
+    assert_eq!(config.auto_compaction, AutoCompaction::Off);
     assert_eq!(
         (config.security.cors, config.security.host_whitelist),
         (vec!["*".to_owned()], vec!["*".to_owned()])
@@ -107,15 +93,11 @@ fn a_name_that_repeats_in_the_initial_cluster_has_all_its_urls() {
 #[test]
 fn zero_means_the_default_or_off() {
     let config = config(
-        "--quota-backend-bytes 0 --snapshot-count 0 --compaction-batch-limit 0 --compaction-sleep-interval 0 \
+        "--quota-backend-bytes 0 --snapshot-count 0 \
          --watch-progress-notify-interval 0 --grpc-keepalive-interval 0 --grpc-keepalive-timeout 0s",
     );
     assert_eq!(config.quota_backend_bytes, Some(2 << 30));
-    assert_eq!(
-        (config.snapshot_count, config.compaction.batch_limit),
-        (10_000, 1_000)
-    );
-    assert_eq!(config.compaction.sleep_interval, Duration::from_millis(10));
+    assert_eq!(config.snapshot_count, 10_000);
     assert_eq!(
         config.watch_progress_notify_interval,
         Duration::from_secs(600)
@@ -280,7 +262,7 @@ fn retention_is_hours_a_duration_or_revisions_by_mode() {
         ),
     ];
     let config = config("--auto-compaction-mode=revision --auto-compaction-retention 1000");
-    assert_eq!(config.compaction.auto, AutoCompaction::Revisions(1_000));
+    assert_eq!(config.auto_compaction, AutoCompaction::Revisions(1_000));
     for (mode, retention, expected) in cases {
         match (assembled(mode, retention), expected) {
             (Ok(compaction), Ok(expected)) => {
@@ -296,11 +278,13 @@ fn retention_is_hours_a_duration_or_revisions_by_mode() {
 }
 
 #[test]
-fn feature_gates_are_kept() {
-    let config = config("--feature-gates InitialCorruptCheck=true");
-    assert_eq!(
-        config.feature_gates.is_on("InitialCorruptCheck"),
-        Some(true)
+fn feature_gates_are_checked_although_they_have_no_effect() {
+    let [warning] = &warnings("--feature-gates InitialCorruptCheck=true")[..] else {
+        panic!("expected one warning")
+    };
+    assert!(
+        warning.starts_with("--feature-gates has no effect"),
+        "{warning}"
     );
     let (text, code) = fault(run("--feature-gates Nonsense=true", &[]));
     assert!(

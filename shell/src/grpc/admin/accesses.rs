@@ -49,7 +49,7 @@ pub(super) async fn of_this(
                 is_prefix: request.is_prefix,
             };
             drop(view);
-            log.find(kind, &filter, limit)
+            log.find(kind, &filter, limit).map_err(|it| it.to_string())
         });
         found.await.unwrap_or_else(|error| Err(error.to_string()))
     };

@@ -41,8 +41,8 @@ impl Counters {
         let by_cause = metrics::SLOW_REQUESTS.collect();
         let by_cause = by_cause.iter().flat_map(|it| it.get_metric());
         Self {
-            syncs: metrics::SYNC_SECONDS.get_sample_count(),
-            sync_seconds: metrics::SYNC_SECONDS.get_sample_sum(),
+            syncs: metrics::FSYNC_SECONDS.get_sample_count(),
+            sync_seconds: metrics::FSYNC_SECONDS.get_sample_sum(),
             leader_changes: metrics::LEADER_CHANGES.get(),
             slow_requests: whole(by_cause.map(|it| it.get_counter().get_value()).sum()),
             failed_proposals: metrics::PROPOSALS_FAILED.get(),

@@ -17,7 +17,7 @@ pub(super) struct CallBatch {
     /// The last ticket that is durable.
     pub(super) synced_to: Option<u64>,
     /// The error after which the log cannot be written any more.
-    pub(super) log_failure: Option<String>,
+    pub(super) wal_failure: Option<String>,
     pub(super) state_readers: Vec<oneshot::Sender<StateView>>,
     pub(super) stop: bool,
 }
@@ -61,7 +61,7 @@ impl CallBatch {
             MemberCall::Written { up_to, result } => {
                 self.synced_to = Some(up_to);
                 if let Err(reason) = &result {
-                    self.log_failure.get_or_insert_with(|| reason.clone());
+                    self.wal_failure.get_or_insert_with(|| reason.clone());
                 }
                 inputs.push(Input::Written { up_to, result });
             }

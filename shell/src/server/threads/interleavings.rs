@@ -39,7 +39,7 @@ struct Threads {
     calls: CallQueue,
     queues: Vec<ThreadQueues>,
     member: JoinHandle<()>,
-    log: LogThread,
+    wal: WalThread,
     stopped: Receiver<Stopped>,
 }
 
@@ -85,7 +85,7 @@ impl Threads {
     fn start(dir: &Path) -> io::Result<Self> {
         let files = Arc::<ScheduledFiles>::default();
         let (calls, receiver) = queue::new();
-        let log = spawn_log(files.create_log(dir, 4096), calls.clone())?;
+        let wal = spawn_wal(files.create_wal(dir, 4096), calls.clone())?;
         let checkpoints = Checkpoints::at(Arc::clone(&files), dir);
         let queues = ThreadQueues::for_threads(2);
         let ((ready, readiness), (stop, stopped)) = (sync_channel(2), channel());
@@ -94,7 +94,7 @@ impl Threads {
             recovered: Recovered::default(),
             origin: Instant::now(),
             calls: receiver,
-            log: log.ops(),
+            wal: wal.ops(),
             checkpoints: spawn_checkpoints(checkpoints, calls.clone())?,
             replaced: spawn_dropper()?,
             compaction_hasher: CompactionHashes::default().spawn()?,
@@ -117,7 +117,7 @@ impl Threads {
             calls,
             queues,
             member,
-            log,
+            wal,
             stopped,
         })
     }
@@ -148,7 +148,7 @@ impl Threads {
         let _ = stepped_down.recv();
         let _ = self.calls.send(MemberCall::Stop);
         self.member.join().expect("no panic");
-        self.log.stop();
+        self.wal.stop();
         self.stopped.into_iter().collect()
     }
 }
@@ -287,7 +287,7 @@ fn every_caller_is_answered_when_the_member_stops() {
 }
 
 #[test]
-fn every_caller_is_answered_when_the_log_fails() {
+fn every_caller_is_answered_when_the_wal_fails() {
     let dir = TempDir::new().expect("a directory");
     check(400, move || {
         let threads = Threads::start(dir.path()).expect("threads");

@@ -115,7 +115,7 @@ fn connections_of_non_members_stop_neither_the_log_nor_the_cluster() {
 }
 
 #[test]
-fn a_limit_without_room_for_clients_is_a_start_error() {
+fn a_limit_that_leaves_no_files_for_clients_is_a_start_error() {
     let mut server = ServerProcess::metastore(&[]);
     server.limit_open_files(200);
     let output = server.run_to_error();

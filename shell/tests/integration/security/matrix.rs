@@ -201,7 +201,7 @@ fn the_table_has_every_method_of_the_api() {
 }
 
 #[tokio::test]
-async fn every_method_needs_exactly_its_right() {
+async fn every_method_needs_exactly_its_permission() {
     check_all(false).await;
 }
 

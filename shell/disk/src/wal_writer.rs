@@ -12,9 +12,9 @@ use crate::wal_file::Wal;
 
 /// Writes a log in batches. Times count from any fixed moment. Every error is final.
 ///
-/// Its caller passes on all writes that wait, unless [`LogWriter::is_full`]. It commits when no more have come by the
-/// [`LogWriter::deadline`].
-pub struct LogWriter<F: Files> {
+/// Its caller passes on all writes that wait, unless [`WalWriter::is_full`]. It commits when no more have come by the
+/// [`WalWriter::deadline`].
+pub struct WalWriter<F: Files> {
     wal: Wal<F>,
     limits: BatchLimits,
     last_ticket: u64,
@@ -32,7 +32,7 @@ pub struct BatchLimits {
     pub lazy_delay: Duration,
 }
 
-impl<F: Files> LogWriter<F> {
+impl<F: Files> WalWriter<F> {
     /// A writer with an empty batch.
     pub fn new(wal: Wal<F>, limits: BatchLimits) -> Self {
         Self {

@@ -9,10 +9,10 @@ pub(super) fn report(before: &Published, now: &Published) {
     if before.log_stalled_for == now.log_stalled_for {
         return;
     }
-    metrics::LOG_STALL_SECONDS.set(now.log_stalled_for.unwrap_or_default().as_secs_f64());
+    metrics::WAL_STALL_SECONDS.set(now.log_stalled_for.unwrap_or_default().as_secs_f64());
     match (before.log_stalled_for, now.log_stalled_for) {
         (None, Some(waited)) => {
-            metrics::LOG_STALLS.inc();
+            metrics::WAL_STALLS.inc();
             tracing::warn!(
                 ?waited,
                 "the disk does not sync the log; a leader hands over if the others are faster, and requests that would \

@@ -11,7 +11,7 @@ use std::time::Duration;
 use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::Record;
 
-use crate::disk::log_thread::LogOp;
+use crate::disk::wal_thread::WalOp;
 use crate::sync::mpsc::{SyncSender, TrySendError};
 
 #[cfg(test)]
@@ -21,12 +21,12 @@ mod interleavings;
 const HOLD_MAX: Duration = Duration::from_millis(20);
 
 /// Times are those of the member. Dropping it sends what it holds.
-pub(crate) struct LogQueue {
-    ops: SyncSender<LogOp>,
-    /// A [`LogOp::Directories`] that comes before the held write.
+pub(crate) struct WalQueue {
+    ops: SyncSender<WalOp>,
+    /// A [`WalOp::Directories`] that comes before the held write.
     directories: Option<Directories>,
     held: Option<HeldWrite>,
-    /// The index of a [`LogOp::DropCovered`] that comes after the held write.
+    /// The index of a [`WalOp::DropCovered`] that comes after the held write.
     covered: Option<u64>,
 }
 
@@ -38,8 +38,8 @@ struct HeldWrite {
     deadline: Duration,
 }
 
-impl LogQueue {
-    pub(crate) fn new(ops: SyncSender<LogOp>) -> Self {
+impl WalQueue {
+    pub(crate) fn new(ops: SyncSender<WalOp>) -> Self {
         Self {
             ops,
             directories: None,
@@ -48,7 +48,7 @@ impl LogQueue {
         }
     }
 
-    /// See [`LogOp::Write`].
+    /// See [`WalOp::Write`].
     pub(super) fn write(&mut self, now: Duration, ticket: u64, records: Vec<Record>, sync: bool) {
         match &mut self.held {
             None => {
@@ -70,12 +70,12 @@ impl LogQueue {
         }
     }
 
-    /// See [`LogOp::Directories`].
+    /// See [`WalOp::Directories`].
     pub(super) fn set_directories(&mut self, directories: Directories) {
         self.directories = Some(directories);
     }
 
-    /// See [`LogOp::DropCovered`].
+    /// See [`WalOp::DropCovered`].
     pub(super) fn drop_covered(&mut self, index: u64) {
         self.covered = self.covered.max(Some(index));
         self.try_send_all();
@@ -94,15 +94,15 @@ impl LogQueue {
     /// in a call, which ends the member.
     fn try_send_all(&mut self) -> bool {
         if let Some(directories) = self.directories.take()
-            && let Err(TrySendError::Full(LogOp::Directories(directories))) =
-                self.ops.try_send(LogOp::Directories(directories))
+            && let Err(TrySendError::Full(WalOp::Directories(directories))) =
+                self.ops.try_send(WalOp::Directories(directories))
         {
             self.directories = Some(directories);
             return false;
         }
         if let Some(held) = self.held.take() {
             let deadline = held.deadline;
-            if let Err(TrySendError::Full(LogOp::Write {
+            if let Err(TrySendError::Full(WalOp::Write {
                 ticket,
                 records,
                 sync,
@@ -118,7 +118,7 @@ impl LogQueue {
             }
         }
         self.covered = self.covered.filter(|&index| {
-            let sent = self.ops.try_send(LogOp::DropCovered { index });
+            let sent = self.ops.try_send(WalOp::DropCovered { index });
             matches!(sent, Err(TrySendError::Full(_)))
         });
         self.covered.is_none()
@@ -129,8 +129,8 @@ impl LogQueue {
         let covered = self
             .covered
             .take()
-            .map(|index| LogOp::DropCovered { index });
-        let directories = self.directories.take().map(LogOp::Directories);
+            .map(|index| WalOp::DropCovered { index });
+        let directories = self.directories.take().map(WalOp::Directories);
         let held = self.held.take().map(HeldWrite::into_op);
         for op in [directories, held, covered].into_iter().flatten() {
             // An error means that the log has failed, which its thread has reported.
@@ -140,8 +140,8 @@ impl LogQueue {
 }
 
 impl HeldWrite {
-    fn into_op(self) -> LogOp {
-        LogOp::Write {
+    fn into_op(self) -> WalOp {
+        WalOp::Write {
             ticket: self.ticket,
             records: self.records,
             sync: self.sync,
@@ -149,7 +149,7 @@ impl HeldWrite {
     }
 }
 
-impl Drop for LogQueue {
+impl Drop for WalQueue {
     fn drop(&mut self) {
         self.send_all();
     }
@@ -161,21 +161,21 @@ mod tests {
     use crate::sync::mpsc::sync_channel;
 
     #[test]
-    fn held_records_leave_in_order_with_a_sync_at_their_deadline_or_at_the_end() {
+    fn held_records_leave_in_order_with_an_fsync_at_their_deadline_or_at_the_end() {
         let (ops, sent) = sync_channel(8);
-        let mut queue = LogQueue::new(ops);
+        let mut queue = WalQueue::new(ops);
         let records = |tickets: &[u64]| {
             tickets
                 .iter()
                 .map(|&index| Record::TruncateFrom { index })
                 .collect()
         };
-        let write = |tickets: &[u64], sync| LogOp::Write {
+        let write = |tickets: &[u64], sync| WalOp::Write {
             ticket: tickets[tickets.len() - 1],
             records: records(tickets),
             sync,
         };
-        let assert_sent = |ops: &[LogOp]| {
+        let assert_sent = |ops: &[WalOp]| {
             assert_eq!(
                 format!("{:?}", Vec::from_iter(sent.try_iter())),
                 format!("{ops:?}")
@@ -199,7 +199,7 @@ mod tests {
         drop(queue);
         assert_sent(&[
             write(&[5], false),
-            LogOp::DropCovered { index: 9 },
+            WalOp::DropCovered { index: 9 },
             write(&[6], false),
         ]);
     }
@@ -207,15 +207,15 @@ mod tests {
     #[test]
     fn a_full_queue_makes_nobody_wait_and_loses_nothing() {
         let (ops, sent) = sync_channel(1);
-        let mut queue = LogQueue::new(ops);
+        let mut queue = WalQueue::new(ops);
         let (now, record) = (Duration::ZERO, |index| Record::TruncateFrom { index });
-        let write = |ticket, records| LogOp::Write {
+        let write = |ticket, records| WalOp::Write {
             ticket,
             records,
             sync: true,
         };
         let assert_sent =
-            |op: LogOp| assert_eq!(format!("{:?}", sent.try_recv()), format!("Ok({op:?})"));
+            |op: WalOp| assert_eq!(format!("{:?}", sent.try_recv()), format!("Ok({op:?})"));
 
         queue.write(now, 1, vec![record(1)], true);
         queue.write(now, 2, vec![record(2)], true);
@@ -226,6 +226,6 @@ mod tests {
         assert_eq!(queue.handle_timeout(now), Some(HOLD_MAX));
         assert_sent(write(3, vec![record(2), record(3)]));
         assert_eq!(queue.handle_timeout(now), None);
-        assert_sent(LogOp::DropCovered { index: 9 });
+        assert_sent(WalOp::DropCovered { index: 9 });
     }
 }

@@ -1,4 +1,4 @@
-//! Rights that change: on other members, under open streams, and across restarts.
+//! Permissions that change: on other members, under open streams, and across restarts.
 
 use metastore_test_support::cluster::Cluster;
 use metastore_test_support::eventually::eventually;
@@ -45,7 +45,7 @@ async fn the_first_request_after_a_change_finds_it_on_a_member_that_is_behind() 
 }
 
 #[tokio::test]
-async fn a_watcher_that_loses_its_right_ends_with_the_reason_and_the_others_go_on() {
+async fn a_watcher_that_loses_its_permission_is_canceled_and_the_others_continue() {
     let (_server, anonymous) = start(&[]);
     let mut before_auth = anonymous.open("Watch", watch("a"));
     before_auth.next().await.unwrap();
@@ -106,7 +106,7 @@ async fn a_denied_keep_alive_costs_only_its_lease() {
 }
 
 #[tokio::test]
-async fn a_campaign_and_an_observer_end_with_their_right_and_leave_no_key() {
+async fn a_campaign_and_an_observer_fail_when_their_permission_is_revoked_and_leave_no_key() {
     let (_server, anonymous) = start(&[]);
     let root = anonymous.enable_auth().await;
     root.add_user("alice").await;

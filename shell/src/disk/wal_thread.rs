@@ -1,16 +1,14 @@
 //! The thread that writes the log. It writes all waiting records as one batch, and reports once.
 
 use std::io;
-use std::sync::Arc;
 
 use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::Record;
 use metastore_disk::files::Files;
-use metastore_disk::log_writer::{BatchLimits, LogWriter};
 use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_file::Wal;
+use metastore_disk::wal_writer::{BatchLimits, WalWriter};
 
-use super::log_stats::LogStats;
 use crate::sync::Instant;
 use crate::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use crate::sync::thread::{self, JoinHandle};
@@ -20,7 +18,7 @@ mod tests;
 
 /// A request to the thread. Requests are executed in the order in which they are sent.
 #[derive(Debug)]
-pub(crate) enum LogOp {
+pub(crate) enum WalOp {
     /// Write these records.
     Write {
         /// The number of the write, which must grow from one write to the next.
@@ -55,7 +53,7 @@ pub(crate) struct Completion {
 
 /// The limits of the queue and of a batch.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct LogLimits {
+pub(crate) struct WalLimits {
     /// Requests that may wait in the queue.
     pub(crate) queue_ops_max: usize,
     /// The limits of a batch.
@@ -64,23 +62,20 @@ pub(crate) struct LogLimits {
 
 /// The running thread.
 #[derive(Debug)]
-pub(crate) struct LogThread {
-    ops: SyncSender<LogOp>,
+pub(crate) struct WalThread {
+    ops: SyncSender<WalOp>,
     thread: JoinHandle<()>,
-    stats: Arc<LogStats>,
 }
 
-impl LogThread {
+impl WalThread {
     /// Starts the thread. It calls `on_done` once for each batch.
     pub(crate) fn spawn<F: Files>(
-        mut wal: Wal<F>,
-        limits: LogLimits,
+        wal: Wal<F>,
+        limits: WalLimits,
         mut on_done: impl FnMut(Completion) + Send + 'static,
-    ) -> io::Result<LogThread> {
+    ) -> io::Result<WalThread> {
         let (ops, requests) = sync_channel(limits.queue_ops_max);
-        let stats = Arc::<LogStats>::default();
-        wal.observe(Arc::clone(&stats) as _);
-        let mut writer = LogWriter::new(wal, limits.batch);
+        let mut writer = WalWriter::new(wal, limits.batch);
         let thread = thread::Builder::new().name("wal".into()).spawn(move || {
             let served = serve(&mut writer, &requests, &mut on_done);
             let up_to_ticket = writer.last_ticket();
@@ -92,23 +87,18 @@ impl LogThread {
                 });
             }
         })?;
-        Ok(LogThread { ops, thread, stats })
+        Ok(WalThread { ops, thread })
     }
 
     /// The queue of requests.
-    pub(crate) fn ops(&self) -> SyncSender<LogOp> {
+    pub(crate) fn ops(&self) -> SyncSender<WalOp> {
         self.ops.clone()
-    }
-
-    /// The counters.
-    pub(crate) fn stats(&self) -> Arc<LogStats> {
-        Arc::clone(&self.stats)
     }
 
     /// Closes the log, and waits until the thread has ended. `on_done` gets errors.
     pub(crate) fn stop(self) {
         // An error means that the log has failed, and the thread has ended already.
-        let _ = self.ops.send(LogOp::Stop);
+        let _ = self.ops.send(WalOp::Stop);
         if let Err(panic) = self.thread.join() {
             std::panic::resume_unwind(panic);
         }
@@ -117,12 +107,12 @@ impl LogThread {
 
 /// Executes requests until it has to stop, and then commits the last records.
 fn serve<F: Files>(
-    writer: &mut LogWriter<F>,
-    requests: &Receiver<LogOp>,
+    writer: &mut WalWriter<F>,
+    requests: &Receiver<WalOp>,
     on_done: &mut impl FnMut(Completion),
 ) -> Result<(), WalError> {
     let origin = Instant::now();
-    let mut commit = |writer: &mut LogWriter<F>| {
+    let mut commit = |writer: &mut WalWriter<F>| {
         if let Some(up_to_ticket) = writer.commit()? {
             on_done(Completion {
                 up_to_ticket,
@@ -138,22 +128,22 @@ fn serve<F: Files>(
             Some(due) => requests.recv_timeout(due.saturating_sub(origin.elapsed())),
         };
         match next {
-            Ok(LogOp::Write {
+            Ok(WalOp::Write {
                 ticket,
                 records,
                 sync,
             }) => writer.write(origin.elapsed(), ticket, records, sync)?,
-            Ok(LogOp::Directories(directories)) => writer.set_directories(directories),
-            Ok(LogOp::DropCovered { index }) => writer.drop_covered(index),
+            Ok(WalOp::Directories(directories)) => writer.set_directories(directories),
+            Ok(WalOp::DropCovered { index }) => writer.drop_covered(index),
             Err(RecvTimeoutError::Timeout) => commit(writer)?,
-            Ok(LogOp::Stop) | Err(RecvTimeoutError::Disconnected) => return commit(writer),
+            Ok(WalOp::Stop) | Err(RecvTimeoutError::Disconnected) => return commit(writer),
         }
     }
 }
 
-impl Default for LogLimits {
-    fn default() -> LogLimits {
-        LogLimits {
+impl Default for WalLimits {
+    fn default() -> WalLimits {
+        WalLimits {
             queue_ops_max: 4096,
             batch: BatchLimits::default(),
         }

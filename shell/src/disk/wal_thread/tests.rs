@@ -1,11 +1,12 @@
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use metastore_core::storage::wal::LogIdentity;
 use metastore_disk::files::RealFiles;
 use metastore_disk::files::faulty::{Fault, FaultyFiles};
-use metastore_disk::wal_file::WalOptions;
+use metastore_disk::wal_file::{WalOptions, WrittenBatch};
 use tempfile::TempDir;
 
 use super::*;
@@ -22,23 +23,36 @@ const OPTIONS: WalOptions = WalOptions {
 };
 const LONG: Duration = Duration::from_secs(3600);
 
-fn start(dir: &Path, limits: LogLimits) -> (LogThread, Arc<FaultyFiles>, Receiver<Completion>) {
-    let files = Arc::new(FaultyFiles::default());
-    let wal = Wal::create(Arc::clone(&files), dir, IDENTITY, OPTIONS).unwrap();
-    let (done, completions) = channel();
-    let log = LogThread::spawn(wal, limits, move |completion| {
-        done.send(completion).unwrap()
-    })
-    .unwrap();
-    (log, files, completions)
+/// Creates a WAL that reports its batches.
+fn create(dir: &Path, files: &Arc<FaultyFiles>) -> (Wal<FaultyFiles>, Receiver<WrittenBatch>) {
+    let mut wal = Wal::create(Arc::clone(files), dir, IDENTITY, OPTIONS).unwrap();
+    let (written, batches) = channel();
+    wal.observe(move |batch| written.send(batch).unwrap_or(()));
+    (wal, batches)
 }
 
-fn write(ticket: u64, sync: bool) -> LogOp {
+fn start(wal: Wal<FaultyFiles>, batch: BatchLimits) -> (WalThread, Receiver<Completion>) {
+    let limits = WalLimits {
+        batch,
+        ..WalLimits::default()
+    };
+    let (done, completions) = channel();
+    let thread = WalThread::spawn(wal, limits, move |it| done.send(it).unwrap());
+    (thread.unwrap(), completions)
+}
+
+/// The number of records of each batch so far. All of them must have been fsynced.
+fn records(batches: &Receiver<WrittenBatch>) -> Vec<u32> {
+    let batches = batches.try_iter().inspect(|it| assert!(it.fsync.is_some()));
+    batches.map(|it| it.records).collect()
+}
+
+fn write(ticket: u64, sync: bool) -> WalOp {
     let records = vec![Record::Entry {
         index: ticket - 1,
         payload: vec![1; 100],
     }];
-    LogOp::Write {
+    WalOp::Write {
         ticket,
         records,
         sync,
@@ -56,11 +70,10 @@ fn entries_in(dir: &Path) -> (usize, bool) {
 #[test]
 fn waiting_records_are_written_as_one_batch_and_reported_once() {
     let dir = TempDir::new().unwrap();
-    let files = Arc::new(FaultyFiles::default());
-    let wal = Wal::create(Arc::clone(&files), dir.path(), IDENTITY, OPTIONS).unwrap();
+    let (wal, batches) = create(dir.path(), &Arc::default());
     let (done, completions) = channel();
     let (go, gate) = channel();
-    let log = LogThread::spawn(wal, LogLimits::default(), move |completion| {
+    let wal_thread = WalThread::spawn(wal, WalLimits::default(), move |completion| {
         let first = completion.up_to_ticket == 1;
         done.send(completion.up_to_ticket).unwrap();
         if first {
@@ -68,7 +81,7 @@ fn waiting_records_are_written_as_one_batch_and_reported_once() {
         }
     })
     .unwrap();
-    let ops = log.ops();
+    let ops = wal_thread.ops();
     ops.send(write(1, true)).unwrap();
     assert_eq!(completions.recv().unwrap(), 1);
     for ticket in 2..=50 {
@@ -76,16 +89,8 @@ fn waiting_records_are_written_as_one_batch_and_reported_once() {
     }
     go.send(()).unwrap();
     assert_eq!(completions.recv().unwrap(), 50);
-    let stats = log.stats();
-    assert_eq!(
-        (
-            stats.batches(),
-            stats.records(),
-            stats.sync().cumulative()[17]
-        ),
-        (2, 50, 2)
-    );
-    log.stop();
+    assert_eq!(records(&batches), [1, 49]);
+    wal_thread.stop();
     assert!(completions.try_recv().is_err());
     assert_eq!(entries_in(dir.path()), (50, true));
 }
@@ -93,28 +98,26 @@ fn waiting_records_are_written_as_one_batch_and_reported_once() {
 #[test]
 fn a_write_of_any_size_goes_in_batches_and_is_reported_once() {
     let dir = TempDir::new().unwrap();
-    let limits = LogLimits {
-        batch: BatchLimits {
-            bytes_max: 1_000,
-            ..BatchLimits::default()
-        },
-        ..LogLimits::default()
+    let (wal, batches) = create(dir.path(), &Arc::default());
+    let limits = BatchLimits {
+        bytes_max: 1_000,
+        ..BatchLimits::default()
     };
-    let (log, _, completions) = start(dir.path(), limits);
-    let records = (0..100).map(|index| Record::Entry {
+    let (wal_thread, completions) = start(wal, limits);
+    let entries = (0..100).map(|index| Record::Entry {
         index,
         payload: vec![1; 100],
     });
-    let everything = LogOp::Write {
+    let everything = WalOp::Write {
         ticket: 1,
-        records: records.collect(),
+        records: entries.collect(),
         sync: true,
     };
-    log.ops().send(everything).unwrap();
+    wal_thread.ops().send(everything).unwrap();
     assert_eq!(completions.recv().unwrap().up_to_ticket, 1);
-    let batches = log.stats().batches();
+    let batches = records(&batches).len();
     assert!((10..=20).contains(&batches), "{batches}");
-    log.stop();
+    wal_thread.stop();
     assert!(completions.try_recv().is_err());
     assert_eq!(entries_in(dir.path()), (100, true));
 }
@@ -122,64 +125,54 @@ fn a_write_of_any_size_goes_in_batches_and_is_reported_once() {
 #[test]
 fn a_batch_takes_no_more_than_its_bytes() {
     let dir = TempDir::new().unwrap();
-    let (log, _, completions) = start(
-        dir.path(),
-        LogLimits {
-            batch: BatchLimits {
-                bytes_max: 1,
-                ..BatchLimits::default()
-            },
-            ..LogLimits::default()
-        },
-    );
+    let (wal, _) = create(dir.path(), &Arc::default());
+    let limits = BatchLimits {
+        bytes_max: 1,
+        ..BatchLimits::default()
+    };
+    let (wal_thread, completions) = start(wal, limits);
     for ticket in 1..=5 {
-        log.ops().send(write(ticket, true)).unwrap();
+        wal_thread.ops().send(write(ticket, true)).unwrap();
     }
     for ticket in 1..=5 {
         assert_eq!(completions.recv().unwrap().up_to_ticket, ticket);
     }
-    log.stop();
+    wal_thread.stop();
 }
 
 #[test]
 fn records_that_nobody_waits_for_are_written_after_the_delay() {
     let dir = TempDir::new().unwrap();
-    let limits = LogLimits {
-        batch: BatchLimits {
-            lazy_delay: Duration::from_millis(5),
-            ..BatchLimits::default()
-        },
-        ..LogLimits::default()
+    let (wal, batches) = create(dir.path(), &Arc::default());
+    let limits = BatchLimits {
+        lazy_delay: Duration::from_millis(5),
+        ..BatchLimits::default()
     };
-    let (log, _, completions) = start(dir.path(), limits);
-    log.ops().send(write(1, false)).unwrap();
+    let (wal_thread, completions) = start(wal, limits);
+    wal_thread.ops().send(write(1, false)).unwrap();
     assert_eq!(completions.recv().unwrap().up_to_ticket, 1);
-    assert_eq!(log.stats().sync().cumulative()[17], 1);
-    log.stop();
+    assert_eq!(records(&batches), [1]);
+    wal_thread.stop();
 }
 
 #[test]
-fn records_that_nobody_waits_for_are_written_when_the_log_stops() {
+fn records_that_nobody_waits_for_are_written_when_the_wal_closes() {
     for by_dropping_the_senders in [false, true] {
         let dir = TempDir::new().unwrap();
-        let (log, _, completions) = start(
-            dir.path(),
-            LogLimits {
-                batch: BatchLimits {
-                    lazy_delay: LONG,
-                    ..BatchLimits::default()
-                },
-                ..LogLimits::default()
-            },
-        );
-        log.ops().send(write(1, false)).unwrap();
-        log.ops().send(write(2, false)).unwrap();
+        let (wal, _) = create(dir.path(), &Arc::default());
+        let limits = BatchLimits {
+            lazy_delay: LONG,
+            ..BatchLimits::default()
+        };
+        let (wal_thread, completions) = start(wal, limits);
+        wal_thread.ops().send(write(1, false)).unwrap();
+        wal_thread.ops().send(write(2, false)).unwrap();
         if by_dropping_the_senders {
-            let LogThread { ops, thread, .. } = log;
+            let WalThread { ops, thread } = wal_thread;
             drop(ops);
             thread.join().unwrap();
         } else {
-            log.stop();
+            wal_thread.stop();
         }
         assert_eq!(completions.recv().unwrap().up_to_ticket, 2);
         assert_eq!(entries_in(dir.path()), (2, true));
@@ -193,8 +186,10 @@ fn an_error_is_reported_once_and_then_nothing_is_accepted() {
         (Fault::NoSpace { written: 40 }, true),
     ] {
         let dir = TempDir::new().unwrap();
-        let (log, files, completions) = start(dir.path(), LogLimits::default());
-        let ops = log.ops();
+        let files = Arc::default();
+        let (wal, _) = create(dir.path(), &files);
+        let (wal_thread, completions) = start(wal, BatchLimits::default());
+        let ops = wal_thread.ops();
         ops.send(write(1, true)).unwrap();
         assert!(completions.recv().unwrap().result.is_ok());
         files.inject(fault);
@@ -207,7 +202,7 @@ fn an_error_is_reported_once_and_then_nothing_is_accepted() {
             ),
             (2, full)
         );
-        log.stop();
+        wal_thread.stop();
         assert!(ops.send(write(3, true)).is_err());
         assert!(completions.recv().is_err(), "there is no other completion");
         assert_eq!(files.tried_after_fault(), Some(0));
