@@ -1,4 +1,5 @@
-//! Authentication: passwords and tokens. It finds out who calls. The core decides what that caller may do.
+//! Authenticates callers by password, token or certificate. Authorization, which decides what a caller may do, is in
+//! the core.
 
 mod jwt;
 mod passwords;
@@ -21,18 +22,18 @@ use self::tokens::Session;
 pub(crate) use self::tokens::{Tokens, digest, random_secret};
 use crate::config::{AuthConfig, AuthToken};
 
-/// What one member knows of passwords and tokens.
+/// The password cache, tokens and JWT keys of one member.
 pub(crate) struct Authenticator {
     pub(crate) passwords: Passwords,
     pub(crate) tokens: Arc<Tokens>,
-    /// `None` if tokens are simple.
+    /// The JWT keys, or `None` if the member issues simple tokens.
     pub(crate) jwt: Option<Jwt>,
 }
 
-/// What is known of the client of one connection.
+/// The authentication state of one client connection.
 #[derive(Default)]
 pub(crate) struct ConnectionAuth {
-    /// The caller of requests without a token.
+    /// The caller that requests without a token are attributed to.
     pub(crate) by_certificate: Caller,
     /// The last good token. A client sends the same one again and again, so nothing shared is looked at.
     last: Mutex<Option<(Vec<u8>, Arc<Session>)>>,
@@ -42,7 +43,8 @@ pub(crate) struct ConnectionAuth {
 }
 
 impl ConnectionAuth {
-    /// A connection whose verified certificate has this common name, if names count as users.
+    /// Creates the state of a connection. `common_name` comes from the client's verified certificate, if common names
+    /// are used as user names.
     pub(crate) fn new(common_name: Option<&str>) -> Self {
         let user = |name: &str| Caller::User(name.into(), Credential::Certificate);
         Self {
@@ -63,8 +65,10 @@ impl ConnectionAuth {
 }
 
 impl Authenticator {
+    /// Creates the authenticator and loads the JWT keys, if any.
+    ///
     /// # Errors
-    /// One line for the operator, if the options or the keys of JWTs cannot be used.
+    /// Fails with a one-line message for the operator if the JWT options or keys cannot be used.
     pub(crate) fn new(config: &AuthConfig) -> Result<Self> {
         let jwt = match &config.token {
             AuthToken::Simple => None,
@@ -79,7 +83,8 @@ impl Authenticator {
         })
     }
 
-    /// Whose token this is. The core checks whether the password has changed since.
+    /// Returns the caller that a token belongs to. The core checks whether the user's password has changed since the
+    /// token was issued.
     pub(crate) async fn identify(&self, token: &[u8], connection: &ConnectionAuth) -> Caller {
         let last = || connection.last.lock();
         // In constant time: behind a proxy, several clients share a connection.
@@ -95,7 +100,8 @@ impl Authenticator {
         self.tokens.touch(&session).unwrap_or(Caller::InvalidToken)
     }
 
-    /// Whether this token is known and has not expired. It does not wait, so it does not know a JWT before its first use.
+    /// Whether this token is known and has not expired. This never waits for a signature check, so a JWT is unknown
+    /// until it has been used once.
     pub(crate) fn knows(&self, token: &[u8]) -> bool {
         let session = match &self.jwt {
             Some(_) => self.tokens.find_verified_jwt(token),

@@ -1,4 +1,4 @@
-//! Threads in the background, which leave the processor to the threads that clients wait for.
+//! Starts low-priority threads, which yield the CPU to the threads that serve clients.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use crate::sync::thread::{self, JoinHandle};
 /// thread that serves clients, and all of a processor that has nothing else to do.
 const NICENESS: i32 = 10;
 
-/// Starts a background thread of this name.
+/// Starts a background thread with this name.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -17,7 +17,7 @@ pub(crate) fn spawn<T: Send + 'static>(
         // On Linux this affects the calling thread only.
         #[cfg(target_os = "linux")]
         if let Err(error) = rustix::process::nice(NICENESS) {
-            tracing::debug!(%error, "a thread in the background keeps its priority");
+            tracing::debug!(%error, "cannot lower the priority of a background thread");
         }
         work()
     })

@@ -1,7 +1,7 @@
-//! Backups that run themselves: a snapshot at each interval, and if wanted the changes in between.
+//! Scheduled backups: a snapshot at every interval and, optionally, the changes in between.
 //!
-//! Each member with `--backup-url` has a folder of its own there, so members need no agreement. This thread performs
-//! what [`metastore_core::backup::Writer`] decides.
+//! Each member with `--backup-url` writes to its own folder there, so members do not need to coordinate. The backup
+//! thread carries out the decisions of [`metastore_core::backup::Writer`].
 
 mod bookmark;
 pub(crate) mod location;
@@ -43,7 +43,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The most views that wait in [`Backups::compactions`].
 const COMPACTIONS_MAX: usize = 16;
 
-/// Gets a message when the member has applied all that was committed before its start. `None` if it has done so.
+/// Receives a message once the member has applied everything that was committed before it started. `None` if that has
+/// already happened.
 pub(crate) type PendingReadiness = Option<Receiver<Readiness>>;
 
 pub(crate) struct Backups {
@@ -60,12 +61,13 @@ pub(crate) struct Backups {
     unready: PendingReadiness,
     /// The first view of each compaction. It still has the revisions that the next file of changes may need.
     compactions: Receiver<View>,
-    /// The other end, if changes are written.
+    /// The sending end of `compactions`, if changes are backed up.
     pub(crate) compaction_sender: Option<SyncSender<View>>,
 }
 
 impl Backups {
-    /// Makes the folder, if it is in a directory. A bucket is not asked: a member must start without it.
+    /// Prepares backups, and creates the member's folder if the location is a local directory. An S3 bucket is not
+    /// contacted, because a member must be able to start without it.
     pub(crate) fn new(
         config: &Config,
         identity: &MemberIdentity,
@@ -110,7 +112,7 @@ impl Backups {
         }))
     }
 
-    /// The thread ends with the process.
+    /// Starts the backup thread, which runs until the process exits.
     pub(crate) fn spawn(
         mut self,
         member: MemberHandle,
@@ -234,7 +236,7 @@ impl Backups {
             .begin_series(RandomState::new().hash_one(()), &legacy, state);
         let url = format!("{}/{}", self.url, self.folder().unwrap_or_default());
         let text =
-            "beginning a new series of backups; any earlier series stays until you delete it";
+            "starting a new series of backups; earlier series are kept until you delete them";
         match reason {
             NewSeries::NoBookmark => tracing::info!(url, %reason, "{text}"),
             _ => tracing::warn!(url, %reason, "{text}"),

@@ -1,4 +1,5 @@
-//! The open connections of clients, and their orderly end: all of them in a drain or a stop, some in a rebalance.
+//! Tracks open client connections and closes them gracefully: all of them for a drain or a shutdown, and some of them
+//! for a rebalance.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ const LATE_LIFETIME: Duration = Duration::from_millis(100);
 /// Connections that are shed close at random times within this.
 const SHED_JITTER: Duration = Duration::from_millis(300);
 
-/// Cloning gives another handle.
+/// The registry of open client connections. Clones share the same registry.
 #[derive(Clone, Default)]
 pub(crate) struct Clients(Arc<Mutex<Registry>>);
 
@@ -30,13 +31,13 @@ struct Registry {
 /// A drain in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Drain {
-    /// Whether the quorum of the others does not matter.
+    /// Whether to drain even if the other members cannot form a quorum without this one.
     pub(crate) is_forced: bool,
     /// Tells it from earlier ones.
     began: tokio::time::Instant,
 }
 
-/// Lists a connection until it is dropped.
+/// Keeps a connection in the registry until it is dropped.
 pub(crate) struct Registration<'a>(&'a Clients, usize);
 
 impl Clients {
@@ -50,7 +51,7 @@ impl Clients {
         Registration(self, registry.open.insert(Arc::clone(connection)))
     }
 
-    /// All connections but those of operators.
+    /// Lists all connections except those of operators.
     pub(crate) fn list(&self) -> Vec<Arc<ConnectionLoad>> {
         let registry = self.0.lock();
         let open = registry.open.iter().map(|(_, it)| it);
@@ -62,7 +63,8 @@ impl Clients {
         self.0.lock().drain
     }
 
-    /// Closes each connection at a random time within `jitter`, and later ones soon. Returns the drain if it is new.
+    /// Starts a drain. Each open connection is closed at a random time within `jitter`, and new connections are closed
+    /// soon after they open. Returns the drain unless the same drain was already in progress.
     pub(crate) fn begin_drain(&self, jitter: Duration, is_forced: bool) -> Option<Drain> {
         let mut registry = self.0.lock();
         if registry.drain.is_some_and(|it| it.is_forced == is_forced) {
@@ -76,12 +78,13 @@ impl Clients {
         registry.drain
     }
 
-    /// Connections that have not begun to close stay. Returns whether there was a drain.
+    /// Ends the drain and keeps the connections that have not started closing. Returns whether a drain was in progress.
     pub(crate) fn end_drain(&self) -> bool {
         self.0.lock().drain.take().is_some()
     }
 
-    /// Closes connections with no more than so many streams in all, and so many without any. Returns their number.
+    /// Closes connections that have at most `streams` streams in total, and at most `connections` connections that have
+    /// none. Returns how many it closed.
     pub(crate) fn shed(&self, mut streams: usize, mut connections: usize) -> usize {
         let (mut open, order) = (self.list(), RandomState::new());
         // Otherwise every round would begin with the same clients, which may have nowhere else to go.
@@ -101,7 +104,7 @@ impl Clients {
         open.len()
     }
 
-    /// No connection takes new calls any more.
+    /// Makes all connections refuse new calls.
     pub(crate) fn stop(&self) {
         let mut registry = self.0.lock();
         registry.is_stopping = true;

@@ -1,4 +1,4 @@
-//! How a member finds its cluster or founds one, and the ids of both.
+//! Bootstraps or joins a cluster, and derives the cluster and member ids.
 
 pub(crate) mod auto_promote;
 pub(crate) mod bootstrap;

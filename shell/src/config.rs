@@ -1,8 +1,8 @@
-//! The configuration, from etcd's flags, environment variables or YAML file.
+//! Reads the configuration from etcd's flags, environment variables or YAML file.
 //!
-//! [`parse`] gets arguments, variables and a function that reads a file, and uses nothing else. A configuration file
-//! replaces all other sources. Without one, the command line overrides `METASTORE_…`, that overrides `ETCD_…`, and that
-//! overrides the default.
+//! [`parse`] is a pure function of the arguments, the variables and a callback that reads a file. A configuration file
+//! replaces all other sources. Without one, a setting comes from the command line, a `METASTORE_…` variable, an
+//! `ETCD_…` variable or the default, in that order. Setting both a flag and its variable is an error.
 
 mod assemble;
 mod backup;
@@ -43,7 +43,7 @@ pub use url::{Endpoint, Scheme, Url, UrlError};
 pub struct Startup {
     /// What the process has to do.
     pub action: Action,
-    /// Warnings of one line each, for the log when it is open.
+    /// One-line warnings, to be logged once logging is initialized.
     pub warnings: Vec<String>,
 }
 
@@ -60,17 +60,16 @@ pub enum Action {
     Version(String),
 }
 
-/// The configuration of one member. Lists of URLs are sorted and without duplicates.
+/// The configuration of one member. Lists of URLs are sorted and contain no duplicates.
 ///
-/// Flags without effect, see [`flag_table::Support`], are also parsed and checked, so that mistakes in them
-/// are reported. Nothing else uses their fields.
+/// Flags that have no effect (see [`flag_table::Support`]) are parsed and checked, but have no field here.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     /// Name of the member. Not empty.
     pub name: String,
     /// The data directory; `<name>.etcd` by default.
     pub data_dir: PathBuf,
-    /// A separate directory for the log; `None` if it is in `data_dir`.
+    /// A separate directory for the WAL, or `None` if the WAL is in `data_dir`.
     pub wal_dir: Option<PathBuf>,
 
     /// Listeners for members. At least one; IP addresses or `localhost`.
@@ -88,43 +87,43 @@ pub struct Config {
 
     /// The initial members with their peer URLs; by default only this member. See [`Config::check_bootstrap`].
     pub initial_cluster: BTreeMap<String, Vec<Url>>,
-    /// Replaces `initial_cluster` at the first start.
+    /// How to find the initial members at the first start, instead of `initial_cluster`.
     pub discovery: Option<Discovery>,
     /// Whether the cluster exists already. Ignored if the member has data.
     pub initial_cluster_state: ClusterState,
-    /// Mixed into the ids of cluster and members.
+    /// An input to the cluster and member ids.
     pub initial_cluster_token: String,
     /// Reject membership changes that would lose the quorum.
     pub strict_reconfig_check: bool,
-    /// Keep the data and make this its only member.
+    /// Keep the data, and make this member the only member of its cluster.
     pub force_new_cluster: bool,
     /// Promote learners that have caught up.
     pub auto_promote_learners: bool,
-    /// The largest number of learners.
+    /// The maximum number of learners.
     pub max_learners: u32,
 
-    /// A leader's heartbeat, in whole milliseconds, above zero.
+    /// The interval between the leader's heartbeats, in whole milliseconds. Not zero.
     pub heartbeat_interval: Duration,
     /// The election timeout, in whole milliseconds; at least five heartbeats and at most 50 s.
     pub election_timeout: Duration,
     /// Check whether an election can be won before starting it.
     pub pre_vote: bool,
-    /// Applied entries between two snapshots. Not 0.
+    /// The number of applied entries after which the raft log in memory is compacted. Not 0.
     pub snapshot_count: u64,
     /// Entries kept for slow followers after a snapshot.
     pub snapshot_catchup_entries: u64,
 
-    /// Bytes of data above which writes that add data are rejected; `None` is no quota.
+    /// The space quota in bytes, above which writes that add data are rejected. `None` means no quota.
     pub quota_backend_bytes: Option<u64>,
-    /// The largest number of operations in a transaction.
+    /// The maximum number of operations in a transaction.
     pub max_txn_ops: u32,
-    /// The largest request, in bytes.
+    /// The maximum size of a request, in bytes.
     pub max_request_bytes: u32,
     /// The limits on clients.
     pub overload: OverloadConfig,
     /// Pings on client connections.
     pub grpc_keepalive: KeepaliveConfig,
-    /// Do not sync: a crash loses acknowledged writes.
+    /// Do not fsync. A crash can then lose acknowledged writes.
     pub unsafe_no_fsync: bool,
 
     /// TLS, and who may connect.
@@ -136,20 +135,20 @@ pub struct Config {
     pub log: LogConfig,
     /// Which metrics are recorded.
     pub metrics: MetricsLevel,
-    /// A warning is logged if a request takes longer.
+    /// Requests that wait longer than this are counted in `metastore_slow_requests_total`.
     pub warning_unary_request_duration: Duration,
 
-    /// How history is compacted.
+    /// The policy for automatic compaction.
     pub auto_compaction: AutoCompaction,
-    /// `None` without backups.
+    /// Scheduled backups, or `None` if they are off.
     pub backup: Option<BackupConfig>,
-    /// `None` if it is off.
+    /// The flight recorder, or `None` if it is off.
     pub flight_recorder: Option<FlightRecorderConfig>,
-    /// `None` if it is off.
+    /// The access log, or `None` if it is off.
     pub access_log: Option<AccessLogConfig>,
     /// What `/console` offers.
     pub console: Console,
-    /// What long lists are promised.
+    /// The settings for paginated range requests.
     pub pages: PagesConfig,
     /// Interval of watch progress notifications, at least 100 ms.
     pub watch_progress_notify_interval: Duration,
@@ -157,54 +156,54 @@ pub struct Config {
     pub enable_grpc_gateway: bool,
 }
 
-/// The ring of the member's last inputs.
+/// The settings of the flight recorder, which keeps the member's recent inputs in a ring of files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlightRecorderConfig {
-    /// Its directory.
+    /// The directory of the recordings.
     pub dir: PathBuf,
-    /// The bytes of events that it keeps, unless the store is larger. At least 1 MiB.
+    /// How many bytes of events to keep, unless the store is larger than that. At least 1 MiB.
     pub bytes: u64,
 }
 
-/// The record of all calls for keys.
+/// The settings of the access log, which records every call that reads or changes keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessLogConfig {
-    /// Its directory.
+    /// The directory of the access log.
     pub dir: PathBuf,
-    /// The bytes of all its files. At least 64 KiB.
+    /// The total size of its files in bytes. At least 64 KiB.
     pub bytes: u64,
 }
 
 /// What `/console` offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Console {
-    /// There is no such page, and nothing is recorded for it.
+    /// The console is not served, and nothing is recorded for it.
     Off,
-    /// It only shows.
+    /// The console only displays information.
     ReadOnly,
-    /// It also has buttons that change something.
+    /// The console also offers actions that change the cluster.
     ReadWrite,
 }
 
-/// What holds for ranges with a limit.
+/// The settings for range requests that have a limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PagesConfig {
-    /// How long after a compaction they can still read its revisions; `None` is not at all.
+    /// How long after a compaction such requests can still read the compacted revisions. `None` means not at all.
     pub retention: Option<Duration>,
-    /// The most bytes of their keys and values; `None` is no limit.
+    /// The maximum size of the keys and values in one response, in bytes. `None` means no maximum.
     pub bytes_max: Option<u64>,
 }
 
 /// Whether the cluster exists already when the member starts without data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterState {
-    /// The member founds the cluster, with the others of `initial_cluster`.
+    /// The member bootstraps the cluster together with the other members of `initial_cluster`.
     New,
     /// The member was added to a running cluster.
     Existing,
 }
 
-/// The limits on clients. `None` leaves a limit to the server, which chooses it by its memory.
+/// The limits on clients. For a limit that is `None`, the server picks a value based on its memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OverloadConfig {
     /// HTTP/2 streams of one connection.
@@ -222,9 +221,9 @@ pub struct OverloadConfig {
 /// Pings on client connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeepaliveConfig {
-    /// The interval of pings to an idle client; `None` is never.
+    /// The interval between pings to an idle client. `None` disables them.
     pub interval: Option<Duration>,
-    /// How long after an unanswered ping the connection is closed; `None` is never.
+    /// How long to wait for the reply to a ping before closing the connection. `None` means no timeout.
     pub timeout: Option<Duration>,
 }
 
@@ -254,36 +253,36 @@ pub struct SecurityConfig {
 pub struct AuthConfig {
     /// Kind of tokens.
     pub token: AuthToken,
-    /// Life of an unused simple token, in whole seconds, above zero.
+    /// How long an unused simple token stays valid, in whole seconds. Not zero.
     pub token_ttl: Duration,
     /// Cost of hashing a password, 4 to 31.
     pub bcrypt_cost: u32,
 }
 
-/// TLS of one side, clients or members.
+/// The TLS settings for either clients or peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// Certificate shown to those who connect.
+    /// The certificate presented on incoming connections.
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// The private key of `cert_file`.
     pub key_file: Option<PathBuf>,
-    /// Certificate shown when connecting to others; `cert_file` if `None`.
+    /// The certificate presented on outgoing connections. `None` means `cert_file`.
     pub client_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// The private key of `client_cert_file`.
     pub client_key_file: Option<PathBuf>,
-    /// CA of the certificates of those who connect.
+    /// The CAs that verify the other side's certificate.
     pub trusted_ca_file: Option<PathBuf>,
     /// Revoked certificates.
     pub crl_file: Option<PathBuf>,
-    /// Require and verify certificates of those who connect.
+    /// Require and verify a certificate on incoming connections.
     pub client_cert_auth: bool,
     /// Use a generated certificate.
     pub auto_tls: bool,
-    /// Common names allowed; empty is all.
+    /// The common names to accept. An empty list accepts all.
     pub allowed_cns: Vec<String>,
-    /// Names allowed; empty is all.
+    /// The host names to accept. An empty list accepts all.
     pub allowed_hostnames: Vec<String>,
-    /// Do not verify the names in certificates of those who connect.
+    /// Do not check that the certificate of an incoming connection names its address.
     pub skip_client_san_verification: bool,
 }
 
@@ -308,11 +307,11 @@ pub enum AuthToken {
 /// Log level, format and outputs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogConfig {
-    /// The lowest level.
+    /// The minimum level that is logged.
     pub level: LogLevel,
     /// The format of a line.
     pub format: LogFormat,
-    /// Every output gets every line. At least one.
+    /// The destinations, each of which gets every line. At least one.
     pub outputs: Vec<LogOutput>,
 }
 
@@ -327,9 +326,9 @@ pub enum LogLevel {
     Warn,
     /// Errors.
     Error,
-    /// Nothing: errors that end the process are printed without the log.
+    /// Nothing is logged. Fatal errors are printed directly instead.
     Panic,
-    /// The same.
+    /// The same as `Panic`.
     Fatal,
 }
 
@@ -338,11 +337,11 @@ pub enum LogLevel {
 pub enum LogFormat {
     /// One JSON object.
     Json,
-    /// Columns with tabs between them.
+    /// Tab-separated columns.
     Console,
 }
 
-/// An output of the log.
+/// A destination for log lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogOutput {
     /// Standard error.
@@ -362,16 +361,17 @@ pub enum MetricsLevel {
     Extensive,
 }
 
-/// The variables of this process, for [`parse`]. Those that are not UTF-8 are left out.
+/// The environment variables of this process, for [`parse`]. Variables that are not UTF-8 are skipped.
 pub fn variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
-/// Reads the arguments without the program's name, the variables, and the configuration file if they name one.
+/// Parses the arguments (without the binary's name), the environment variables, and the configuration file if either
+/// names one.
 ///
 /// # Errors
-/// Each error is one line, and has an exit code, see [`ConfigError::exit_code`].
+/// Each error is displayed as one line and has an exit code; see [`ConfigError::exit_code`].
 pub fn parse(
     args: impl Iterator<Item = OsString>,
     env: impl Iterator<Item = (String, String)>,
@@ -419,7 +419,7 @@ pub fn parse(
                     .all(|name| name.ends_with("_CONFIG_FILE"));
             if !is_alone {
                 warnings.push(format!(
-                    "the configuration file {} holds alone: all other flags and environment variables are ignored",
+                    "the configuration file {} is in use, so all other flags and environment variables are ignored",
                     path.display()
                 ));
             }
@@ -439,11 +439,11 @@ pub fn parse(
 }
 
 impl Config {
-    /// Checks that `initial_cluster` lists this member with the URLs that it advertises, and has no URL twice. Only for
-    /// a member without data: with data, `initial_cluster` is ignored.
+    /// Checks that `initial_cluster` lists this member with the URLs that it advertises, and that no two members share
+    /// a URL. Call it only for a member without data, because `initial_cluster` is ignored otherwise.
     ///
     /// # Errors
-    /// [`ConfigError::NotInInitialCluster`], [`ConfigError::PeerUrlsDiffer`] and [`ConfigError::SharedPeerUrl`].
+    /// [`ConfigError::NotInInitialCluster`], [`ConfigError::PeerUrlsDiffer`] or [`ConfigError::SharedPeerUrl`].
     pub fn check_bootstrap(&self) -> Result<(), ConfigError> {
         let mut owners: BTreeMap<&Url, &String> = BTreeMap::new();
         for (name, urls) in &self.initial_cluster {

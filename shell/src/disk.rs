@@ -1,5 +1,5 @@
-//! The threads that write the log and the checkpoints. What they write, and in which order, is decided in `shell/disk/`,
-//! which the simulator runs, too.
+//! The threads that write the WAL and the checkpoints. What they write, and in which order, is decided by the crate in
+//! `shell/disk/`, which the simulator also runs.
 
 pub(crate) mod checkpoint_thread;
 #[cfg(test)]

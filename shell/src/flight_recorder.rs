@@ -1,7 +1,7 @@
-//! Records the inputs of the member in a ring of files, for `metastore replay`.
+//! Records the member's inputs in a ring of files, for `metastore replay`.
 //!
-//! The member thread encodes into a buffer, and never waits for the recorder's disk. If the buffer is full, events are
-//! left out until a new segment can begin. A panic on any thread writes the buffer before the process ends.
+//! The member thread encodes events into a buffer and never waits for the recorder's disk. If the buffer is full,
+//! events are dropped until a new segment can start. A panic on any thread flushes the buffer before the process exits.
 
 pub(crate) mod ring;
 
@@ -31,7 +31,7 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a process that ends waits for the last write.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The member thread's end. Dropping it writes what is left.
+/// The member thread's handle to the recorder. Dropping it flushes the remaining events.
 pub(crate) struct FlightRecorder {
     link: Link,
     /// A segment ends after so many bytes of events, or those of the state if that is larger.
@@ -69,7 +69,7 @@ struct Pending {
 }
 
 impl FlightRecorder {
-    /// Starts the thread. The ring keeps between half of `bytes` of events and all.
+    /// Starts the recorder thread. The ring keeps between `bytes / 2` and `bytes` of events.
     pub(crate) fn start(recording: Recording, bytes: u64) -> io::Result<Self> {
         let (flushes, requests) = channel();
         let shared = Arc::<Shared>::default();
@@ -86,7 +86,7 @@ impl FlightRecorder {
         })
     }
 
-    /// From now on a panic is recorded, too.
+    /// Installs a panic hook that records the panic.
     pub(crate) fn catch_panics(&self) {
         let (link, previous) = (self.link.clone(), panic::take_hook());
         panic::set_hook(Box::new(move |info| {
@@ -95,7 +95,7 @@ impl FlightRecorder {
         }));
     }
 
-    /// Begins a segment. The first one has what the member starts with.
+    /// Starts a segment. The base of the first segment is the member's initial state.
     pub(crate) fn begin_segment(&mut self, base: Base) {
         let shared = &self.link.shared;
         shared.is_writing_base.store(true, Ordering::Relaxed);
@@ -104,12 +104,12 @@ impl FlightRecorder {
         (self.recorded, self.is_in_gap) = (0, false);
     }
 
-    /// Call it before the member handles the input.
+    /// Records an input. Call it before the member handles the input.
     pub(crate) fn input(&mut self, now: Duration, input: &Input) {
         self.record(|events| record_input(events, now, input));
     }
 
-    /// Call it with every output.
+    /// Records an output. Call it for every output.
     pub(crate) fn output(&mut self, output: &Output) {
         self.outputs += 1;
         if matches!(output, Output::Disk(_)) {
@@ -117,7 +117,7 @@ impl FlightRecorder {
         }
     }
 
-    /// Call it after the last output of the start, and of each input.
+    /// Ends a step. Call it after the last output of the startup, and after the last output of each input.
     pub(crate) fn end_step(&mut self, now: Duration, member: &Member) {
         let status = Status::of(member, self.outputs);
         self.record(|events| status.record(events));
@@ -189,7 +189,8 @@ impl Shared {
             *self.pending.lock() = Pending::default();
             tracing::error!(
                 %error,
-                "the flight recorder cannot write and has stopped; the member goes on. Make room in --flight-recorder, and restart"
+                "the flight recorder cannot write and has stopped; the member keeps running. Free up space in the \
+                 --flight-recorder directory and restart the member"
             );
         }
     }

@@ -1,7 +1,8 @@
-//! The log in etcd's format: one line per event, as JSON or in columns, to any number of outputs.
+//! Logging in etcd's format: one line per event, as JSON or in columns, written to any number of outputs.
 //!
-//! A JSON line has the keys `level`, `ts` (UTC, microseconds), `caller` and `msg`, and then the fields of the event. An
-//! error has the key `error`. Writing a line never fails and never panics: if an output fails, the line is lost there.
+//! A JSON line has the keys `level`, `ts` (UTC, with microseconds), `caller` and `msg`, followed by the fields of the
+//! event. Errors use the key `error`. Writing a line never fails or panics: if an output fails, that output loses the
+//! line.
 
 mod line;
 pub(crate) mod rate_limit;
@@ -24,7 +25,7 @@ use tracing_subscriber::{Layer, reload};
 
 use crate::config::{LogConfig, LogFormat, LogLevel, LogOutput};
 
-/// Why the log cannot be opened.
+/// Why logging cannot be initialized.
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     /// A log file cannot be opened for appending.
@@ -35,12 +36,12 @@ pub enum LoggingError {
         /// The error of the system.
         error: io::Error,
     },
-    /// The process has a log already.
-    #[error("the log is set up already")]
+    /// Logging is already initialized.
+    #[error("logging is already initialized")]
     SecondTime(#[from] SetGlobalDefaultError),
 }
 
-/// Opens the outputs and makes them the log of the process. Call it once. Returns what changes its level.
+/// Opens the outputs and installs the global logger. Call it once. Returns a function that changes the log level.
 pub fn init(config: &LogConfig) -> Result<impl Fn(LogLevel) + use<>, LoggingError> {
     let outputs = config
         .outputs

@@ -1,4 +1,4 @@
-//! The thread that runs the core, and the queues to it and from it.
+//! The member thread, which runs the core, and the queues that lead to and from it.
 
 pub(crate) mod compacted_views;
 pub(crate) mod compaction_hashes;

@@ -1,7 +1,7 @@
-//! Finds out how much memory this process may use, and divides it.
+//! Detects how much memory this process may use, and derives a budget from it.
 //!
-//! The lowest limit counts: that of the machine, of the process, or of its control group and all groups around that, in
-//! cgroup v1 or v2. `memory.high` is a limit, too: the kernel slows a process above it down until it hardly runs.
+//! The lowest limit applies: that of the machine, of the process, or of its cgroup (v1 or v2) and any parent cgroup.
+//! `memory.high` also counts as a limit, because the kernel throttles a process above it until it barely runs.
 
 mod budget;
 

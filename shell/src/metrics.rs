@@ -1,4 +1,5 @@
-//! All metrics. Those that etcd has keep its names, types, labels and buckets; the others begin with `metastore_`.
+//! Defines all metrics. Those that also exist in etcd have the same names, types, labels and buckets. The others start
+//! with `metastore_`.
 
 mod rpc;
 mod wal;
@@ -33,7 +34,7 @@ metrics! {
     HAS_LEADER: IntGauge = register_int_gauge!("etcd_server_has_leader",
         "1 if this member knows a leader.");
     IS_LEADER: IntGauge = register_int_gauge!("etcd_server_is_leader",
-        "1 if this member leads.");
+        "1 if this member is the leader.");
     IS_LEARNER: IntGauge = register_int_gauge!("etcd_server_is_learner",
         "1 if this member is a learner.");
     COMMITTED: IntGauge = register_int_gauge!("etcd_server_proposals_committed_total",
@@ -41,17 +42,17 @@ metrics! {
     APPLIED: IntGauge = register_int_gauge!("etcd_server_proposals_applied_total",
         "The index of the last applied entry.");
     QUOTA: IntGauge = register_int_gauge!("etcd_server_quota_backend_bytes",
-        "The size at which the store is full, by quota or by memory.");
+        "The size in bytes at which the store is full, as set by the quota or the memory limit.");
     SIZE: IntGauge = register_int_gauge!("etcd_mvcc_db_total_size_in_bytes",
-        "The size of the store in whole pages.");
+        "The size of the store in bytes, rounded up to whole pages.");
     SIZE_IN_USE: IntGauge = register_int_gauge!("etcd_mvcc_db_total_size_in_use_in_bytes",
         "The size of keys, history and leases.");
     REVISION: IntGauge = register_int_gauge!("etcd_debugging_mvcc_current_revision",
-        "The revision of the keys.");
+        "The current revision of the store.");
     COMPACT_REVISION: IntGauge = register_int_gauge!("etcd_debugging_mvcc_compact_revision",
         "The compact revision, or -1.");
     KEYS: IntGauge = register_int_gauge!("etcd_debugging_mvcc_keys_total",
-        "Keys that exist.");
+        "The number of keys.");
     AUTH_REVISION: IntGauge = register_int_gauge!("etcd_debugging_auth_revision",
         "The revision of users and roles.");
     ALARMS: IntGaugeVec = register_int_gauge_vec!("etcd_debugging_server_alarms",
@@ -59,13 +60,13 @@ metrics! {
     PREFIX_BYTES: IntGaugeVec = register_int_gauge_vec!("metastore_prefix_used_bytes",
         "The size of each prefix with a quota, history included.", &["prefix"]);
     PREFIX_QUOTA: IntGaugeVec = register_int_gauge_vec!("metastore_prefix_quota_bytes",
-        "Its quota.", &["prefix"]);
+        "The quota of each prefix, in bytes.", &["prefix"]);
     SERVER_ID: IntGaugeVec = register_int_gauge_vec!("etcd_server_id",
         "1 for the id of this member.", &["server_id"]);
     SERVER_VERSION: IntGaugeVec = register_int_gauge_vec!("etcd_server_version",
         "1 for the version of the API.", &["server_version"]);
     API_CLUSTER_VERSION: IntGaugeVec = register_int_gauge_vec!("etcd_cluster_version",
-        "1 for the version of the API, without its last number.", &["cluster_version"]);
+        "1 for the version of the API, without the patch version.", &["cluster_version"]);
     KNOWN_PEERS: IntGaugeVec = register_int_gauge_vec!("etcd_network_known_peers",
         "1 for each member.", &["Local", "Remote"]);
     ACTIVE_PEERS: IntGaugeVec = register_int_gauge_vec!("etcd_network_active_peers",
@@ -73,41 +74,41 @@ metrics! {
     BUILD: IntGaugeVec = register_int_gauge_vec!("metastore_build_info",
         "1 for the release of this member.", &["version"]);
     CLUSTER_VERSION: IntGauge = register_int_gauge!("metastore_cluster_version",
-        "The version of the log that all members know.");
+        "The cluster version, which all members support.");
 
     // The member.
     LEADER_CHANGES: IntCounter = register_int_counter!("etcd_server_leader_changes_seen_total",
         "New leaders that this member has seen.");
     PROPOSALS_PENDING: IntGauge = register_int_gauge!("etcd_server_proposals_pending",
-        "Proposals that clients of this member wait for.");
+        "Proposals that clients of this member are waiting for.");
     PROPOSALS_FAILED: IntCounter = register_int_counter!("etcd_server_proposals_failed_total",
-        "Proposals that ended without the result of an entry.");
+        "Proposals that failed or were abandoned before their entry was applied.");
     READ_INDEXES_FAILED: IntCounter = register_int_counter!("etcd_server_read_indexes_failed_total",
         "Reads that got no read index.");
     COMMIT_SECONDS: Histogram = register_histogram!("etcd_disk_backend_commit_duration_seconds",
-        "Steps that applied entries. The store is in memory.", doubling(0.001, 14));
+        "Duration of the steps that applied entries to the in-memory store.", doubling(0.001, 14));
     MEMBER_BUSY: Counter = register_counter!("metastore_member_busy_seconds_total",
-        "Time in which the member thread did not wait.");
+        "Time that the member thread spent working.");
     SLOW_REQUESTS: IntCounterVec = register_int_counter_vec!("metastore_slow_requests_total",
-        "Waits above --warning-unary-request-duration.", &["cause"]);
+        "Requests that waited longer than --warning-unary-request-duration.", &["cause"]);
 
     // The disk.
     FSYNC_SECONDS: Histogram = register_histogram!("etcd_disk_wal_fsync_duration_seconds",
-        "Syncs of the log.", doubling(0.001, 14));
+        "Duration of the fsyncs of the WAL.", doubling(0.001, 14));
     WAL_BYTES: IntGauge = register_int_gauge!("etcd_disk_wal_write_bytes_total",
-        "Bytes written to the log.");
+        "Bytes written to the WAL.");
     WAL_BATCH_RECORDS: Histogram = register_histogram!("metastore_wal_batch_records",
-        "Records in one write to the log.", doubling(1.0, 14));
+        "Records per batch written to the WAL.", doubling(1.0, 14));
     WAL_STALL_SECONDS: Gauge = register_gauge!("metastore_wal_stall_seconds",
-        "How long a write of the log has waited for its sync, in halves of an election timeout.");
+        "How long a WAL write has been waiting for its fsync, in steps of half an election timeout.");
     WAL_STALLS: IntCounter = register_int_counter!("metastore_wal_stalls_total",
-        "Times that a write of the log began to wait for longer than half an election timeout.");
+        "Times that a WAL write waited for longer than half an election timeout.");
     CHECKPOINT_SECONDS: Histogram = register_histogram!("etcd_debugging_snap_save_total_duration_seconds",
-        "Checkpoints, with their pauses.", doubling(0.001, 14));
+        "Duration of checkpoint writes, including their pauses.", doubling(0.001, 14));
 
     // Backups.
     BACKUP_INTERVAL: Gauge = register_gauge!("metastore_backup_interval_seconds",
-        "--backup-interval, or 0 without backups.");
+        "The value of --backup-interval, or 0 if backups are off.");
     BACKUP_TIME: IntGauge = register_int_gauge!("metastore_backup_last_success_timestamp_seconds",
         "When the newest verified snapshot of this member's history was taken, or 0.");
     BACKUP_FAILURES: IntCounter = register_int_counter!("metastore_backup_failures_total",
@@ -115,37 +116,37 @@ metrics! {
 
     // Other members.
     PEER_SENT: IntCounterVec = register_int_counter_vec!("etcd_network_peer_sent_bytes_total",
-        "Bytes of messages that a member has confirmed.", &["To"]);
+        "Bytes of messages that a member has acknowledged.", &["To"]);
     PEER_RECEIVED: IntCounterVec = register_int_counter_vec!("etcd_network_peer_received_bytes_total",
         "Bytes of messages from a member.", &["From"]);
     PEER_FAILURES: IntCounterVec = register_int_counter_vec!("etcd_network_peer_sent_failures_total",
         "Messages that could not be sent to a member.", &["To"]);
     PEER_ROUND_TRIP: HistogramVec = register_histogram_vec!("etcd_network_peer_round_trip_time_seconds",
-        "Round trips to a member.", &["To"], doubling(0.0001, 16));
+        "Round-trip time to a member.", &["To"], doubling(0.0001, 16));
 
     // Clients.
     STARTED: IntCounterVec = register_int_counter_vec!("grpc_server_started_total",
-        "Calls that have begun.", METHOD);
+        "Calls that have started.", METHOD);
     HANDLED: IntCounterVec = register_int_counter_vec!("grpc_server_handled_total",
-        "Calls that have ended.", &["grpc_type", "grpc_service", "grpc_method", "grpc_code"]);
+        "Calls that have completed.", &["grpc_type", "grpc_service", "grpc_method", "grpc_code"]);
     RECEIVED: IntCounterVec = register_int_counter_vec!("grpc_server_msg_received_total",
         "Messages from clients.", METHOD);
     SENT: IntCounterVec = register_int_counter_vec!("grpc_server_msg_sent_total",
         "Messages to clients.", METHOD);
     HANDLING_SECONDS: HistogramVec = register_histogram_vec!("grpc_server_handling_seconds",
-        "Calls, with --metrics=extensive.", METHOD, prometheus::DEFAULT_BUCKETS.into());
+        "Duration of calls. Recorded only with --metrics=extensive.", METHOD, prometheus::DEFAULT_BUCKETS.into());
     RECEIVED_BYTES: IntCounter = register_int_counter!("etcd_network_client_grpc_received_bytes_total",
         "Bytes of messages from clients.");
     SENT_BYTES: IntCounter = register_int_counter!("etcd_network_client_grpc_sent_bytes_total",
         "Bytes of messages to clients.");
     OVER_QUOTA: IntCounterVec = register_int_counter_vec!("metastore_quota_rejections_total",
-        "Calls beyond the quota of a prefix, or the rate limit of a user.", &["quota"]);
+        "Calls rejected by the quota of a prefix or the rate limit of a user.", &["quota"]);
     LOST_ACCESS_RECORDS: IntCounter = register_int_counter!("metastore_access_log_lost_records_total",
         "Records that the access log could not write.");
     HEALTH_SUCCESSES: IntCounter = register_int_counter!("etcd_server_health_success",
-        "Good answers of /health.");
+        "Successful /health checks.");
     HEALTH_FAILURES: IntCounter = register_int_counter!("etcd_server_health_failures",
-        "Bad answers of /health.");
+        "Failed /health checks.");
     LAST_CHECK: IntGaugeVec = register_int_gauge_vec!("etcd_server_healthcheck",
         "1 if a check of /livez or /readyz passed the last time.", &["type", "name"]);
     CHECKS: IntCounterVec = register_int_counter_vec!("etcd_server_healthchecks_total",
@@ -153,17 +154,17 @@ metrics! {
     WATCH_STREAMS: IntGauge = register_int_gauge!("etcd_debugging_mvcc_watch_stream_total",
         "Open watch streams.");
     WATCHERS: IntGauge = register_int_gauge!("etcd_debugging_mvcc_watcher_total",
-        "Watchers.");
+        "The number of watchers.");
     SLOW_WATCHERS: IntGauge = register_int_gauge!("etcd_debugging_mvcc_slow_watcher_total",
-        "Watchers that read the history.");
+        "Unsynced watchers, which are catching up from the history.");
     WATCHER_LAG: IntGaugeVec = register_int_gauge_vec!("metastore_watcher_lag_revisions",
-        "How far the slowest watcher of a connection thread is behind.", &["thread"]);
+        "How many revisions the slowest watcher of a connection thread is behind.", &["thread"]);
 }
 
 static LEVEL: OnceLock<MetricsLevel> = OnceLock::new();
 static SLOW_AFTER: OnceLock<Duration> = OnceLock::new();
 
-/// Makes all metrics without labels exist, with 0.
+/// Registers all metrics, so that those without labels are exported as 0 from the start.
 pub(crate) fn start(config: &Config) {
     LEVEL.get_or_init(|| config.metrics);
     if !config.warning_unary_request_duration.is_zero() {
@@ -172,7 +173,7 @@ pub(crate) fn start(config: &Config) {
     register_all();
 }
 
-/// The label of a member.
+/// The label value for a member id.
 pub(crate) fn id(member: u64) -> [String; 1] {
     [format!("{member:x}")]
 }
@@ -181,7 +182,7 @@ fn doubling(first: f64, count: usize) -> Vec<f64> {
     prometheus::exponential_buckets(first, 2.0, count).expect("positive numbers")
 }
 
-/// A wait of a request, until it is dropped. A long one is counted by its cause.
+/// Times a request's wait until it is dropped. A slow wait is counted under its cause.
 pub(crate) struct Wait(&'static str, Instant);
 
 impl Wait {
@@ -201,9 +202,9 @@ impl Drop for Wait {
     }
 }
 
-/// A proposal that a client waits for, until it is dropped.
+/// Counts a proposal as pending until it is dropped.
 pub(crate) struct PendingProposal {
-    /// As in etcd, one that its client gives up has failed, too.
+    /// Whether the proposal was applied. As in etcd, a proposal that its client abandons counts as failed.
     pub(crate) is_applied: bool,
     _wait: Wait,
 }

@@ -1,4 +1,4 @@
-//! Tells the service manager that the server is ready, by the protocol of systemd (`sd_notify`).
+//! Tells the service manager that the server is ready, using systemd's `sd_notify` protocol.
 
 use std::env;
 use std::ffi::OsStr;
@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Sends `READY=1` to the socket that `NOTIFY_SOCKET` names; `None` if it names none.
+/// Sends `READY=1` to the socket in `NOTIFY_SOCKET`. Returns `None` if the variable names no socket.
 pub fn ready() -> Option<io::Result<()>> {
     let name = env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())?;
     Some(send(&name, b"READY=1"))

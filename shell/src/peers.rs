@@ -1,12 +1,12 @@
-//! The connections to the other members and from them. One thread has them all.
+//! The connections between members, all of which run on the peer thread.
 //!
-//! A member opens two connections to each other member and sends messages on them only; the other member's messages
-//! come on the connections that it opened. One connection is for urgent messages (heartbeats, votes, replies), the
-//! other for bulk (entries, chunks of snapshots). So a heartbeat never waits behind bulk, neither in a queue nor in the
-//! buffers of the system. `peers/connection.rs` keeps a connection; `peers/server.rs` receives.
+//! A member opens two connections to each other member and only sends on them. It receives on the connections that the
+//! other member opened. One connection carries urgent messages (heartbeats, votes, replies) and the other carries bulk
+//! data (entries, snapshot chunks), so a heartbeat never waits behind bulk data in a queue or a socket buffer.
+//! `peers/connection.rs` maintains outgoing connections, and `peers/server.rs` serves incoming ones.
 //!
-//! A member connects to the members in the newest membership of its log, and before it has one, to those that it was
-//! told at its start. From other senders it accepts only short messages. It responds at the URLs that they name, for
+//! A member connects to the members in the newest membership of its raft log or, until it has one, to those it was
+//! given at startup. From other senders it accepts only short messages. It replies at the URLs that they provide, for
 //! example to tell a former member that it was removed.
 
 mod address_check;
@@ -49,19 +49,19 @@ use crate::transport::listeners::{Encryption, Listener};
 
 pub(crate) use connectivity::PeerConnectivity;
 
-/// What a member tells the others about itself, and the election timeout, from which all timeouts here derive.
+/// What this member tells its peers about itself, and the election timeout, from which all peer timeouts are derived.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalMember {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     /// The id of its data directory.
     pub(crate) directory_id: u64,
-    /// Where the others connect to it.
+    /// The URLs at which peers reach this member.
     pub(crate) peer_urls: Vec<String>,
-    /// How long a leader may be silent.
+    /// How long a leader may be silent before an election starts.
     pub(crate) election_timeout: Duration,
     pub(crate) tls: Option<Tls>,
-    /// Gets their questions for the Admin service.
+    /// Receives the peers' queries for the Admin service.
     pub(crate) admin: admin::AdminQueue,
 }
 
@@ -106,7 +106,7 @@ const NON_MEMBER_LIFETIME: Duration = Duration::from_secs(60);
 const UNKNOWN_SENDERS_MAX: usize = 32;
 
 impl PeerThread {
-    /// Starts the thread. `initial` are the members to connect to until the member thread says who the members are.
+    /// Starts the thread. It connects to `initial` until the member thread provides the member list.
     pub(crate) fn start(
         local: LocalMember,
         listeners: Vec<(Listener, Encryption)>,
@@ -155,7 +155,7 @@ impl PeerThread {
     pub(crate) fn stop(self) {
         self.outbound.close();
         if self.thread.join().is_err() {
-            tracing::error!("the thread of the connections to other members panicked");
+            tracing::error!("the peer connection thread panicked");
         }
     }
 }
@@ -220,7 +220,7 @@ impl PeerTransport {
         let (message, reason) = match self.peers.get(&to) {
             Some(peer) => (
                 peer.send(message)?,
-                "too many messages wait for this member",
+                "the send queue for this member is full",
             ),
             None => (message, "no peer URL of this member is known"),
         };

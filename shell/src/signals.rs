@@ -1,15 +1,15 @@
-//! Ends the process by a signal.
+//! Terminates the process with a signal.
 
 use std::{io, process};
 
 /// The process id of the first process of a system or of a container.
 const INIT: u32 = 1;
 
-/// Ends the process by this signal as if it had no handler, so that its parent sees the signal. The first process of a
-/// system or a container exits with 0 instead, because the system ignores a signal without a handler there.
+/// Terminates the process as if it had no handler for this signal, so that the parent sees the signal. PID 1 of a
+/// system or container exits with 0 instead, because the kernel ignores unhandled signals for it.
 ///
 /// # Errors
-/// If the system refuses, or if the default action of the signal does not end a process.
+/// Fails if the signal cannot be raised, or if its default action does not terminate a process.
 pub fn end_by(signal: i32) -> io::Result<()> {
     if process::id() == INIT {
         process::exit(0);

@@ -1,8 +1,9 @@
-//! What the server's threads synchronise with, and the clock of their timeouts.
+//! The synchronization primitives and the clock that the server's threads use.
 //!
-//! In the server these are the types of the standard library. In unit tests they are wrappers, so that `shuttle` can
-//! decide which thread runs next: see `sync/model.rs`. Outside a model the wrappers use the standard library, so all unit
-//! tests are one build. They have only the methods that are in use.
+//! In the server these are the types of the standard library and the mutex of `parking_lot`. In unit tests they are
+//! wrappers that let `shuttle` decide which thread runs next; see `sync/model.rs`. Outside a model the wrappers
+//! delegate to the real types, so all unit tests can share one build. The wrappers implement only the methods that are
+//! used.
 
 #[cfg(not(test))]
 pub(crate) use parking_lot::{Mutex, MutexGuard};

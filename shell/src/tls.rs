@@ -1,8 +1,8 @@
-//! TLS of one side: towards clients, or between members. All listeners of a side share it.
+//! TLS for either clients or peers. All listeners of one side share the same configuration.
 //!
-//! Each side has a thread for its handshakes, so that their arithmetic delays no request and no heartbeat. That thread
-//! reads the files before every handshake. So a new certificate, key, CA or revocation list counts from the next
-//! connection on, and open connections go on.
+//! Each side runs its handshakes on a dedicated thread, so that their cryptography does not delay requests or
+//! heartbeats. That thread rereads the files before every handshake. A new certificate, key, CA or revocation list
+//! therefore applies from the next connection, and open connections are not affected.
 
 mod certificate;
 mod files;
@@ -32,7 +32,7 @@ use crate::transport::socket::{self, MaybeTlsStream, Stream};
 const ERROR_LETTERS_MAX: usize = 600;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Cloning copies a pointer.
+/// The TLS state of one side. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Tls(Arc<Shared>);
 
@@ -45,10 +45,10 @@ struct Shared {
 }
 
 impl Tls {
-    /// `None` if the side has no TLS settings. The data directory must exist.
+    /// Loads the TLS files of a side, or returns `None` if it has no TLS settings. The data directory must exist.
     ///
     /// # Errors
-    /// One line for the operator, if a file cannot be used.
+    /// Fails with a one-line message for the operator if a file cannot be used.
     pub(crate) fn start(config: &Config, side: Side) -> Result<Option<Self>> {
         let mut settings = config.security.tls(side).clone();
         settings.auto_tls &= settings.cert_file.is_none();
@@ -79,7 +79,8 @@ impl Tls {
         })))
     }
 
-    /// Shakes hands with a client. Returns the names of its verified certificate too, if they count. A failure is logged.
+    /// Performs the handshake of an incoming connection. Also returns the names in the client's verified certificate,
+    /// if this side uses them. Failures are logged.
     pub(crate) async fn accept(
         &self,
         stream: Stream,
@@ -121,7 +122,7 @@ impl Tls {
         }
     }
 
-    /// Shakes hands with the member at a URL.
+    /// Performs the handshake of an outgoing connection to this URL.
     pub(crate) async fn connect(&self, stream: Stream, url: &Url) -> Result<MaybeTlsStream> {
         let host = match &url.endpoint {
             Endpoint::Tcp { host, .. } => host,
@@ -168,8 +169,8 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// Logs in etcd's words why a connection was closed. Most clients only report a timeout, so this is all that their
-/// users can go by.
+/// Logs why a connection was rejected, in etcd's wording. Most clients report only a timeout, so this line is the only
+/// clue that their users get.
 pub(crate) fn log_rejection(side: Side, remote: Option<std::net::SocketAddr>, error: &str) {
     static LIMITS: LazyLock<[Mutex<LogRateLimit>; 2]> = LazyLock::new(Default::default);
     // It has names from the certificate, which anybody can choose.
@@ -206,7 +207,7 @@ fn explain(error: &io::Error) -> String {
             "the other side speaks plain text where TLS is expected; use https:// on both sides".into()
         }
         Some(Error::NoCertificatesPresented) => {
-            "the client has no certificate; give it one of the trusted CA (etcdctl --cert and --key)".into()
+            "the client has no certificate; give it one that the trusted CA has issued (etcdctl --cert and --key)".into()
         }
         Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.to_string(),
         Some(Error::AlertReceived(alert)) => format!(

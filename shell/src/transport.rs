@@ -1,4 +1,4 @@
-//! Sockets: listeners, options, buffering, and how many connections there may be.
+//! Sockets: listeners, socket options, write buffering and connection limits.
 
 pub mod connection_limits;
 mod frames;

@@ -36,7 +36,7 @@ test('the first screen says what is wrong, and follows the cluster as it fails',
   await shows(page, 'Nothing is wrong.', /^leader$/, 'm3');
   await members[0].call('admin/quotas', { prefixes: [{ prefix: base64('/registry/events/'), bytes: 650_000 }] });
   await members[2].kill();
-  await shows(page, 'The cluster works, but 2 things need a look.', /m3 does not answer.*If one more fails/, 'etcdctl member remove', '/registry/events/ has');
+  await shows(page, 'The cluster works, but 2 problems need attention.', /m3 does not answer.*If one more fails/, 'etcdctl member remove', '/registry/events/ has');
   await picture(page, 'console-overview');
   await members[1].kill();
   await shows(page, 'Clients are failing.', 'reaches 1 of 3 voters', '--force-new-cluster');
@@ -54,7 +54,7 @@ test('keys are a tree, with history, authors and who holds the lease', async (t)
   for (const name of ['pods/', 'default/', 'Next page']) await follow(page, name);
   await shows(page, 'pods-99');
   for (const name of ['Keys', '/service/', 'db/', 'leader']) await follow(page, name);
-  await shows(page, /It has the lease a1 of 10 min. Held by 127.0.0.1:\d+ via m2/);
+  await shows(page, /It is attached to the lease a1 of 10 min. Held by 127.0.0.1:\d+ via m2/);
   assert.match(await row(page, 'db-1'), /via m1/);
   assert.match(await row(page, 'db-2'), /via m2/);
   assert.equal(await page.getByRole('button').count(), 0, 'nothing can be changed');
@@ -112,7 +112,7 @@ test('with TLS and auth only root sees anything, also where --cors names other p
   await follow(page, 'Keys');
   await shows(page, 'secret');
   await follow(page, 'Watchers');
-  await shows(page, 'Nothing from m2: with auth it tells only members with a certificate');
+  await shows(page, 'No data from m2: with auth it tells only members with a certificate');
   await other.kill();
   await follow(page, 'Overview');
   await shows(page, 'reaches 1 of 2 voters');
@@ -148,7 +148,7 @@ test('a keyboard is enough, and keys are only ever text', async (t) => {
   const page = await open(t, browser, member);
   await shows(page, 'Nothing is wrong.');
   await page.keyboard.press('4');
-  await shows(page, 'Nobody watches.');
+  await shows(page, 'There are no watchers.');
   await page.keyboard.press('/');
   await shows(page, '\\xff\\x00');
   await page.keyboard.type('<b>café</b\n');

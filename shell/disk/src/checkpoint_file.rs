@@ -1,5 +1,5 @@
-//! Checkpoint files. They are written under another name, made durable, and then renamed. They are read back as a
-//! stream. The core defines their contents.
+//! Writes and reads checkpoint files. A checkpoint is written under a temporary name, fsynced and then renamed. The
+//! core defines the contents.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -12,9 +12,9 @@ use crate::paced_file::PacedFile;
 #[cfg(test)]
 mod tests;
 
-/// The directory of a member's checkpoints.
+/// The directory that holds a member's checkpoints.
 ///
-/// *Invariant:* a file with the name of a checkpoint is complete and durable.
+/// *Invariant:* every file that has the name of a checkpoint is complete and durable.
 pub struct Checkpoints<F: Files> {
     files: Arc<F>,
     dir: PathBuf,
@@ -23,15 +23,15 @@ pub struct Checkpoints<F: Files> {
 /// A durable checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointFile {
-    /// The last log index it covers.
+    /// The last raft log index that the checkpoint covers.
     pub index: u64,
-    /// Its file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// The length of the file.
+    /// The size of the file in bytes.
     pub bytes: u64,
 }
 
-/// An operation on checkpoints failed. The text is one line.
+/// A failed operation on a checkpoint file. It is displayed as one line.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: cannot {action}: {source}")]
 pub struct CheckpointError {
@@ -39,12 +39,12 @@ pub struct CheckpointError {
     pub action: &'static str,
     /// Its file or directory.
     pub path: PathBuf,
-    /// The error of the system.
+    /// The operating system's error.
     pub source: io::Error,
 }
 
 impl<F: Files> Checkpoints<F> {
-    /// The directory as it is.
+    /// Refers to the directory without reading or changing it.
     pub fn at(files: Arc<F>, dir: &Path) -> Self {
         Checkpoints {
             files,
@@ -52,8 +52,9 @@ impl<F: Files> Checkpoints<F> {
         }
     }
 
-    /// Opens the directory, and removes the files of interrupted writes. `sync` makes the newest checkpoint durable,
-    /// even if an earlier process did not. Without it a crash of the machine may lose the names.
+    /// Opens the directory and removes files left by interrupted writes. With `sync`, it also makes the newest
+    /// checkpoint durable, in case the previous process did not. Without `sync`, a machine crash may lose directory
+    /// entries.
     pub fn open(files: Arc<F>, dir: &Path, sync: bool) -> Result<Checkpoints<F>, CheckpointError> {
         let error = |action| {
             move |source| CheckpointError {
@@ -87,8 +88,8 @@ impl<F: Files> Checkpoints<F> {
         Ok(checkpoints)
     }
 
-    /// Writes the checkpoint that covers the log up to `index`, and returns when it is durable. Then it removes the older
-    /// ones. After an error they are all there.
+    /// Durably writes the checkpoint that covers the raft log up to `index`, then removes the older checkpoints. If the
+    /// write fails, the older ones are kept.
     pub fn replace(
         &self,
         index: u64,
@@ -98,12 +99,12 @@ impl<F: Files> Checkpoints<F> {
         let file = self.write(index, pace, chunks)?;
         // The new checkpoint is valid even if the older ones stay. The next one tries again to remove them.
         if let Err(error) = self.remove_older_than(&file) {
-            tracing::warn!(%error, "cannot remove older checkpoints; they take up space");
+            tracing::warn!(%error, "cannot remove older checkpoints, so they keep using disk space");
         }
         Ok(file)
     }
 
-    /// Writes one checkpoint durably, also over one with the same index.
+    /// Durably writes one checkpoint, replacing any that has the same index.
     pub(crate) fn write(
         &self,
         index: u64,
@@ -126,7 +127,7 @@ impl<F: Files> Checkpoints<F> {
         }
     }
 
-    /// All checkpoints, newest first.
+    /// Lists all checkpoints, newest first.
     pub fn list(&self) -> Result<Vec<CheckpointFile>, CheckpointError> {
         let failed = |source| CheckpointError {
             action: "list",
@@ -186,13 +187,13 @@ impl<F: Files> Checkpoints<F> {
         Ok(bytes)
     }
 
-    /// The name that the checkpoint at this index has.
+    /// The path of the checkpoint with this index.
     pub fn path(&self, index: u64) -> PathBuf {
         self.dir.join(format!("{index:016x}.{EXTENSION}"))
     }
 }
 
-/// Reads a checkpoint from its beginning in chunks of at most 1 MiB; ends after the first error.
+/// Reads a checkpoint in chunks of at most 1 MiB. The iterator stops after the first error.
 pub struct CheckpointReader {
     /// `None` after the end.
     file: Option<Box<dyn Read>>,
@@ -200,7 +201,7 @@ pub struct CheckpointReader {
 }
 
 impl CheckpointFile {
-    /// Opens it for reading.
+    /// Opens the checkpoint for reading.
     pub fn read(&self, files: &impl Files) -> Result<CheckpointReader, CheckpointError> {
         let failed = |source| CheckpointError {
             action: "read",

@@ -1,4 +1,4 @@
-//! The data directory: its layout, its lock, its version, and its owner.
+//! Manages the data directory: its layout and layout version, its lock, and the member that owns it.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,14 +15,14 @@ use crate::files::{Files, Lock, RealFiles, read_whole, write_atomically};
 #[cfg(test)]
 mod tests;
 
-/// A data directory that this process alone may use, until the value is dropped.
+/// A data directory that is locked by this process until the value is dropped.
 ///
 /// ```text
-/// <data-dir>/version        the layout's version, a decimal number
+/// <data-dir>/version        the layout version, as a decimal number
 ///            LOCK           locked while a process uses the directory
-///            identity       the member that owns it; written last when a member is created, after the names of
-///                           all other files are durable: data without it belong to no member
-///            member/wal/    the log, and in `peers` the ids of the other members' data directories
+///            identity       the member that owns the directory; it is written last, once all other files are
+///                           durable, so data without this file belongs to no member
+///            member/wal/    the WAL, and the file `peers` with the ids of the other members' data directories
 ///            member/snap/   checkpoints
 /// ```
 #[derive(Debug)]
@@ -30,12 +30,12 @@ pub struct DataDir<F = RealFiles> {
     files: Arc<F>,
     root: PathBuf,
     identity: Option<MemberIdentity>,
-    /// The directory of the log, if it is a separate one.
+    /// The directory of the WAL, if it is a separate one.
     wal: Option<WalDir>,
     _lock: Lock,
 }
 
-/// A separate directory for the log.
+/// A separate directory for the WAL.
 #[derive(Debug)]
 struct WalDir {
     path: PathBuf,
@@ -52,14 +52,14 @@ pub struct MemberIdentity {
     /// The member's id.
     #[serde(with = "hex_id")]
     pub member_id: u64,
-    /// The member's name when its data were created.
+    /// The name that the member had when the data directory was created.
     pub name: String,
-    /// The id of its log, see [`LogIdentity::log_id`].
+    /// The id of the member's WAL; see [`LogIdentity::log_id`].
     pub log_id: u32,
 }
 
 impl MemberIdentity {
-    /// The identity of a new member, with a random log id.
+    /// Creates the identity of a new member, with a random WAL id.
     pub fn new(cluster_id: u64, member_id: u64, name: String) -> MemberIdentity {
         let random = RealFiles.nonce().to_le_bytes();
         MemberIdentity {
@@ -70,13 +70,13 @@ impl MemberIdentity {
         }
     }
 
-    /// The random number that tells this data directory from others of the same member. It is never 0. Directories of
-    /// all releases have one, because it is derived from the id of the log.
+    /// A random number that distinguishes this data directory from other directories of the same member. It is never 0.
+    /// It is derived from the WAL id, so directories created by older releases have one too.
     pub fn directory_id(&self) -> u64 {
         self.log().directory_id()
     }
 
-    /// The identity that the segments of the log must have.
+    /// The identity that every WAL segment must carry.
     pub fn log(&self) -> LogIdentity {
         LogIdentity {
             cluster_id: self.cluster_id,
@@ -86,11 +86,11 @@ impl MemberIdentity {
     }
 }
 
-/// Why the directory cannot be used. Each text is one line. After an error nothing has changed, except that an empty
-/// directory may have some of its files.
+/// Why a data directory cannot be used. Each error is displayed as one line. A failed call changes nothing, except that
+/// it may have created some files in a directory that was empty.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// The path is no directory.
+    /// The path is not a directory.
     #[error("data directory {path}: this is not a directory; give another path with --data-dir")]
     NotADirectory {
         /// The path.
@@ -98,7 +98,7 @@ pub enum DataDirError {
     },
     /// Another process uses it.
     #[error(
-        "data directory {path}: another process is using it; stop that one, or give another path with --data-dir"
+        "data directory {path}: another process is using it; stop that process, or give another path with --data-dir"
     )]
     Locked {
         /// The path.
@@ -126,7 +126,9 @@ pub enum DataDirError {
     },
     /// Another version of this program created it.
     #[error(
-        "data directory {path}: its layout has version {found:?} but this program reads version {LAYOUT_VERSION}; start the version that made it, or copy its keys from there into a new data directory (etcdctl make-mirror)"
+        "data directory {path}: its layout has version {found:?} but this release reads version {LAYOUT_VERSION}; \
+         start the release that created it, or copy the keys from that release into a new data directory (etcdctl \
+         make-mirror)"
     )]
     OtherVersion {
         /// The path.
@@ -136,7 +138,10 @@ pub enum DataDirError {
     },
     /// etcd created it.
     #[error(
-        "data directory {path}: it holds the data of an etcd member, which is not read directly; stop etcd, run `metastore snapshot restore {path}/member/snap/db --skip-hash-check --data-dir NEW` with this member's --name and --initial-* flags, and start on NEW; for several members, restore the same file on all, that with the highest revision in `metastore snapshot status`"
+        "data directory {path}: it holds the data of an etcd member, which is not read directly; stop etcd, run \
+         `metastore snapshot restore {path}/member/snap/db --skip-hash-check --data-dir NEW` with this member's \
+         --name and --initial-* flags, and start with --data-dir NEW; in a cluster, restore the same file on every \
+         member, choosing the one with the highest revision in `metastore snapshot status`"
     )]
     OfEtcd {
         /// The path.
@@ -144,7 +149,8 @@ pub enum DataDirError {
     },
     /// Another program created it.
     #[error(
-        "data directory {path}: it holds a folder `member` but no file `version`, so this program did not make it; give another path with --data-dir"
+        "data directory {path}: it has a `member` directory but no `version` file, so MetaStore did not create it; \
+         give another path with --data-dir"
     )]
     Foreign {
         /// The path.
@@ -162,7 +168,8 @@ pub enum DataDirError {
     },
     /// The identity cannot be read.
     #[error(
-        "data directory {path}: the file `identity` is damaged ({reason}); restore it; if that cannot be done, and this is a member of several, remove it from the cluster and add it anew"
+        "data directory {path}: the file `identity` is damaged ({reason}); restore the file; if you cannot, and the \
+         cluster has other members, remove this member and add it again"
     )]
     IdentityDamaged {
         /// The path.
@@ -170,17 +177,17 @@ pub enum DataDirError {
         /// The error of the parser.
         reason: String,
     },
-    /// Another process uses the directory of the log.
+    /// Another process uses the directory of the WAL.
     #[error(
-        "log directory {path}: another process is using it; stop that one, or give another path with --wal-dir"
+        "WAL directory {path}: another process is using it; stop that process, or give another path with --wal-dir"
     )]
     WalLocked {
         /// The path.
         path: PathBuf,
     },
-    /// The directory of the log cannot be used.
+    /// The directory of the WAL cannot be used.
     #[error(
-        "log directory {path}: cannot {action} it: {source}; change --wal-dir, or the rights on that path"
+        "WAL directory {path}: cannot {action} it: {source}; change --wal-dir, or the permissions of that path"
     )]
     WalUnusable {
         /// The operation.
@@ -208,7 +215,7 @@ impl DataDir {
         Self::open_in(Arc::new(RealFiles), root)
     }
 
-    /// The owner of a directory, and whether a process uses it. It changes nothing.
+    /// Returns the owner of a directory and whether a process is using it, without changing anything.
     pub fn inspect(root: &Path) -> Result<(Option<MemberIdentity>, bool), DataDirError> {
         check_owner(&RealFiles, root)?;
         let lock = File::open(root.join("LOCK")).map(|it| it.try_lock_shared());
@@ -220,7 +227,7 @@ impl DataDir {
 }
 
 impl<F: Files> DataDir<F> {
-    /// As [`DataDir::open`], in another file system.
+    /// Like [`DataDir::open`], but on the given file system.
     pub fn open_in(shared: Arc<F>, root: &Path) -> Result<Self, DataDirError> {
         let files = &*shared;
         check_owner(files, root)?;
@@ -258,12 +265,12 @@ impl<F: Files> DataDir<F> {
         })
     }
 
-    /// Uses a separate directory for the log. It has a lock of its own, because copies of a data directory may use the
-    /// same one. For a new member the directory is created if it is missing.
+    /// Keeps the WAL in a separate directory, which is created for a new member if it is missing. The directory has its
+    /// own lock, because copies of a data directory may be started with the same WAL directory.
     ///
     /// ```text
     /// <wal-dir>/wal.lock        locked while a process uses the directory
-    ///           *.wal           the log
+    ///           *.wal           the WAL segments
     ///           peers           the ids of the other members' data directories
     /// ```
     pub fn set_wal_dir(&mut self, path: &Path) -> Result<(), DataDirError> {
@@ -292,12 +299,12 @@ impl<F: Files> DataDir<F> {
         Ok(())
     }
 
-    /// The owner; `None` in a new directory, or if the creation of a member was interrupted.
+    /// The member that owns the directory, or `None` if the directory is new or its creation was interrupted.
     pub fn identity(&self) -> Option<&MemberIdentity> {
         self.identity.as_ref()
     }
 
-    /// Checks that the directory belongs to this member. The name may differ, the ids may not.
+    /// Checks that the directory belongs to this member. The ids must match, but the name may differ.
     pub fn expect(&self, expected: &MemberIdentity) -> Result<(), DataDirError> {
         match &self.identity {
             Some(found)
@@ -314,12 +321,12 @@ impl<F: Files> DataDir<F> {
         }
     }
 
-    /// Makes this member the owner, durably, together with the names of all directories above. Call it after the log is
-    /// created: from then on a missing log is an error.
+    /// Durably records this member as the owner, and fsyncs the parent directories. Call it after the WAL has been
+    /// created, because from then on a missing WAL is an error.
     ///
     /// # Panics
     ///
-    /// If the directory has an owner.
+    /// If the directory already has an owner.
     pub fn claim(&mut self, identity: MemberIdentity) -> Result<(), DataDirError> {
         assert!(
             self.identity.is_none(),
@@ -329,7 +336,7 @@ impl<F: Files> DataDir<F> {
         let wal = self.wal.as_ref().map(|wal| &wal.path);
         for dir in [Some(&self.root), wal].into_iter().flatten() {
             directories::sync_names_to(files, dir)
-                .map_err(|error| failed("fsync what holds", dir, error))?;
+                .map_err(|error| failed("fsync the parent of", dir, error))?;
         }
         let path = self.root.join("identity");
         let text = serde_json::to_vec_pretty(&identity).expect("two numbers and a string are JSON");
@@ -338,13 +345,13 @@ impl<F: Files> DataDir<F> {
         Ok(())
     }
 
-    /// Where the log is.
+    /// The directory of the WAL.
     pub fn wal_dir(&self) -> PathBuf {
         let separate = self.wal.as_ref().map(|wal| wal.path.clone());
         separate.unwrap_or_else(|| self.root.join(WAL_DIR))
     }
 
-    /// Where checkpoints are.
+    /// The directory of the checkpoints.
     pub fn snap_dir(&self) -> PathBuf {
         self.root.join(SNAP_DIR)
     }
@@ -479,10 +486,10 @@ mod hex_id {
     }
 }
 
-/// The log, from the data directory.
+/// The WAL directory, relative to the data directory.
 pub const WAL_DIR: &str = "member/wal";
-/// The checkpoints, from the data directory.
+/// The checkpoint directory, relative to the data directory.
 pub const SNAP_DIR: &str = "member/snap";
 
-/// The version of the layout. The formats of the files have their own versions.
+/// The version of the directory layout. The file formats are versioned separately.
 pub const LAYOUT_VERSION: u32 = 2;

@@ -1,4 +1,4 @@
-//! Creates and locks directories, and makes their names durable.
+//! Creates and locks directories, and makes their directory entries durable.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::files::{FILE_MODE, Files};
 
-/// Creates a directory and all missing ones above it, for this user only. An existing one stays as it is.
+/// Creates a directory and any missing parents, accessible only to this user. An existing directory is left unchanged.
 pub fn make(path: &Path) -> io::Result<()> {
     DirBuilder::new()
         .recursive(true)
@@ -15,10 +15,11 @@ pub fn make(path: &Path) -> io::Result<()> {
         .create(path)
 }
 
-/// Locks a directory through a file in it, until the value is dropped. `None` means that another process has the lock.
+/// Locks a directory through a lock file, until the returned file is dropped. Returns `None` if another process holds
+/// the lock.
 ///
 /// # Errors
-/// Also if the file system has no locks.
+/// Fails if the file cannot be opened, or if the file system does not support locks.
 pub(crate) fn lock(file: &Path) -> io::Result<Option<File>> {
     let file = OpenOptions::new()
         .write(true)
@@ -33,9 +34,8 @@ pub(crate) fn lock(file: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Makes the name of a directory durable, and the names of all directories above it, which may have been created
-/// together. It stops at the root of the file system, and skips directories that this user may not read: nothing was
-/// created there.
+/// Makes the entries of a directory and of its ancestors durable, because they may all have just been created. It stops
+/// at the root of the file system. Directories that this user cannot read are skipped, as nothing was created in them.
 pub fn sync_names_to<F: Files>(files: &F, dir: &Path) -> io::Result<()> {
     let device = files.metadata(dir)?.device;
     for above in dir.ancestors().skip(1) {

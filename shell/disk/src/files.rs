@@ -1,4 +1,4 @@
-//! The operations on files. Their order and their errors decide what survives a crash.
+//! The file system operations on which durability depends, behind a trait so that tests can simulate crashes.
 
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
@@ -11,23 +11,24 @@ use crate::directories;
 #[cfg(any(test, feature = "faulty-files"))]
 pub mod faulty;
 
-/// A file system. The provided methods ask the operating system, since tests replace only the writes. The simulator
-/// replaces all.
+/// A file system. The provided methods call the operating system, because tests replace only the writes. The simulator
+/// replaces every method.
 pub trait Files: Send + Sync + 'static {
     /// An open file.
     type File: Send + 'static;
 
     /// Opens a file for writing. With `create` it is created or truncated.
     fn open(&self, path: &Path, create: bool) -> io::Result<Self::File>;
-    /// Writes all bytes at the offset. After an error any part of them may be written.
+    /// Writes all bytes at the offset. After an error, any part of them may have been written.
     fn write_at(&self, file: &Self::File, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// Makes the contents of the file durable. After an error the state of everything since the last sync is unknown.
+    /// Makes the contents of the file durable. After an error, the state of everything written since the last fsync is
+    /// unknown.
     fn sync(&self, file: &Self::File) -> io::Result<()>;
-    /// Renames the file, and replaces a file that has the new name.
+    /// Renames a file, replacing any file that already has the new name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a name.
+    /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in a directory durable.
+    /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// See [`directories::make`].
@@ -76,11 +77,11 @@ pub struct Metadata {
     pub is_dir: bool,
     /// The length of a file.
     pub bytes: u64,
-    /// The number of its file system.
+    /// The device id of the file system that contains it.
     pub device: u64,
 }
 
-/// The operating system's files.
+/// The real file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealFiles;
 
@@ -117,7 +118,7 @@ impl Files for RealFiles {
     }
 }
 
-/// The contents of a file.
+/// Reads a whole file.
 pub(crate) fn read_whole(files: &impl Files, path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     files.read(path)?.read_to_end(&mut bytes)?;
@@ -137,5 +138,5 @@ pub fn write_atomically<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> io::R
     files.sync_dir(dir)
 }
 
-/// Only this user may read keys and values.
+/// Files contain keys and values, so only their owner may read them.
 pub const FILE_MODE: u32 = 0o600;

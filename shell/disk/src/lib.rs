@@ -1,10 +1,10 @@
-//! The data directory of a member: its layout, the files of the log, checkpoints, and the recovery from them.
+//! The data directory of a member: its layout, the write-ahead log (WAL), checkpoints, and recovery.
 //!
-//! The server and the simulator both run this code. It reaches the disk through [`files::Files`] only. The threads that
-//! write belong to the server, see `shell/src/disk.rs`.
+//! Both the server and the simulator run this code, so it accesses the disk only through [`files::Files`]. The threads
+//! that call it belong to the server; see `shell/src/disk.rs`.
 //!
-//! *Invariant:* `metastore_core::storage` decides what the bytes mean. Here are only files, the order of their
-//! operations, and errors that name a path.
+//! *Invariant:* `metastore_core::storage` defines what the bytes mean. This crate deals only with files, the order of
+//! operations on them, and errors that name a path.
 
 #![forbid(unsafe_code)]
 

@@ -1,12 +1,12 @@
-//! Writes large files in slices, so that the syncs of the log stay fast. Each slice is synced, and may be followed by a
+//! Writes large files in slices so that fsyncs of the WAL stay fast. Each slice is fsynced and may be followed by a
 //! pause.
 //!
-//! Measured on ext4 (virtio disk, two cores that were also compiling, so the numbers are coarse), with 300 MiB written
-//! while another thread writes 4 KiB and syncs it. Without slices the slowest fdatasync of the log took 63–170 ms,
-//! because it waits until all dirty pages are flushed. With a sync after every 8 MiB the slowest took 28–41 ms and the
-//! median 0.9–4 ms; `sync_file_range` was the same. In the only run with little other load, slices of 1 MiB had a
-//! median of 0.6 ms. With a pause as long as each slice, the median was 0.28 ms, the 99th percentile 1.4 ms, and the
-//! whole file took 0.9 s.
+//! The design follows a coarse measurement on ext4 (virtio disk, two cores that were also compiling), in which one
+//! thread wrote 300 MiB while another repeatedly wrote and fsynced 4 KiB. Without slices, the slowest small fdatasync
+//! took 63–170 ms, because it waits until all dirty pages are flushed. With an fsync after every 8 MiB, the slowest
+//! took 28–41 ms and the median 0.9–4 ms; `sync_file_range` did no better. In the only run with little other load,
+//! slices of 1 MiB gave a median of 0.6 ms. Pausing for as long as each slice took gave a median of 0.28 ms and a 99th
+//! percentile of 1.4 ms, and the whole file took 0.9 s.
 
 use std::io;
 use std::thread;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::files::Files;
 
-/// A file that is written at some pace.
+/// A file that is written at a given [`Pace`].
 pub struct PacedFile<'a, F: Files> {
     files: &'a F,
     file: F::File,
@@ -27,18 +27,18 @@ pub struct PacedFile<'a, F: Files> {
 /// How a large file is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// A sync after each slice, then a pause as long as the slice took.
+    /// Fsync after each slice, then pause for as long as the slice took.
     SlicesWithPauses,
-    /// A sync after each slice, without pauses: somebody waits for the file, and the log is in use.
+    /// Fsync after each slice without pausing. For files that someone is waiting for while the WAL is in use.
     Slices,
-    /// One sync at the end: somebody waits for the file, and the log is not in use.
+    /// Fsync once at the end. For files that someone is waiting for while the WAL is not in use.
     OneSync,
-    /// No sync, for `--unsafe-no-fsync`.
+    /// Never fsync. For `--unsafe-no-fsync`.
     Unsynced,
 }
 
 impl<'a, F: Files> PacedFile<'a, F> {
-    /// Writes an empty file from its beginning.
+    /// Starts writing at the beginning of an empty file.
     pub fn new(files: &'a F, file: F::File, pace: Pace) -> PacedFile<'a, F> {
         PacedFile {
             files,
@@ -69,7 +69,7 @@ impl<'a, F: Files> PacedFile<'a, F> {
         Ok(())
     }
 
-    /// Syncs the last slice, and returns the file and its length.
+    /// Fsyncs the last slice, and returns the file and its size in bytes.
     pub fn finish(self) -> io::Result<(F::File, u64)> {
         if self.pace != Pace::Unsynced {
             self.files.sync(&self.file)?;

@@ -1,4 +1,5 @@
-//! The file with the ids of the peers' data directories. It is beside the segments of the WAL, whose writer replaces it.
+//! The file that stores the ids of the peers' data directories. It lives in the WAL directory, and the WAL writer
+//! updates it.
 
 use std::io;
 use std::path::Path;
@@ -10,12 +11,12 @@ use crate::wal_error::WalError;
 
 const FILE_NAME: &str = "peers";
 
-/// Reads the file in the directory of the WAL. `owner` is the id of this member's data directory.
+/// Reads the file from the WAL directory. `owner` is the id of this member's data directory.
 ///
-/// The result is empty if there is no file, or if an earlier data directory has left it behind.
+/// The result is empty if there is no file, or if the file was left behind by an earlier data directory.
 ///
 /// # Errors
-/// If the file is damaged or cannot be read.
+/// Fails if the file is damaged or cannot be read.
 pub fn read(files: &impl Files, wal_dir: &Path, owner: u64) -> Result<Directories, WalError> {
     let path = wal_dir.join(FILE_NAME);
     let bytes = match read_whole(files, &path) {

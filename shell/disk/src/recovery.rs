@@ -1,4 +1,4 @@
-//! Recovers a member from its data directory: the newest checkpoint, then the log after it.
+//! Recovers a member from its data directory by loading the newest checkpoint and the WAL records that follow it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,25 +16,25 @@ use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
 use crate::data_dir::{DataDir, DataDirError, MemberIdentity};
 use crate::files::Files;
 use crate::peer_directories;
-use crate::wal_error::WalError;
+use crate::wal_error::{REPLACE, WalError};
 use crate::wal_file::{TornSegment, Wal, WalOptions};
 
-/// What the disk held, and the log, open for writing.
+/// The recovered state, together with the open WAL.
 pub struct OpenedData<F: Files> {
-    /// What the member starts from.
+    /// The state from which the member starts.
     pub recovered: Recovered,
-    /// The log.
+    /// The WAL, open for writing.
     pub wal: Wal<F>,
     /// The directory of the checkpoints.
     pub checkpoints: Checkpoints<F>,
-    /// An unfinished last write that was cut off.
+    /// The torn write that was truncated from the end of the WAL, if any.
     pub torn: Option<TornSegment>,
-    /// Whether the last process has closed the log.
+    /// Whether the previous process closed the WAL cleanly.
     pub closed_cleanly: bool,
 }
 
 impl<F: Files> OpenedData<F> {
-    /// Whether the log is empty: the member has neither voted nor acknowledged anything.
+    /// Whether the raft log is empty, which means that the member has never voted or acknowledged anything.
     pub fn has_empty_log(&self) -> bool {
         let log = &self.recovered.log;
         log.vote.is_none() && log.entries.is_empty() && log.purged.is_none()
@@ -45,7 +45,7 @@ impl<F: Files> OpenedData<F> {
         raft::restored_members(&self.recovered.log, &self.recovered.checkpoint.as_ref()?.1)
     }
 
-    /// Makes this member the only one of its cluster, durably.
+    /// Durably makes this member the only member of its cluster.
     pub fn force_new_cluster(
         &mut self,
         id: u64,
@@ -58,28 +58,29 @@ impl<F: Files> OpenedData<F> {
         self.wal.commit()?;
         tracing::warn!(
             member_id = format!("{id:x}"),
-            "forced a new cluster of this member alone; start no other member of the old one again"
+            "forced a new cluster with this member as its only member; do not restart any other member of the old cluster"
         );
         Ok(())
     }
 }
 
-/// Why the data cannot be used. Each text is one line that names the file.
+/// Why recovery failed. Each error is displayed as one line that names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The identity cannot be written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The log cannot be read or written.
+    /// The WAL cannot be read or written.
     #[error(transparent)]
     Wal(#[from] WalError),
     /// The directory of the checkpoints cannot be used.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// The log and the identity are lost together. If the member started, a later start would take the old checkpoint
+    /// The WAL and the identity are lost together. If the member started, a later start would take the old checkpoint
     /// for its own.
     #[error(
-        "{path}: there is a checkpoint although the data directory names no member; restore the file `identity` and the log, or empty the data directory to start anew"
+        "{path}: there is a checkpoint although the data directory names no member; restore the `identity` file and \
+         the WAL, or empty the data directory to start from scratch"
     )]
     NoIdentity {
         /// The checkpoint.
@@ -94,19 +95,17 @@ pub enum RecoveryError {
         source: io::Error,
     },
     /// The checkpoint is damaged.
-    #[error(
-        "{path}: {source}; restore the file; if that cannot be done, and this is a member of several, remove it from the cluster and add it anew; if it is alone, restore its data directory from a backup (`metastore snapshot restore`)"
-    )]
+    #[error("{path}: {source}; restore the file; {REPLACE}")]
     Damaged {
         /// Its file.
         path: PathBuf,
         /// What is wrong.
         source: SnapshotError,
     },
-    /// The records of the log are whole, but cannot be decoded.
-    #[error("{path}: {what}; the log was written by another version or is damaged")]
+    /// The WAL records are intact but cannot be decoded.
+    #[error("{path}: {what}; the WAL is damaged or was written by another release")]
     Malformed {
-        /// The directory of the log.
+        /// The directory of the WAL.
         path: PathBuf,
         /// What is wrong.
         what: MalformedLog,
@@ -133,14 +132,14 @@ pub enum MalformedLog {
 /// When the checkpoint is loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loading {
-    /// On another thread while the log is read, which can take just as long.
+    /// On another thread while the WAL is read, since both can take equally long.
     Parallel,
-    /// After the log is read.
+    /// After the WAL has been read.
     Sequential,
 }
 
-/// Opens the data of a member. A directory without an owner must have no data. It gets an empty log, and then this
-/// identity.
+/// Opens the data of a member. A directory without an owner must not contain data; it is given an empty WAL and then
+/// `identity`.
 pub fn open<F: Files>(
     data: &mut DataDir<F>,
     identity: &MemberIdentity,
@@ -169,7 +168,7 @@ pub fn open<F: Files>(
         let (wal, contents) = Wal::open(data.files(), &wal_dir, identity.log(), index, options)?;
         if let Some(torn) = &contents.torn {
             tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
-                "cut a torn tail off the log: a write that was never acknowledged");
+                "truncated a torn write at the end of the WAL; it was never acknowledged");
         }
         let closed_cleanly = contents.replayed.closed_cleanly;
         let log = decode_records(contents.replayed);
@@ -223,7 +222,7 @@ fn load_checkpoint_beside<T>(
     })
 }
 
-/// Reads a checkpoint: its store and its description.
+/// Reads a checkpoint and returns its store and its encoded metadata.
 pub fn load_checkpoint(files: &impl Files, file: &CheckpointFile) -> LoadResult {
     let damaged = |source| RecoveryError::Damaged {
         path: file.path.clone(),
@@ -240,10 +239,10 @@ pub fn load_checkpoint(files: &impl Files, file: &CheckpointFile) -> LoadResult 
     decoder.finish().map_err(damaged)
 }
 
-/// Decodes the records of a log that follows this checkpoint.
+/// Decodes WAL records into the raft log that follows the given checkpoint.
 ///
 /// # Errors
-/// What is wrong with them.
+/// Fails if a record cannot be decoded, or if the checkpoint does not match its file name.
 pub fn decode_log(
     replayed: Replayed,
     file: Option<&CheckpointFile>,
@@ -295,7 +294,7 @@ mod tests {
     use crate::checkpoint_file::Pace;
     use crate::files::RealFiles;
 
-    /// Opens a data directory without a log, with a checkpoint at this index if there is one. Returns the error, or an
+    /// Opens a data directory without a WAL, with a checkpoint at this index if there is one. Returns the error, or an
     /// empty text.
     fn open_without_wal(fresh: bool, checkpoint: Option<u64>) -> String {
         let root = TempDir::new().expect("a folder");
@@ -328,7 +327,7 @@ mod tests {
         );
         for checkpoint in [None, Some(7)] {
             let without_wal = open_without_wal(false, checkpoint);
-            assert!(without_wal.contains("the log is missing"), "{without_wal}");
+            assert!(without_wal.contains("the WAL is missing"), "{without_wal}");
         }
     }
 

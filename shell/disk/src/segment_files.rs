@@ -1,4 +1,4 @@
-//! The files of the log's segments: their names, the spare that is prepared in advance, and the removal of old ones.
+//! Manages WAL segment files: names them, prepares a spare segment in advance, and removes old ones.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,15 +8,16 @@ use std::sync::Arc;
 use crate::files::Files;
 use crate::paced_file::{Pace, PacedFile};
 
-/// Does a [`SegmentWorker`]'s work beside the log's, in the order in which it is requested.
+/// Runs the work of a [`SegmentWorker`] concurrently with WAL writes, in the order of the requests.
 pub trait Background<F: Files>: Send {
     /// Requests work.
     fn send(&self, request: SegmentRequest);
-    /// The result of the last [`SegmentRequest::Prepare`], once. `None` if it is not ready, even after a wait.
+    /// Takes the result of the last [`SegmentRequest::Prepare`], waiting for it if `waits` is set. Returns `None` if it
+    /// is still not ready.
     fn take_spare(&self, waits: bool) -> Option<io::Result<Spare<F>>>;
 }
 
-/// Work on the files of a log.
+/// A request to a [`SegmentWorker`].
 #[derive(Debug)]
 pub enum SegmentRequest {
     /// See [`SegmentWorker::prepare`].
@@ -25,7 +26,7 @@ pub enum SegmentRequest {
     Remove(Vec<PathBuf>),
 }
 
-/// A prepared file. It is full of zeros, and has the name of the spare.
+/// A zero-filled file that is ready to become the next segment.
 pub struct Spare<F: Files> {
     pub(crate) file: F::File,
     pub(crate) bytes: u64,
@@ -42,14 +43,14 @@ pub struct SegmentWorker<F: Files> {
 }
 
 impl<F: Files> SegmentWorker<F> {
-    /// Prepares a spare with pauses, since the log is in use. It gives up as soon as `is_stopping`.
+    /// Prepares a spare segment, with pauses because the WAL is in use. Gives up as soon as `is_stopping` returns true.
     pub fn prepare(&self, is_stopping: impl Fn() -> bool) -> io::Result<Spare<F>> {
         self.fill(self.segment_bytes, Pace::SlicesWithPauses, is_stopping)
     }
 
-    /// Removes segments, oldest first. Each removal is durable before the next one begins, because a log with a missing
-    /// segment in the middle is an error. So a segment that cannot be removed blocks all that follow. It is tried again
-    /// with the next segments.
+    /// Removes segments, oldest first. Each removal is made durable before the next begins, because a gap in the WAL is
+    /// an error at recovery. A segment that cannot be removed therefore blocks all later ones, and is retried by the
+    /// next call.
     pub fn remove(&mut self, paths: Vec<PathBuf>) {
         self.obsolete.extend(paths);
         while let Some(path) = self.obsolete.front() {
@@ -60,7 +61,7 @@ impl<F: Files> SegmentWorker<F> {
             };
             if let Err(error) = removed {
                 tracing::warn!(path = %path.display(), %error, waiting = self.obsolete.len(),
-                    "cannot remove a log segment; it is tried again with the next");
+                    "cannot remove a WAL segment; will retry when the next segment is removed");
                 return;
             }
             self.obsolete.pop_front();
@@ -98,7 +99,7 @@ impl<F: Files> SegmentWorker<F> {
     }
 }
 
-/// Gets a log its spares and removes its old segments, in the background or on demand.
+/// Provides a WAL with spare segments and removes its old ones, either in the background or on demand.
 pub(crate) struct SegmentFiles<F: Files> {
     worker: SegmentWorker<F>,
     background: Option<Box<dyn Background<F>>>,
@@ -119,7 +120,7 @@ impl<F: Files> SegmentFiles<F> {
         }
     }
 
-    /// Hands the work to the background, which prepares a spare first.
+    /// Moves the work to the background, starting with the preparation of a spare.
     pub(crate) fn start_background<B: Background<F> + 'static>(
         &mut self,
         start: impl FnOnce(SegmentWorker<F>) -> io::Result<B>,
@@ -140,7 +141,7 @@ impl<F: Files> SegmentFiles<F> {
         self.worker.fill(bytes, Pace::OneSync, || false)
     }
 
-    /// Takes the spare if it is ready, or waits for it if `must` is set. Call `next` after it has its own name.
+    /// Takes the spare if it is ready, or waits for it if `must` is set. Call `next` once the spare has been renamed.
     pub(crate) fn take(&self, must: bool) -> io::Result<Option<Spare<F>>> {
         match self.background.as_ref().map(|it| it.take_spare(must)) {
             Some(Some(Ok(spare))) => Ok(Some(spare)),
@@ -154,7 +155,7 @@ impl<F: Files> SegmentFiles<F> {
         }
     }
 
-    /// The last spare is in use, so the next one is prepared.
+    /// Starts preparing the next spare.
     pub(crate) fn next(&self) {
         if let Some(background) = &self.background {
             background.send(SegmentRequest::Prepare);
@@ -170,7 +171,7 @@ impl<F: Files> SegmentFiles<F> {
     }
 }
 
-/// The path of a segment. The names sort like the numbers.
+/// The path of a segment. File names sort in the order of the segment numbers.
 pub(crate) fn segment_path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}.{EXTENSION}"))
 }
@@ -195,7 +196,7 @@ pub(crate) fn list_segments(files: &impl Files, dir: &Path) -> io::Result<Vec<u6
     Ok(segments)
 }
 
-/// Removes a spare of an earlier process.
+/// Removes a spare left by an earlier process.
 pub(crate) fn remove_spare<F: Files>(files: &F, dir: &Path) -> io::Result<()> {
     match files.remove(&dir.join(SPARE_NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,15 +1,15 @@
-//! Why the log cannot be opened or written.
+//! Errors from opening or writing the WAL.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use metastore_core::storage::wal::{Corruption, ReplayError};
 
-/// An error of the log. Each text is one line that names the path, and says what to do if there is a choice.
+/// A WAL error. It is displayed as one line that names the path and, where possible, says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// An operation failed. This is final: the state of everything that was written since the last sync is unknown, so
-    /// nothing is repeated and the member must stop.
+    /// A file operation failed. The state of everything written since the last fsync is then unknown, so the operation
+    /// is not retried and the member must stop.
     #[error("{path}: cannot {action}: {source}{}", advice(.source))]
     Io {
         /// The operation.
@@ -19,7 +19,7 @@ pub enum WalError {
         /// The error of the system.
         source: io::Error,
     },
-    /// A segment is damaged, or belongs to another log.
+    /// A segment is damaged or belongs to another WAL.
     #[error("{path}: {corruption}")]
     Corrupt {
         /// The segment's file.
@@ -37,45 +37,46 @@ pub enum WalError {
     },
     /// There are no segments, although the member has started before.
     #[error(
-        "{dir}: the log is missing although this member has been started before; put its files back; {REPLACE}"
+        "{dir}: the WAL is missing although this member has been started before; restore its files; {REPLACE}"
     )]
     Missing {
-        /// The log's directory.
+        /// The WAL's directory.
         dir: PathBuf,
     },
-    /// A segment is missing, as the segments around it show.
-    #[error("{path}: this segment of the log is missing; put it back; {REPLACE}")]
+    /// The neighbouring segments show that a segment is missing.
+    #[error("{path}: this WAL segment is missing; restore the file; {REPLACE}")]
     SegmentMissing {
         /// The path the segment should have.
         path: PathBuf,
     },
     /// The file with the ids of the peers' data directories has a wrong checksum.
-    #[error("{path}: the file is damaged; put it back; {REPLACE}")]
+    #[error("{path}: the file is damaged; restore it; {REPLACE}")]
     PeersDamaged {
         /// The file.
         path: PathBuf,
     },
-    /// A new log cannot be created, because there is one with contents.
+    /// A new WAL cannot be created, because there is one with contents.
     #[error(
-        "{dir}: there is a log already although the data directory names no member; restore the file `identity`, or empty the data directory to start anew"
+        "{dir}: there is already a WAL although the data directory names no member; restore the `identity` file, or \
+         empty the data directory to start from scratch"
     )]
     AlreadyThere {
-        /// The log's directory.
+        /// The WAL's directory.
         dir: PathBuf,
     },
-    /// A record does not fit into a batch. This is a bug of the caller, and the log stops.
-    #[error("a record of {bytes} bytes does not fit into a batch of the log")]
+    /// A record does not fit into a batch. This is a bug in the caller, and it stops the WAL.
+    #[error("a record of {bytes} bytes does not fit into a WAL batch")]
     TooLarge {
         /// The record's encoded length.
         bytes: usize,
     },
-    /// The log has failed before.
-    #[error("the log stopped after an earlier error")]
+    /// An earlier error has stopped the WAL.
+    #[error("the WAL stopped after an earlier error")]
     Stopped,
 }
 
 impl WalError {
-    /// For `map_err`: the operation and its path.
+    /// Returns a function for `map_err` that adds the operation and its path to an I/O error.
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
         move |source| WalError::Io {
             action,
@@ -90,8 +91,8 @@ impl WalError {
     }
 }
 
-const REPLACE: &str = "if that cannot be done, and this is a member of several, remove it from the cluster and add it \
-                       anew; if it is alone, restore its data directory from a backup";
+pub(crate) const REPLACE: &str = "if you cannot, remove this member from the cluster and add it again, or, if it is the only member, \
+    restore its data directory from a backup (`metastore snapshot restore`)";
 
 fn advice(source: &io::Error) -> &'static str {
     if out_of_space(source) {

@@ -1,5 +1,5 @@
-//! The log on the disk: batches in segment files that are filled with zeros before. A batch costs one write and one
-//! fdatasync.
+//! The write-ahead log (WAL). Records are written in batches to segment files that were zero-filled in advance, so each
+//! batch costs one write and one fdatasync.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,13 +26,13 @@ mod segment_head;
 #[cfg(test)]
 mod tests;
 
-/// The log of one member, open for writing.
+/// The WAL of one member, open for writing.
 ///
-/// `push` adds records, and `commit` writes them as one batch. After any error the log accepts nothing: the state of
-/// the disk is unknown until the log is opened again.
+/// `push` adds records, and `commit` writes them as one batch. After any error the WAL rejects all further writes,
+/// because the state of the disk is unknown until the WAL is opened again.
 ///
-/// *Invariant:* after each file operation the files keep the rules for writers in `metastore_core::wal`, so the process
-/// may end at any time.
+/// *Invariant:* after every file operation, the files satisfy the rules for writers in `metastore_core::storage::wal`,
+/// so the process may crash at any time.
 pub struct Wal<F: Files> {
     files: Arc<F>,
     dir: PathBuf,
@@ -43,7 +43,7 @@ pub struct Wal<F: Files> {
     sealed: VecDeque<SealedSegment>,
     current: CurrentSegment<F>,
     next_batch: u64,
-    /// One more than the highest index of any entry that the log ever had.
+    /// One more than the highest index of any entry that the WAL ever had.
     next_index: u64,
     encoder: Encoder,
     /// The state after all written batches, for the head of the next segment.
@@ -54,14 +54,14 @@ pub struct Wal<F: Files> {
     failed: bool,
 }
 
-/// The options of a log.
+/// The options of a WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WalOptions {
-    /// The size of prepared segments. A batch that does not fit into the rest of a segment starts the next one.
+    /// The size of prepared segments in bytes. A batch that does not fit into the current segment starts the next one.
     pub segment_bytes: u64,
-    /// The largest size of the first segment of a new log. It is smaller, because somebody waits for it.
+    /// The maximum size of the first segment of a new WAL. It is smaller because startup waits for it.
     pub first_segment_bytes_max: u64,
-    /// Whether to sync. Without it nothing is durable, and after a crash of the machine the log may be unusable.
+    /// Whether to fsync. Without fsync nothing is durable, and a machine crash may leave the WAL unusable.
     pub sync: bool,
 }
 
@@ -76,12 +76,12 @@ pub struct WrittenBatch {
     pub fsync: Option<Duration>,
 }
 
-/// What an opened log contains.
+/// The contents of a WAL that was just opened.
 #[derive(Debug)]
 pub struct WalContents {
-    /// The entries and the state of consensus.
+    /// The entries and the raft state.
     pub replayed: Replayed,
-    /// An unfinished last write that was cut off.
+    /// The torn write that was truncated from the end, if any.
     pub torn: Option<TornSegment>,
 }
 
@@ -97,14 +97,14 @@ struct CurrentSegment<F: Files> {
     prepared: u64,
     /// A batch that would end after this offset starts the next segment, as soon as there is one.
     full_at: u64,
-    /// The length of the file when the log was opened; 0 for a later segment. An earlier start may have cut off a torn
+    /// The length of the file when the WAL was opened; 0 for a later segment. An earlier start may have cut off a torn
     /// tail, and failed to sync that. Then the zeros up to here are only in the page cache.
     reopened_bytes: u64,
     last_index: Option<u64>,
 }
 
 impl<F: Files> Wal<F> {
-    /// Creates the log of a new member in an empty directory. It replaces the empty log of an interrupted creation.
+    /// Creates the WAL of a new member in an empty directory. An empty WAL left by an interrupted creation is replaced.
     pub fn create(
         files: Arc<F>,
         dir: &Path,
@@ -167,11 +167,11 @@ impl<F: Files> Wal<F> {
         })
     }
 
-    /// Opens an existing log. The entries up to `checkpoint`, the last index that the newest checkpoint covers, are not
-    /// returned.
+    /// Opens an existing WAL. `checkpoint` is the last index that the newest checkpoint covers; entries up to that
+    /// index are not returned.
     ///
     /// # Errors
-    /// After an error nothing has changed.
+    /// Fails if the WAL is missing, damaged or inaccessible. A failed call changes nothing.
     pub fn open(
         files: Arc<F>,
         dir: &Path,
@@ -263,7 +263,7 @@ impl<F: Files> Wal<F> {
         Ok(())
     }
 
-    /// The size of the batch in bytes; 32 if it has no records.
+    /// The size of the pending batch in bytes. An empty batch has 32.
     pub fn pending_bytes(&self) -> usize {
         self.encoder.sealed_len()
     }
@@ -284,8 +284,8 @@ impl<F: Files> Wal<F> {
         Ok(())
     }
 
-    /// Removes the oldest segments that have no entry after `index`. A durable checkpoint must cover the log up to
-    /// `index`. The current segment stays.
+    /// Removes the oldest segments that contain no entry after `index`, but never the current one. A durable checkpoint
+    /// must cover the raft log up to `index`.
     pub fn drop_covered(&mut self, index: u64) {
         let mut paths = Vec::new();
         while let Some(oldest) = self.sealed.front()
@@ -303,19 +303,19 @@ impl<F: Files> Wal<F> {
         &self.files
     }
 
-    /// Its directory, and the id of the data directory that it belongs to.
+    /// The WAL directory, and the id of the data directory that it belongs to.
     pub(crate) fn location(&self) -> (&Path, u64) {
         (&self.dir, self.identity.directory_id())
     }
 
-    /// Writes the pending records, and closes the log.
+    /// Writes the pending records and closes the WAL.
     pub fn close(mut self) -> Result<(), WalError> {
         self.commit()?;
         self.push(Record::Closed)?;
         self.commit()
     }
 
-    /// From now on what `start` returns prepares the next segment and removes old ones.
+    /// Hands the preparation and removal of segments to the background worker that `start` returns.
     pub fn start_background<B: Background<F> + 'static>(
         &mut self,
         start: impl FnOnce(SegmentWorker<F>) -> io::Result<B>,
@@ -323,12 +323,12 @@ impl<F: Files> Wal<F> {
         self.segments.start_background(start)
     }
 
-    /// Tells the observer of each further batch.
+    /// Calls `observer` after each batch from now on.
     pub fn observe(&mut self, observer: impl Fn(WrittenBatch) + Send + 'static) {
         self.observer = Some(Box::new(observer));
     }
 
-    /// One more than the highest index of any entry that the log ever had; 0 without any.
+    /// One more than the highest entry index that the WAL has ever held, or 0 if it has held none.
     pub fn next_index(&self) -> u64 {
         self.next_index
     }
@@ -527,7 +527,7 @@ fn write_end<F: Files>(
     write_durably(files, &file, &path, &end.bytes, end.offset as u64, sync)
 }
 
-/// The identity of the log of an interrupted creation. It had another random id, and may have had other flags.
+/// The identity of the WAL of an interrupted creation. It had another random id, and may have had other flags.
 fn interrupted_identity(files: &impl Files, dir: &Path, identity: LogIdentity) -> LogIdentity {
     let found = read_whole(files, &segment_path(dir, 1)).ok();
     let header = found.and_then(|bytes| SegmentHeader::decode(&bytes).ok());

@@ -1,4 +1,4 @@
-//! Reads the log back from its directory, segment by segment.
+//! Reads the WAL from its directory, segment by segment.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -15,23 +15,24 @@ use crate::wal_error::WalError;
 #[cfg(test)]
 mod tests;
 
-/// A complete log, and what its writer needs to go on.
+/// The contents of a complete WAL, and what the writer needs to continue it.
 pub struct SegmentChain {
-    /// The entries and the state of consensus.
+    /// The entries and the raft state.
     pub replayed: Replayed,
     /// All segments but the last, ascending.
     pub(crate) sealed: Vec<SealedSegment>,
-    /// The end of the segment before the last one, unless the last one proves that it is durable. It has to be before
-    /// anything is written to the last one. It may be missing, or only in the page cache because its sync has failed.
+    /// The end of the second-to-last segment, unless the last segment proves that it is durable. It must be made
+    /// durable before anything is written to the last segment: it may be missing, or exist only in the page cache after
+    /// a failed fsync.
     pub(crate) unfinished: Option<UnfinishedEnd>,
     pub(crate) last: LastSegment,
-    /// An unfinished last write, which a start cuts off.
+    /// A torn last write, which is truncated at startup.
     pub torn: Option<TornSegment>,
-    /// One more than the highest index of any entry that the log ever had.
+    /// One more than the highest entry index that the WAL has ever held.
     pub(crate) next_index: u64,
 }
 
-/// A segment that is not written to any more.
+/// A segment that is no longer written to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SealedSegment {
     pub(crate) segment: u64,
@@ -44,32 +45,32 @@ pub(crate) struct LastSegment {
     pub(crate) path: PathBuf,
     pub(crate) header: SegmentHeader,
     pub(crate) last_index: Option<u64>,
-    /// The least length that the file durably has.
+    /// The size in bytes that the file is known to have durably.
     pub(crate) file_bytes: u64,
-    /// The length that it has.
+    /// The current size of the file in bytes.
     pub(crate) length: u64,
     /// Whether it has more than its head.
     is_in_use: bool,
-    /// Where the last batch begins, and its bytes, followed by zeros for everything that was cut off.
+    /// The offset of the last batch. `tail` holds its bytes, followed by zeros in place of anything that was truncated.
     pub(crate) tail_offset: u64,
     pub(crate) tail: Vec<u8>,
-    /// Where the next batch goes, and its sequence.
+    /// The offset at which the next batch is written.
     pub(crate) end: u64,
     pub(crate) next_batch: u64,
 }
 
-/// An unfinished last write that was cut off.
+/// An incomplete last write that was truncated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornSegment {
     /// The segment's file.
     pub path: PathBuf,
-    /// Where it was cut.
+    /// The offset at which the segment was truncated.
     pub offset: u64,
-    /// How many bytes went.
+    /// The number of bytes that were dropped.
     pub dropped_bytes: u64,
 }
 
-/// Reads all segments; `None` if there are none. It changes nothing.
+/// Reads all segments without changing them. Returns `None` if there are none.
 pub fn read_chain(
     files: &impl Files,
     dir: &Path,

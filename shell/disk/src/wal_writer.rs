@@ -1,4 +1,4 @@
-//! Collects the writes of a member into batches, and says when one is due.
+//! Collects the writes of a member into batches, and decides when a batch is due.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::peer_directories;
 use crate::wal_error::WalError;
 use crate::wal_file::Wal;
 
-/// Writes a log in batches. Times count from any fixed moment. Every error is final.
+/// Writes to a WAL in batches. Times are measured from any fixed origin. Every error is fatal.
 ///
-/// Its caller passes on all writes that wait, unless [`WalWriter::is_full`]. It commits when no more have come by the
-/// [`WalWriter::deadline`].
+/// The caller passes in all waiting writes, stopping early if [`WalWriter::is_full`], and commits if no further write
+/// has arrived by the [`WalWriter::deadline`].
 pub struct WalWriter<F: Files> {
     wal: Wal<F>,
     limits: BatchLimits,
@@ -26,9 +26,9 @@ pub struct WalWriter<F: Files> {
 /// The limits of a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchLimits {
-    /// Bytes after which no further record is added. A single record may exceed them.
+    /// The size in bytes at which a batch takes no more records. A single record may exceed it.
     pub bytes_max: usize,
-    /// How long records wait if nobody waits for them.
+    /// How long records may stay unwritten if nobody is waiting for them to become durable.
     pub lazy_delay: Duration,
 }
 
@@ -44,10 +44,10 @@ impl<F: Files> WalWriter<F> {
         }
     }
 
-    /// Adds records to the batch. `sync` says whether somebody waits until they are durable.
+    /// Adds records to the batch. `sync` says whether someone is waiting for them to become durable.
     ///
     /// # Panics
-    /// If the ticket is not higher than the last one.
+    /// If the ticket is not higher than the previous one.
     pub fn write(
         &mut self,
         now: Duration,
@@ -74,7 +74,7 @@ impl<F: Files> WalWriter<F> {
         Ok(())
     }
 
-    /// Replaces the ids of the peers' data directories with the next commit.
+    /// Replaces the ids of the peers' data directories as part of the next commit.
     pub fn set_directories(&mut self, directories: Directories) {
         self.directories = Some(directories);
     }
@@ -84,17 +84,17 @@ impl<F: Files> WalWriter<F> {
         self.wal.drop_covered(index);
     }
 
-    /// When the batch is due; `None` if no write waits.
+    /// When the batch must be committed, or `None` if no write is pending.
     pub fn deadline(&self) -> Option<Duration> {
         self.deadline
     }
 
-    /// Whether the batch is due before any further write.
+    /// Whether the batch must be committed before another write is added.
     pub fn is_full(&self) -> bool {
         self.deadline.is_some() && self.wal.pending_bytes() >= self.limits.bytes_max
     }
 
-    /// Makes all writes durable. Returns the ticket of the last one, or `None` if none waited.
+    /// Makes all writes durable. Returns the ticket of the last one, or `None` if none was pending.
     pub fn commit(&mut self) -> Result<Option<u64>, WalError> {
         if self.deadline.take().is_none() {
             return Ok(None);
@@ -117,7 +117,7 @@ impl<F: Files> WalWriter<F> {
         self.last_ticket
     }
 
-    /// The log.
+    /// The underlying WAL.
     pub fn wal(&self) -> &Wal<F> {
         &self.wal
     }

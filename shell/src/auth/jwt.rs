@@ -1,6 +1,6 @@
-//! The keys of JSON web tokens, from `--auth-token=jwt,sign-method=…,priv-key=…,pub-key=…,ttl=…`.
+//! Signs and verifies JSON Web Tokens with the keys from `--auth-token=jwt,sign-method=…,priv-key=…,pub-key=…,ttl=…`.
 //!
-//! The algorithms are aws-lc's. The crate `jsonwebtoken` lacks ES512, which etcd has.
+//! The algorithms come directly from aws-lc, because the `jsonwebtoken` crate lacks ES512, which etcd supports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(crate) struct Jwt {
     worker: Worker,
 }
 
-/// Why a login gets no JWT.
+/// Why a JWT could not be issued.
 #[derive(Debug)]
 pub(crate) enum SignError {
     VerifyOnly,
@@ -89,7 +89,7 @@ impl Jwt {
         })
     }
 
-    /// A token for a user at an auth revision.
+    /// Issues a token for a user at the given auth revision.
     pub(crate) async fn issue(
         &self,
         user: String,
@@ -114,7 +114,8 @@ impl Jwt {
         signed.map_err(|Unspecified| SignError::Failed)
     }
 
-    /// On another thread, and one at a time: anybody can send forged tokens.
+    /// Verifies a token and returns its claims. Verification runs on another thread, one token at a time, because
+    /// anybody can send forged tokens.
     pub(super) async fn verify(&self, token: &[u8]) -> Option<Claims> {
         let verify = Arc::clone(&self.verify).lock_owned().await;
         let (token, method) = (token.to_vec(), self.method.clone());
@@ -177,7 +178,7 @@ fn key_pair(
         algorithms(method).with_context(|| format!("sign-method must be {METHODS}"))?;
     let unfit = |name| {
         anyhow!(
-            "{name} is no unencrypted PEM key for {method}; make one with `openssl genpkey -algorithm {options}`"
+            "{name} is not an unencrypted PEM key for {method}; make one with `openssl genpkey -algorithm {options}`"
         )
     };
     let private = private.map(|pem| private_key(kind, &pem).ok_or_else(|| unfit("priv-key")));

@@ -1,11 +1,11 @@
 //! Hashes and verifies passwords.
 //!
-//! Logins take turns by their source and their user, see [`LoginQueues`]. The last right and the last wrong
-//! password of a user are remembered, as keyed digests of password and hash. So a client that reconnects costs no bcrypt,
-//! also with an outdated password, and after a change nothing that is remembered matches.
+//! Logins are queued fairly by source and by user; see [`LoginQueues`]. For each user, the last correct and the last
+//! wrong password are cached as keyed digests of the password and its hash. A client that reconnects therefore costs no
+//! bcrypt run, even if its password is outdated, and no cached digest matches after a password change.
 //!
-//! Any other password takes both away until it is hashed. Otherwise a guesser could tell right from wrong by whether the
-//! response comes at once, without ever waiting for bcrypt.
+//! Any other password hides both cached results until it has been hashed. Otherwise an attacker could test guesses by
+//! whether the response comes immediately, without ever waiting for bcrypt.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::tokens::random;
 use super::worker::Worker;
 use crate::overload::{LoginQueues, LoginSource, Overloaded};
 
-/// bcrypt reads no more of a password.
+/// bcrypt ignores the bytes of a password beyond this length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
 /// Users whose password is remembered; with more, those without a login in progress are forgotten.
 const USERS_MAX: usize = 16_384;
@@ -39,7 +39,7 @@ type Tags = [Option<hmac::Tag>; 2];
 type LastPasswords = tokio::sync::Mutex<Tags>;
 
 impl Passwords {
-    /// `cost` is 4 to 31.
+    /// `cost` is the bcrypt cost, from 4 to 31.
     pub(super) fn new(cost: u32) -> Self {
         Self {
             cost,
@@ -50,7 +50,7 @@ impl Passwords {
         }
     }
 
-    /// The hash of a new password, as etcd writes it.
+    /// Hashes a new password in the format that etcd uses.
     pub(crate) async fn hash(
         &self,
         password: String,
@@ -69,10 +69,10 @@ impl Passwords {
             .into_bytes())
     }
 
-    /// Whether a password matches the hash of an existing user.
+    /// Checks a password against the hash of an existing user.
     ///
     /// # Errors
-    /// If it is not the turn of this login before the deadline.
+    /// Fails if the login is still queued at the deadline.
     pub(crate) async fn verify(
         &self,
         source: &LoginSource,

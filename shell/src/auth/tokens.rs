@@ -1,6 +1,6 @@
-//! The tokens that this member knows: simple ones from the log, and JWTs whose signature it has verified.
+//! The tokens that this member knows: simple tokens from the raft log, and JWTs whose signatures it has verified.
 //!
-//! They are kept in memory and by their digests only. As in etcd, a restart ends simple tokens.
+//! Only digests of the tokens are kept, and only in memory. As in etcd, a restart invalidates simple tokens.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ struct Table {
     queue: VecDeque<TokenId>,
 }
 
-/// What a token stands for.
+/// The login that a token represents.
 pub(super) struct Session {
     user: Arc<str>,
     credential: Credential,
@@ -94,7 +94,7 @@ impl Tokens {
         ))
     }
 
-    /// Uses a token. `None` if it has expired.
+    /// Records a use of a token and returns its caller, or `None` if the token has expired.
     pub(super) fn touch(&self, session: &Session) -> Option<Caller> {
         let now = self.now();
         self.is_valid(session, now).then(|| {
@@ -171,7 +171,7 @@ pub(crate) fn digest(secret: &[u8]) -> [u8; 32] {
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// The letters of a new simple token.
+/// Generates the random part of a new simple token.
 pub(crate) fn random_secret() -> [u8; SECRET_LETTERS] {
     let mut letters = std::iter::repeat_with(random::<128>)
         .flatten()

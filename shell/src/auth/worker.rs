@@ -1,7 +1,7 @@
-//! Runs expensive cryptography on another thread, one job at a time and on less than half a processor.
+//! Runs expensive cryptography on another thread, one job at a time and using less than half a CPU.
 //!
-//! The pause after each job is what protects other clients. The thread has the normal priority, because a client waits
-//! for it: with a lower one, logins would time out on a busy machine.
+//! Other clients are protected by a pause after each job. The thread keeps the normal priority because a client is
+//! waiting for it: at a lower priority, logins would time out on a busy machine.
 
 use std::sync::Arc;
 use std::thread;
@@ -15,7 +15,7 @@ use crate::overload::Overloaded;
 
 /// Callers that may wait for their turn.
 const WAITING_MAX: usize = 256;
-/// A job and the pause after it take this many times the processor time of the job.
+/// A job and the pause after it take this many times the CPU time of the job.
 const TIME_FACTOR: f64 = 2.1;
 
 pub(super) struct Worker {
@@ -33,10 +33,10 @@ impl Worker {
         }
     }
 
-    /// Runs a job after those that came before. A caller that leaves before its turn costs nothing.
+    /// Runs a job after all earlier ones. The job is skipped if its caller has gone before it starts.
     ///
     /// # Errors
-    /// If too many wait, or the job has not begun at the deadline.
+    /// Fails if too many jobs are waiting, or if the job has not started by the deadline.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         deadline: Instant,

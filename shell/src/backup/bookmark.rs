@@ -1,6 +1,7 @@
-//! The file in which a member remembers its newest backup.
+//! The file in which a member records its newest backup.
 //!
-//! It lies beside the WAL, because it must be rolled back whenever the WAL is, also with a separate `--wal-dir`.
+//! It is stored in the WAL directory, because it must be rolled back whenever the WAL is, even with a separate
+//! `--wal-dir`.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -19,7 +20,8 @@ impl BookmarkFile {
         Self(wal_dir.join(NAME))
     }
 
-    /// A damaged file counts as none. The member then begins a new series, which is always safe.
+    /// Reads the bookmark. A damaged file is treated as missing, so the member starts a new series, which is always
+    /// safe.
     pub(super) fn load(&self) -> Result<Option<Bookmark>> {
         match fs::read(&self.0) {
             Ok(bytes) if bytes.is_empty() => Ok(None),

@@ -1,4 +1,4 @@
-//! Where backups are: a directory, or a prefix in an S3 bucket.
+//! Stores backups in a local directory or under a prefix in an S3 bucket.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -34,7 +34,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Ends the name of a file in a directory while it is written. `object_store` never lists such a file.
 const UNFINISHED: &str = "#1";
 
-/// A `folder` within it is empty, or ends with a slash.
+/// A backup location. The `folder` arguments of its methods are either empty or end with a slash.
 pub(crate) struct Location {
     store: Arc<dyn ObjectStore>,
     /// `None` for a bucket. `object_store` would create files and directories that all users can read, so it only reads
@@ -43,7 +43,7 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    /// A directory must exist.
+    /// Opens a location for reading. A local directory must already exist.
     pub(crate) fn open(url: &str) -> Result<Self> {
         let store: Arc<dyn ObjectStore> = match url.split_once("://") {
             None if !std::path::Path::new(url).is_dir() => bail!("there is no directory {url}"),
@@ -77,7 +77,7 @@ impl Location {
         Ok(Self { store, directory })
     }
 
-    /// The same for a writer. It makes the directory.
+    /// Opens a location for writing, and creates a local directory if it is missing.
     pub(super) fn create(url: &str) -> Result<Self> {
         if !url.contains("://") {
             prepare_folder(url.as_ref()).with_context(|| format!("cannot use {url}"))?;
@@ -85,7 +85,8 @@ impl Location {
         Self::open(url)
     }
 
-    /// Makes a folder in a directory for this user alone, and clears it of interrupted writes.
+    /// In a local directory, creates a folder that only this user can access, and removes what interrupted writes left
+    /// in it.
     pub(super) fn prepare(&self, folder: &str) -> Result<()> {
         let Some(path) = self.directory.as_ref().map(|it| it.join(folder)) else {
             return Ok(());
@@ -93,21 +94,22 @@ impl Location {
         prepare_folder(&path).with_context(|| format!("cannot use {}", path.display()))
     }
 
-    /// The backups in all folders.
+    /// Lists the backups in all folders.
     pub(crate) async fn catalog(&self) -> Result<Catalog> {
         let paths = self.store.list(None).map_ok(|it| it.location.to_string());
         let paths: Vec<_> = paths.try_collect().await.map_err(flatten)?;
         Ok(Catalog::new(&names::folders(&paths), Failpoints::default()))
     }
 
-    /// The objects directly in a folder.
+    /// Lists the objects directly inside a folder.
     pub(super) async fn list(&self, folder: &str) -> Result<Vec<Object>> {
         let folder = Path::parse(folder)?;
         let listed = self.store.list_with_delimiter(Some(&folder)).await;
         Ok(objects(&listed.map_err(flatten)?.objects))
     }
 
-    /// Whether the folder of a series ends with this file and its marker. Unlike a full listing, it takes one request.
+    /// Whether this file and its marker are the last objects of a series. Unlike a full listing, this takes one
+    /// request.
     pub(super) async fn ends_with(&self, folder: &str, file: &BackupFile) -> Result<bool> {
         let offset = Path::parse(format!("{folder}{}", names::number(file)))?;
         let listed = self
@@ -118,7 +120,7 @@ impl Location {
         Ok(found == [Object::Data(*file), Object::Marker(*file)])
     }
 
-    /// When the storage got a file, by its own clock. `None` if there is no such file.
+    /// When the file was stored, according to the storage's own clock, or `None` if there is no such file.
     pub(crate) async fn stored_at(
         &self,
         folder: &str,
@@ -131,7 +133,7 @@ impl Location {
         }
     }
 
-    /// Writes a backup, reads it back, and writes its marker if its hash is right.
+    /// Writes a backup and reads it back. If its hash is correct, writes the marker that says it was verified.
     pub(super) async fn write(
         &self,
         folder: &str,
@@ -177,7 +179,7 @@ impl Location {
         upload.shutdown().await.map_err(flatten)
     }
 
-    /// Reads in ranges, because each request has a timeout.
+    /// Reads a file in byte ranges, because each request has a timeout.
     pub(crate) async fn read(
         &self,
         folder: &str,
@@ -239,7 +241,7 @@ fn check_s3(bucket: &str, variables: impl IntoIterator<Item = (String, String)>)
     };
     ensure!(
         is_name(bucket),
-        "the name of a bucket has only letters, digits, dots and dashes"
+        "a bucket name may contain only letters, digits, dots and dashes"
     );
     for (name, value) in variables {
         if name.starts_with("AWS_")
@@ -251,7 +253,7 @@ fn check_s3(bucket: &str, variables: impl IntoIterator<Item = (String, String)>)
             let is_clean = value.trim() == value && !value.contains(char::is_control);
             ensure!(
                 name.contains("CERTIFICATE") || (is_clean && value.is_ascii()),
-                "{name} has a space, a line break or another odd character; remove it"
+                "{name} contains a space, a line break or another invalid character; remove it"
             );
             ensure!(
                 !name.contains("ENDPOINT") || is_url(&value),

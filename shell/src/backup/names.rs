@@ -18,12 +18,12 @@ use metastore_core::backup::{BackupFile, Folder, Object, Position, SeriesId};
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 const MARKER: &str = ".verified";
 
-/// The time in the name of a file.
+/// The time in the file's name.
 pub(crate) fn time(file: &BackupFile) -> DateTime<Utc> {
     DateTime::from_timestamp_millis(file.time_ms).expect("it came from a date")
 }
 
-/// The beginning of the names of a backup and its marker. Those of a series ascend.
+/// The prefix that the names of a backup and its marker share. Prefixes ascend within a series.
 pub(super) fn number(file: &BackupFile) -> String {
     format!("{:010}", file.number)
 }
@@ -57,7 +57,7 @@ pub(super) fn of_object(object: &Object) -> String {
     }
 }
 
-/// `None` for the name of any other file.
+/// Parses the name of a backup or a marker. Returns `None` for any other name.
 pub(crate) fn parse_object(name: &str) -> Option<Object> {
     let (stem, extension) = name.trim_end_matches(MARKER).rsplit_once('.')?;
     let [number, time, revision, checksum, index, digest, history_id] =
@@ -86,7 +86,7 @@ pub(crate) fn parse_object(name: &str) -> Option<Object> {
         .find(|it| of_object(it) == name)
 }
 
-/// The folder of a series, with a slash at its end.
+/// The folder of a series, with a trailing slash.
 pub(super) fn of_series(series: SeriesId) -> String {
     match series.after_legacy {
         None => format!("{:016x}/", series.random),
@@ -116,7 +116,8 @@ fn parse_series(name: &str) -> Option<SeriesId> {
     })
 }
 
-/// Sorts the paths of a listing into folders. The listing may start at any level, so the upper names may be missing.
+/// Groups the paths of a listing by folder. The listing may start at any level, so the upper folder names may be
+/// missing.
 pub(super) fn folders(paths: &[String]) -> Vec<Folder> {
     let mut folders = BTreeMap::<_, Vec<Object>>::new();
     for path in paths {

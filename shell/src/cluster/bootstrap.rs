@@ -1,4 +1,4 @@
-//! Finds out who this member is and who the others are: from its data, from its flags, or from the cluster that it
+//! Determines the identity of this member and its peers, from the data directory, the flags, or the cluster that it
 //! joins.
 
 use std::collections::BTreeMap;
@@ -14,17 +14,17 @@ use crate::config::{ClusterState, Config, ConfigError, Url};
 use crate::peers::discovery::{self, DiscoveredCluster, DiscoveryTimeout};
 use crate::tls::Tls;
 
-/// What a member knows before it has read its log.
+/// What a member knows before it has read its raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Bootstrap {
     pub(crate) identity: MemberIdentity,
-    /// The members that found a new cluster together; none if this member joins a cluster or has data.
+    /// The members that bootstrap a new cluster together. Empty if this member joins a cluster or already has data.
     pub(crate) initial_members: BTreeMap<u64, Vec<String>>,
-    /// The members to connect to until the log says who they are.
+    /// The members to connect to until the raft log provides the membership.
     pub(crate) known_members: Arc<[MemberInfo]>,
 }
 
-/// Why it is unknown who this member is. Each text is one line that says what to change.
+/// Why the member's identity cannot be determined. Each error is displayed as one line that says what to change.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapError {
     #[error(transparent)]
@@ -61,30 +61,32 @@ pub(crate) enum BootstrapError {
         members: Vec<MemberInfo>,
     },
     #[error(
-        "member {id:x} has already been bootstrapped: the cluster knows it as {name:?}, but its data is not in --data-dir, \
-         and without it this member could take back what it acknowledged; {}",
+        "member {id:x} has already been bootstrapped: the cluster knows it as {name:?}, but its data is not in \
+         --data-dir, and without that data this member could contradict votes and writes that it has acknowledged; {}",
         after_lost_data(*id)
     )]
     AlreadyBootstrapped { id: u64, name: String },
     #[error(
-        "the cluster has a new member {id:x} at this peer URL, and the flags are those of its former self; start it with \
-         --initial-cluster-state existing"
+        "the cluster has a new member {id:x} at this peer URL, but the flags describe the member that it replaces; \
+         start it with --initial-cluster-state existing"
     )]
     AddedAnew { id: u64 },
     #[error(
-        "the other members have gone on since an earlier restore of this snapshot with this --initial-cluster-token; to go back \
-         to the snapshot, restore all members with a new token; to replace only this member, remove it and add it anew without data"
+        "the other members were restored from this snapshot earlier, with the same --initial-cluster-token, and have \
+         moved on since; to return to the snapshot, restore all members with a new token; to replace only this \
+         member, remove it and add it again with an empty data directory"
     )]
     RestoredTwice,
     #[error("cannot ask other members: {0}; raise the limit on open files or memory")]
     System(#[from] io::Error),
 }
 
-/// What an operator does with a member that has lost its data directory.
+/// The advice for an operator whose member has lost its data directory.
 pub(crate) fn after_lost_data(id: u64) -> String {
     format!(
-        "if its data directory still exists, start it on that. Otherwise replace it, and do not restore a backup: \
-         `member remove {id:x}`, then `member add`, then start it on an empty --data-dir with --initial-cluster-state existing"
+        "if its data directory still exists, start it with that directory. Otherwise do not restore a backup, but \
+         replace the member: `member remove {id:x}`, then `member add`, then start it on an empty --data-dir with \
+         --initial-cluster-state existing"
     )
 }
 
@@ -101,7 +103,7 @@ const MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
     after_first: Duration::from_millis(500),
 };
 
-/// Finds out who this member is. `stored` is the identity in its data directory, if it has data.
+/// Determines the member's identity. `stored` is the identity in its data directory, if it has one.
 pub(crate) fn bootstrap(
     config: &Config,
     stored: Option<&MemberIdentity>,
@@ -141,14 +143,14 @@ fn from_data(config: &Config, stored: &MemberIdentity) -> Result<Bootstrap, Boot
 }
 
 impl Bootstrap {
-    /// Whether this member was added as a learner, as the members say that it asked.
+    /// Whether this member was added as a learner, according to the members that it asked.
     pub(crate) fn joins_as_learner(&self) -> bool {
         let mut members = self.known_members.iter();
         members.any(|it| it.id == self.identity.member_id && it.is_learner)
     }
 
-    /// Checks at the first start after a restore that the cluster is new. Equal restores give equal ids, and this member
-    /// may have voted and acknowledged writes after an earlier one.
+    /// Checks, at the first start after a restore, that the cluster is new. Identical restores produce identical ids,
+    /// so this member may have voted and acknowledged writes after an earlier restore.
     pub(crate) fn check_restored(
         &self,
         mut members: BTreeMap<u64, Vec<String>>,
@@ -168,9 +170,9 @@ impl Bootstrap {
             })
     }
 
-    /// Repeats the first start of a member that has an identity and an empty log. The last process ended between the
-    /// two, so it has neither voted nor acknowledged anything. A member that joins a cluster goes on waiting for its
-    /// leader, and asks again who the members are.
+    /// Repeats the first start of a member that has an identity but an empty raft log. The previous process exited in
+    /// between, so the member has never voted or acknowledged anything. A joining member asks for the member list again
+    /// and keeps waiting for its leader.
     pub(crate) fn repeat_first_start(&mut self, config: &Config, tls: Option<&Tls>) {
         if config.initial_cluster_state != ClusterState::New {
             let others = other_peer_urls(config);

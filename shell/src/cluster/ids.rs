@@ -1,4 +1,4 @@
-//! Member and cluster ids, derived as etcd does, so that tools and scripts find the ids that they expect.
+//! Derives member and cluster ids the way etcd does, so that tools and scripts see the ids they expect.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,13 @@ use crate::config::Url;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClusterIds {
     pub(crate) cluster_id: u64,
-    /// By member name.
+    /// The member ids by member name.
     pub(crate) members: BTreeMap<String, u64>,
 }
 
-/// The ids of a new cluster. The id of a member is the head of the SHA-1 of its sorted peer URLs and the cluster token.
-/// The id of the cluster is the head of the SHA-1 of all member ids in ascending order, eight bytes each, big-endian.
+/// Derives the ids of a new cluster. A member id is the start of the SHA-1 of the member's sorted peer URLs and the
+/// cluster token. The cluster id is the start of the SHA-1 of all member ids in ascending order, as eight big-endian
+/// bytes each.
 pub(crate) fn initial_ids(members: &BTreeMap<String, Vec<Url>>, token: &str) -> ClusterIds {
     let members: BTreeMap<String, u64> = members
         .iter()
@@ -36,8 +37,8 @@ pub(super) fn member_id(urls: &[Url], token: &str) -> u64 {
     sha1_head(format!("{}{token}", urls.concat()).as_bytes())
 }
 
-/// The id of a member that is added at this time, in seconds since 1970: the same with the time instead of the token.
-/// The URLs are sorted.
+/// Derives the id of a member that is added later. This works as in [`initial_ids`], with the time in seconds since
+/// 1970 in place of the token. The URLs are sorted.
 pub(crate) fn added_member_id(urls: &[String], seconds: u64) -> u64 {
     sha1_head(format!("{}{seconds}", urls.concat()).as_bytes())
 }

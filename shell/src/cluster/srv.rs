@@ -1,4 +1,4 @@
-//! The members in the SRV records `_etcd-server-ssl._tcp` and `_etcd-server._tcp` of a domain.
+//! Looks up the initial members in the SRV records `_etcd-server-ssl._tcp` and `_etcd-server._tcp` of a domain.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{Read, Write};
@@ -14,7 +14,7 @@ use crate::config::{Endpoint, Url};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The name servers of this machine. Its search list is not used, so a domain has to be complete.
+/// The name servers in `/etc/resolv.conf`. The search list is not used, so domains must be fully qualified.
 pub(super) fn name_servers() -> Vec<SocketAddr> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let named = text.lines().filter_map(|line| {
@@ -27,7 +27,8 @@ pub(super) fn name_servers() -> Vec<SocketAddr> {
     named.map(|address| SocketAddr::new(address, 53)).collect()
 }
 
-/// Any failed lookup is an error: members that see different lists would found different clusters.
+/// Returns the peer URLs in the SRV records. Any failed lookup is an error, because members that see different lists
+/// would bootstrap different clusters.
 pub(super) fn peer_urls(servers: &[SocketAddr], domain: &str, suffix: &str) -> Result<Vec<Url>> {
     let mut urls = Vec::new();
     for (service, scheme) in [("etcd-server-ssl", "https"), ("etcd-server", "http")] {
@@ -47,7 +48,7 @@ pub(super) fn peer_urls(servers: &[SocketAddr], domain: &str, suffix: &str) -> R
     Ok(urls)
 }
 
-/// Gives this member its name, and each other one its URL as a name.
+/// Names the members: this member gets `name`, and every other member is named after its URL.
 pub(super) fn name_members(urls: Vec<Url>, name: &str, advertised: &[Url]) -> Result<Members> {
     let addresses = |url: &Url| match &url.endpoint {
         Endpoint::Tcp { host, port } => (host.as_str(), *port)

@@ -1,4 +1,4 @@
-//! Makes the configuration from the values of the flags, and checks flags that depend on each other.
+//! Builds the configuration from the flag values, and checks flags that depend on each other.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use super::{
     Url, backup, discovery, duration, security, support,
 };
 
-/// The configuration, or its first error.
+/// Builds the configuration, or returns the first error in it.
 pub(super) fn assemble(
     settings: &FlagValues,
     warnings: &mut Vec<String>,
@@ -138,7 +138,7 @@ fn warn(config: &Config, warnings: &mut Vec<String>) {
         .is_some_and(|it| PathBuf::from(&it.url).starts_with(&config.data_dir))
     {
         warnings.push(
-            "--backup-url is inside --data-dir, so the backups are lost with the data".to_owned(),
+            "--backup-url is inside --data-dir, so losing the data directory also loses the backups".to_owned(),
         );
     }
     if config.unsafe_no_fsync {
@@ -161,7 +161,8 @@ fn warn(config: &Config, warnings: &mut Vec<String>) {
         }
         if advertised.iter().all(Url::is_local) && !listened.iter().all(Url::is_local) {
             warnings.push(format!(
-                "--{flag} names only this machine's loopback although others can connect; set it to a URL they can reach"
+                "--{flag} has only loopback URLs although the member listens on the network; set it to a URL that \
+                 other machines can reach"
             ));
         }
     }
@@ -219,7 +220,7 @@ fn quota(bytes: i64, warnings: &mut Vec<String>) -> Option<u64> {
     let bytes = unless_zero(u64::try_from(bytes).ok()?, QUOTA_BYTES);
     if bytes > QUOTA_BYTES_ADVISED {
         warnings.push(format!(
-            "--quota-backend-bytes={bytes} is above the advised {QUOTA_BYTES_ADVISED} (8 GiB)"
+            "--quota-backend-bytes={bytes} exceeds the recommended maximum of {QUOTA_BYTES_ADVISED} (8 GiB)"
         ));
     }
     Some(bytes)
@@ -238,7 +239,7 @@ fn max_request_bytes(
     }
     if bytes > REQUEST_BYTES_ADVISED {
         warnings.push(format!(
-            "--max-request-bytes={bytes} is above the advised {REQUEST_BYTES_ADVISED} (10 MiB)"
+            "--max-request-bytes={bytes} exceeds the recommended maximum of {REQUEST_BYTES_ADVISED} (10 MiB)"
         ));
     }
     Ok(bytes)
@@ -248,9 +249,8 @@ fn progress_interval(settings: &FlagValues, warnings: &mut Vec<String>) -> Durat
     let interval = unless_off(settings.duration("watch-progress-notify-interval"))
         .unwrap_or(PROGRESS_INTERVAL);
     if interval < PROGRESS_INTERVAL_MIN {
-        warnings.push(
-            "--watch-progress-notify-interval is raised to 100ms, its least value".to_owned(),
-        );
+        warnings
+            .push("--watch-progress-notify-interval is raised to its minimum of 100ms".to_owned());
     }
     interval.max(PROGRESS_INTERVAL_MIN)
 }
@@ -419,7 +419,7 @@ const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const QUOTA_BYTES: u64 = 2 << 30;
 const QUOTA_BYTES_ADVISED: u64 = 8 << 30;
 const REQUEST_BYTES_ADVISED: u32 = 10 << 20;
-/// A batch of the log and a message to another member may have 256 MiB, and a request is wrapped in them.
+/// A batch of the WAL and a message to another member may have 256 MiB, and a request is wrapped in them.
 const REQUEST_BYTES_MAX: u32 = 128 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! The flags of backups.
+//! Reads the backup flags.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use super::value::FlagValues;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Backups by interval.
+/// The settings of scheduled backups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupConfig {
     /// A directory, or `s3://BUCKET/PREFIX`.
     pub url: String,
-    /// Between two snapshots. At least 100 ms.
+    /// The interval between snapshots. At least 100 ms.
     pub interval: Duration,
-    /// Between two files of changes. At least 100 ms; `None` is never.
+    /// The interval between change files, at least 100 ms. `None` means that changes are not backed up.
     pub changes_interval: Option<Duration>,
     /// The number of snapshots that are kept. Not 0.
     pub retention: u32,

@@ -1,4 +1,4 @@
-//! The flags by which the first members find each other, instead of `--initial-cluster`.
+//! Reads the discovery flags, with which the initial members find each other without `--initial-cluster`.
 
 use std::time::Duration;
 
@@ -21,18 +21,18 @@ pub enum Discovery {
     Service(Box<DiscoveryService>),
 }
 
-/// A cluster of etcd or MetaStore in which the first members register.
+/// An etcd or MetaStore cluster in which the initial members register.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DiscoveryService {
-    /// The name of the new cluster there.
+    /// The token that identifies the new cluster at the service.
     pub token: String,
-    /// Its client URLs. At least one.
+    /// The client URLs of the service. At least one.
     pub endpoints: Vec<Url>,
-    /// For one request, with its connection.
+    /// The timeout for one request, including the time to connect.
     pub timeout: Duration,
-    /// For https. With `auto_tls` and no CA, any certificate is accepted.
+    /// The settings for https endpoints. With `auto_tls` and no CA, any certificate is accepted.
     pub tls: TlsConfig,
-    /// The user and the password there.
+    /// The credentials for the service.
     pub login: Option<AuthenticateRequest>,
 }
 

@@ -1,4 +1,4 @@
-//! Reads the variables `METASTORE_SOME_FLAG` and `ETCD_SOME_FLAG`. The first overrides the second.
+//! Reads the variables `METASTORE_SOME_FLAG` and `ETCD_SOME_FLAG`. The former takes precedence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,8 +39,8 @@ impl Environment {
         self.variables.keys().map(String::as_str)
     }
 
-    /// Adds the values of the environment to those of the command line. A variable for a flag that is on the command
-    /// line is an error. A variable for no flag is a warning.
+    /// Adds the values from the environment to those from the command line. Setting both a flag and its variable is an
+    /// error, and a variable that matches no flag causes a warning.
     pub(super) fn add_to(
         &self,
         settings: &mut FlagValues,

@@ -1,4 +1,4 @@
-//! Errors of the configuration. Each is one line, and has an exit code.
+//! Configuration errors. Each is displayed as one line and has an exit code.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -69,7 +69,7 @@ pub enum ConfigError {
         /// The flag without dashes.
         flag: &'static str,
     },
-    /// The advertised client URLs would be those of localhost.
+    /// `--listen-client-urls` is set without `--advertise-client-urls`, so the member would advertise localhost.
     #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
     AdvertiseRequired,
     /// A setting that cannot work without another one.
@@ -119,7 +119,7 @@ pub enum ConfigError {
         /// In milliseconds.
         max: u64,
     },
-    /// An accepted request has to fit into the log.
+    /// `--max-request-bytes` allows requests that would not fit into a WAL batch.
     #[error("--max-request-bytes ({bytes}) must be at most {max} (128 MiB)")]
     RequestsTooLarge {
         /// What was given.
@@ -130,7 +130,7 @@ pub enum ConfigError {
     /// No listener would be left for clients or members.
     #[error("--{0} is empty; give it at least one URL")]
     NoUrls(&'static str),
-    /// There is only one way to find the initial members.
+    /// More than one source of the initial members is set.
     #[error("only one of --initial-cluster, --discovery-srv and --discovery-endpoints may be set")]
     SeveralBootstraps,
     /// `--initial-cluster` does not list this member.
@@ -168,7 +168,7 @@ pub enum ConfigError {
     },
     /// A key of the configuration file that is probably misspelt. It must not be ignored.
     #[error(
-        "the configuration file {} has the key {key:?}, which is unknown; did you mean {nearest:?}?",
+        "the configuration file {} has the unknown key {key:?}; did you mean {nearest:?}?",
         path.display()
     )]
     MisspeltKey {

@@ -1,4 +1,5 @@
-//! The named features that can be switched on or off: `InitialCorruptCheck=true,FastLeaseKeepAlive=false`.
+//! Parses `--feature-gates`, such as `InitialCorruptCheck=true,FastLeaseKeepAlive=false`. The gates are checked as etcd
+//! checks them, but have no effect.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,7 @@ impl FeatureGates {
                 .find(|(known, _)| *known == name.trim())
                 .with_context(|| {
                     format!(
-                        "unrecognized feature gate: {name}; known are {}",
+                        "unrecognized feature gate: {name}; the known gates are {}",
                         known_names()
                     )
                 })?;
@@ -58,7 +59,7 @@ impl FeatureGates {
     }
 }
 
-/// The feature that a former flag switched: `InitialCorruptCheck` for `initial-corrupt-check`.
+/// The gate that replaced one of etcd's former flags: `InitialCorruptCheck` for `initial-corrupt-check`.
 pub(super) fn of_former_flag(name: &str) -> Option<&'static str> {
     let name = name.strip_prefix("enable-").unwrap_or(name);
     let name = name.strip_suffix("-enabled").unwrap_or(name);

@@ -92,6 +92,6 @@ Usage:
 
 pub(super) const SOURCES: &str = "\
 Each flag can be set by an environment variable instead: METASTORE_DATA_DIR or ETCD_DATA_DIR for --data-dir.
-METASTORE_ wins over ETCD_; a variable for a flag that is also on the command line is an error.
-With --config-file the YAML file holds alone.
+METASTORE_ takes precedence over ETCD_. Setting both a flag and its variable is an error.
+With --config-file, all other flags and variables are ignored.
 ";

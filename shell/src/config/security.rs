@@ -1,11 +1,11 @@
-//! Checks the flags of TLS against each other and against the URLs. A setting that promises protection and cannot give
+//! Checks the TLS flags against each other and against the URLs. A setting that promises protection but cannot provide
 //! it is an error.
 
 use std::fmt;
 
 use super::{Config, ConfigError, SecurityConfig, TlsConfig, Url};
 
-/// Whom a member talks to. Each side has its own listeners and its own TLS settings.
+/// The two kinds of connections. Each has its own listeners and TLS settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// Clients.
@@ -15,7 +15,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// The flag of this side for a setting such as `cert-file`.
+    /// The name of this side's flag for a setting such as `cert-file`.
     pub(crate) fn flag(self, setting: &str) -> String {
         match (self, setting) {
             (Self::Peer, _) | (_, "crl-file" | "cert-allowed-cn" | "cert-allowed-hostname") => {
@@ -54,7 +54,7 @@ impl Config {
         lists.into_iter().flatten()
     }
 
-    /// One warning if other machines can reach this member without TLS or without proving who they are.
+    /// Returns a warning if other machines can reach this member without TLS or without authentication.
     pub(crate) fn exposure(&self, is_auth_enabled: bool) -> Option<String> {
         let open = |side, has_passwords| {
             let is_checked = has_passwords || self.security.tls(side).trusted_ca_file.is_some();
@@ -134,7 +134,7 @@ pub(super) fn check(
         && let Some(url) = config.listen_urls(side).find(|url| !url.scheme.is_tls())
     {
         warnings.push(format!(
-            "{url} is plain text and asks for no certificate; the TLS flags count only for https://"
+            "{url} is plain text and does not ask for a certificate; the TLS flags apply only to https:// URLs"
         ));
     }
     Ok(())

@@ -57,7 +57,7 @@ pub enum UrlError {
     #[error("a URL must end with its port, such as http://127.0.0.1:2379")]
     Port,
     /// Something after the port, or a user before the host.
-    #[error("a URL here is only scheme://host:port, without user, path, query or fragment")]
+    #[error("a URL must have the form scheme://host:port, without a user, path, query or fragment")]
     Excess,
     /// A unix URL that names no socket.
     #[error("a unix URL needs the path of its socket, such as unix:///run/metastore.sock")]

@@ -1,4 +1,4 @@
-//! The values of flags, parsed by the kind of the flag.
+//! Parses and stores flag values according to the kind of each flag.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub(super) fn parse(flag: &Flag, text: &str) -> Result<Value> {
     }
 }
 
-/// A duration of the configuration file, which has nanoseconds.
+/// Converts a duration from the configuration file, where durations are given in nanoseconds.
 pub(super) fn from_nanoseconds(nanoseconds: i64) -> Result<Value> {
     u64::try_from(nanoseconds)
         .map(|nanoseconds| Value::Duration(Duration::from_nanos(nanoseconds)))
@@ -161,13 +161,13 @@ impl FlagValues {
         }
     }
 
-    /// A number that the lower bound of its flag keeps from being negative.
+    /// The value of a flag whose bounds exclude negative numbers.
     pub(super) fn unsigned(&self, name: &str) -> u64 {
         u64::try_from(self.signed(name))
             .expect("the flag table bounds this number from below by zero")
     }
 
-    /// A number that the bounds of its flag keep within 32 bits.
+    /// The value of a flag whose bounds fit into 32 bits.
     pub(super) fn unsigned_32(&self, name: &str) -> u32 {
         u32::try_from(self.signed(name)).expect("the flag table bounds this number to 32 bits")
     }
@@ -248,7 +248,7 @@ pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
         .filter(|item| !item.is_empty())
 }
 
-/// The outputs of the log, from their names.
+/// Parses the names of log destinations.
 pub(super) fn parse_log_outputs<'a>(
     names: impl Iterator<Item = &'a str>,
 ) -> Result<Vec<LogOutput>> {

@@ -73,7 +73,7 @@ impl Reading<'_> {
                 Some(flag) => self.set(flag, key, node),
                 None if FORMER_KEYS.contains(&key) || key.starts_with("experimental-") => {
                     self.warnings.push(format!(
-                        "the key {key:?} of the configuration file is ignored: etcd has it no more"
+                        "the key {key:?} of the configuration file is ignored: etcd has removed it"
                     ));
                     Ok(())
                 }

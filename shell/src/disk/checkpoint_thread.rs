@@ -1,4 +1,4 @@
-//! The thread that writes checkpoints, beside the log.
+//! The thread that writes checkpoints while the WAL stays in use.
 
 use std::io;
 
@@ -11,8 +11,8 @@ use crate::sync::mpsc::Receiver;
 use crate::sync::thread::JoinHandle;
 use crate::{background, metrics};
 
-/// Starts the thread; it ends when its sender is gone. `on_done` gets the index of each checkpoint, and the bytes of
-/// its file or an error.
+/// Starts the thread, which exits when the sender of `checkpoints` is dropped. `on_done` receives the index of each
+/// checkpoint, with its file size in bytes or an error.
 pub(crate) fn spawn(
     files: Checkpoints<impl Files>,
     checkpoints: Receiver<Checkpoint>,
@@ -28,8 +28,8 @@ pub(crate) fn spawn(
                     Ok(file.bytes)
                 }
                 Err(error) => {
-                    // The log keeps the entries that the checkpoint would have covered.
-                    tracing::error!(error = %error, index, "cannot write a checkpoint; the log keeps growing");
+                    // The WAL keeps the entries that the checkpoint would have covered.
+                    tracing::error!(error = %error, index, "cannot write a checkpoint; the WAL keeps growing until one succeeds");
                     Err(error.to_string())
                 }
             };

@@ -1,4 +1,4 @@
-//! Files for models of threads. Nothing reaches the disk, and other threads run during each sync.
+//! An in-memory file system for model-checked tests. Other threads may be scheduled during each fsync.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use metastore_disk::wal_file::{Wal, WalOptions};
 use crate::sync::model;
 use crate::sync::thread::{self, Thread};
 
-/// Keeps what was synced, without its place. Its lock is no step of a model.
+/// Remembers which bytes were fsynced, but not their offsets. Taking its lock is not a scheduling point.
 #[derive(Default)]
 pub(crate) struct ScheduledFiles(Mutex<DiskState>);
 
@@ -26,7 +26,7 @@ struct DiskState {
 }
 
 impl ScheduledFiles {
-    /// A new log with segments of this size. The directory has to exist, and stays empty.
+    /// Creates a WAL with segments of this size. The directory must exist, and stays empty.
     pub(crate) fn create_wal(self: &Arc<Self>, dir: &Path, segment_bytes: u64) -> Wal<Self> {
         let identity = LogIdentity {
             cluster_id: 1,
@@ -40,7 +40,7 @@ impl ScheduledFiles {
         Wal::create(Arc::clone(self), dir, identity, options).expect("a log")
     }
 
-    /// Lets so many more syncs of files succeed.
+    /// Lets this many more fsyncs succeed, and fails the following ones.
     pub(crate) fn fail_after(&self, syncs: usize) {
         self.state().syncs_left = Some(syncs);
     }
@@ -51,7 +51,7 @@ impl ScheduledFiles {
         self.state().durable.iter().rev().any(contains)
     }
 
-    /// Returns when a file was renamed to this path.
+    /// Waits until a file has been renamed to this path.
     pub(crate) fn wait_for_name(&self, path: &Path) {
         while !self.state().names.iter().any(|name| name == path) {
             self.state().waiting = Some(thread::current());

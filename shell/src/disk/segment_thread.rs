@@ -1,4 +1,4 @@
-//! The thread that prepares the next segment of the log, and removes old ones.
+//! The thread that prepares the next WAL segment and removes old ones.
 
 use std::io;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl<F: Files> SegmentThread<F> {
             for request in received {
                 match request {
                     SegmentRequest::Prepare => {
-                        // An error means that the log is closed.
+                        // An error means that the WAL is closed.
                         let _ = prepared.send(worker.prepare(|| stopping.load(Ordering::Relaxed)));
                     }
                     SegmentRequest::Remove(paths) => worker.remove(paths),
@@ -53,7 +53,7 @@ impl<F: Files> SegmentThread<F> {
 impl<F: Files> Background<F> for SegmentThread<F> {
     fn send(&self, request: SegmentRequest) {
         let requests = self.requests.as_ref().expect("only drop takes the sender");
-        // If the thread has ended, the log fails when it needs the next spare.
+        // If the thread has ended, the WAL fails when it needs the next spare.
         let _ = requests.send(request);
     }
 
@@ -64,7 +64,7 @@ impl<F: Files> Background<F> for SegmentThread<F> {
 }
 
 impl<F: Files> Drop for SegmentThread<F> {
-    /// Waits for the thread, so that it does not write to the directory when this process opens the log again.
+    /// Waits for the thread, so that it does not write to the directory when this process opens the WAL again.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         self.requests = None;

@@ -1,4 +1,4 @@
-//! The thread that writes the log. It writes all waiting records as one batch, and reports once.
+//! The thread that writes the WAL. It writes all waiting records as one batch and reports one completion for them.
 
 use std::io;
 
@@ -29,14 +29,14 @@ pub(crate) enum WalOp {
         /// [`BatchLimits::lazy_delay`].
         sync: bool,
     },
-    /// Replace the ids of the peers' data directories. They are durable when the next write is.
+    /// Replace the ids of the peers' data directories. They become durable with the next write.
     Directories(Directories),
     /// A durable checkpoint covers all entries up to this index, so segments without later entries can be removed.
     DropCovered {
         /// The last covered index.
         index: u64,
     },
-    /// Write everything that was sent before, close the log, and end. The thread also does this when all senders are
+    /// Write everything that was sent earlier, close the WAL and exit. The thread also does this when all senders are
     /// dropped.
     Stop,
 }
@@ -44,17 +44,17 @@ pub(crate) enum WalOp {
 /// The result of a batch.
 #[derive(Debug)]
 pub(crate) struct Completion {
-    /// After a success all writes up to this ticket are durable. After an error it is the last ticket that the thread
-    /// has seen, and it is unknown whether the writes since the last success are on the disk.
+    /// On success, all writes up to this ticket are durable. On failure, this is the last ticket that the thread has
+    /// seen, and the writes since the last success may or may not be on disk.
     pub(crate) up_to_ticket: u64,
-    /// An error is final: no other completion follows, and sending fails.
+    /// An error is fatal: no further completion follows, and sending to the thread fails.
     pub(crate) result: Result<(), WalError>,
 }
 
 /// The limits of the queue and of a batch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WalLimits {
-    /// Requests that may wait in the queue.
+    /// The maximum number of requests in the queue.
     pub(crate) queue_ops_max: usize,
     /// The limits of a batch.
     pub(crate) batch: BatchLimits,
@@ -90,14 +90,14 @@ impl WalThread {
         Ok(WalThread { ops, thread })
     }
 
-    /// The queue of requests.
+    /// A sender for requests to the thread.
     pub(crate) fn ops(&self) -> SyncSender<WalOp> {
         self.ops.clone()
     }
 
-    /// Closes the log, and waits until the thread has ended. `on_done` gets errors.
+    /// Closes the WAL and waits for the thread to exit. Errors are reported to `on_done`.
     pub(crate) fn stop(self) {
-        // An error means that the log has failed, and the thread has ended already.
+        // An error means that the WAL has failed, and the thread has ended already.
         let _ = self.ops.send(WalOp::Stop);
         if let Err(panic) = self.thread.join() {
             std::panic::resume_unwind(panic);

@@ -1,12 +1,12 @@
-//! The files of the flight recorder. Each process has a directory, named after the zero of its time and its member.
+//! The files of the flight recorder. Each process has its own directory, named after its time origin and its member id.
 //!
 //! ```text
-//! 20261225T080000.000Z-8e9e05c52164694d/00000007.base      a checkpoint and the log after it
-//! 20261225T080000.000Z-8e9e05c52164694d/00000007.events    what followed
-//! 20261225T080000.000Z-8e9e05c52164694d/name               the name of the directory, for copies with another
+//! 20261225T080000.000Z-8e9e05c52164694d/00000007.base      a checkpoint and the raft log after it
+//! 20261225T080000.000Z-8e9e05c52164694d/00000007.events    the events that followed
+//! 20261225T080000.000Z-8e9e05c52164694d/name               the directory's name, in case a copy is renamed
 //! ```
 //!
-//! A process keeps its last two segments, and what the process before it has left.
+//! A process keeps its last two segments, as well as the recording of the previous process.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -32,13 +32,14 @@ pub(super) type SegmentWriter = PacedFile<'static, RealFiles>;
 #[derive(Clone)]
 pub(crate) struct Recording {
     pub(crate) path: PathBuf,
-    /// The zero of the member's time.
+    /// The wall-clock time at which the member's own clock was zero.
     pub(crate) origin: DateTime<Utc>,
     pub(crate) member_id: u64,
 }
 
 impl Recording {
-    /// Makes its directory in `ring`. It removes those of this member that have no base: a crash loop leaves many.
+    /// Creates the directory in `ring`. It removes this member's recordings that have no base, because a crash loop
+    /// leaves many of them.
     pub(crate) fn create(ring: &Path, origin: DateTime<Utc>, member_id: u64) -> io::Result<Self> {
         let name = format!("{}-{member_id:x}", origin.format(TIME_FORMAT));
         let recording = Self {
@@ -56,7 +57,7 @@ impl Recording {
         Ok(recording)
     }
 
-    /// The recording in this directory, whatever it is called now.
+    /// Opens the recording in this directory, even if the directory was renamed.
     pub(crate) fn at(path: &Path) -> Option<Self> {
         Self::named(&fs::read_to_string(path.join(NAME)).ok()?, path.into())
     }
@@ -72,7 +73,7 @@ impl Recording {
         })
     }
 
-    /// Those in `ring`, the oldest first.
+    /// Lists the recordings in `ring`, oldest first.
     pub(crate) fn list(ring: &Path) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(ring)? {
@@ -99,7 +100,8 @@ impl Recording {
         Ok(numbers)
     }
 
-    /// Opens the segments from the first with a base on. A running member cannot take them away after that.
+    /// Opens all segments, starting at the first that has a base. Once they are open, a running member can no longer
+    /// take them away.
     pub(crate) fn open(&self) -> io::Result<Vec<Segment>> {
         let (bases, mut segments) = (self.bases()?, Vec::new());
         for number in bases.first().into_iter().flat_map(|first| *first..) {
@@ -129,7 +131,7 @@ impl Recording {
         Ok(PacedFile::new(&RealFiles, file, Pace::Slices))
     }
 
-    /// Writes a base durably. Then it removes what that makes too old.
+    /// Durably writes a base, then removes the files that it makes obsolete.
     pub(super) fn write_base(&self, segment: u64, base: Base) -> io::Result<()> {
         let path = self.base_path(segment);
         let unfinished = path.with_extension("tmp");
@@ -181,7 +183,7 @@ fn unless_missing(result: io::Result<()>) -> io::Result<()> {
 
 /// The open files of a segment.
 pub(crate) struct Segment {
-    /// `None` if it was not finished.
+    /// The base, or `None` if it was never completed.
     pub(crate) base: Option<FrameFile>,
     pub(crate) events: FrameFile,
 }
@@ -192,7 +194,7 @@ pub(crate) struct FrameFile {
 }
 
 impl FrameFile {
-    /// `None` if it is missing.
+    /// Opens the file, or returns `None` if it does not exist.
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
         let path = path.to_owned();
         match File::open(&path) {
@@ -201,7 +203,7 @@ impl FrameFile {
         }
     }
 
-    /// The frames that it has now. The last one may be cut short.
+    /// Reads the frames that the file contains now. The last one may be truncated.
     pub(crate) fn frames(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
         let mut file = BufReader::new(&self.file).take(self.file.metadata()?.len());
         let mut next = move || {

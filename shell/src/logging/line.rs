@@ -1,4 +1,4 @@
-//! One event as one line of the log.
+//! Formats an event as a log line.
 
 use std::error::Error;
 use std::fmt;
@@ -10,7 +10,7 @@ use tracing::{Event, Level, Metadata};
 
 use crate::config::LogFormat;
 
-/// The line of an event, with its line end.
+/// Formats an event, including the trailing newline.
 pub(super) fn format(format: LogFormat, time: DateTime<Utc>, event: &Event<'_>) -> String {
     let mut fields = Fields::default();
     event.record(&mut fields);

@@ -1,11 +1,11 @@
-//! Logs a repeated message only once in a while.
+//! Limits how often a repeated message is logged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The messages that were logged lately, and when.
+/// The messages that were logged recently, and when.
 #[derive(Default)]
 pub(crate) struct LogRateLimit(BTreeMap<String, Instant>);
 

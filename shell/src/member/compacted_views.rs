@@ -1,7 +1,7 @@
-//! Views from just before compactions. For a while, the pages of long lists are still read from them.
+//! Keeps views from just before each compaction for a while, so that paginated lists can finish.
 //!
-//! Every member keeps its own, so a client may ask any member for the next page. They share all that was not compacted
-//! with the store. What was is in memory beyond the quota, so it is bounded here.
+//! Every member keeps its own views, so a client may ask any member for the next page. The views share all uncompacted
+//! data with the store. The compacted data uses memory that the quota does not count, so this module bounds it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::sync::Instant;
 /// With more compactions in the time of retention, the oldest views end early.
 const VIEWS_MAX: usize = 32;
 
-/// Cloning gives another handle.
+/// The retained views. Clones share the same views.
 #[derive(Clone)]
 pub(crate) struct CompactedViews {
     retention: Duration,
@@ -41,7 +41,7 @@ impl CompactedViews {
         }
     }
 
-    /// Keeps `now` if it is the first view with a compaction. Call it before readers can see that view.
+    /// Retains `now` if it is the first view after a compaction. Call it before readers can see that view.
     pub(crate) fn record(&self, before: &Published, now: &Published) {
         if Arc::ptr_eq(&before.compactions, &now.compactions) {
             return;
@@ -71,7 +71,7 @@ impl CompactedViews {
         }
     }
 
-    /// A view that can read this compacted revision.
+    /// Returns a view that can still read this compacted revision.
     pub(crate) fn get(&self, revision: i64) -> Option<View> {
         let views = self.views.load();
         // The newest that reaches back so far: only it is sure to have the revision.
@@ -83,7 +83,8 @@ impl CompactedViews {
         is_usable.then(|| kept.view.clone())
     }
 
-    /// Ends the views whose time is over, and those that keep more than `bytes_max`. Dropping the result may take long.
+    /// Removes the views that have expired, and those that retain more than `bytes_max`. Dropping the result can take a
+    /// long time.
     pub(crate) fn expire(
         &self,
         published: &Published,

@@ -1,8 +1,8 @@
-//! Hashes of the last compactions, with which `HashKV` answers. Members are compared by them.
+//! The hashes of recent compactions, which `HashKV` returns so that members can be compared.
 //!
-//! The history that a hash covers is freed soon after the compaction. A hash reads all keys, so a thread of its own
-//! computes it; a client that asks earlier waits for it. The hashes live as long as the process. If compactions come
-//! faster than they are hashed, the older ones are forgotten, because their views keep compacted values in memory.
+//! The history that a hash covers is freed soon after the compaction. Computing a hash reads every key, so it runs on
+//! its own thread, and a client that asks too early waits for it. The hashes are not persisted. If compactions arrive
+//! faster than they can be hashed, older ones are skipped, because their views keep compacted values in memory.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::background;
 use crate::sync::mpsc::{Receiver, Sender, channel};
 
-/// The hashes of the last compactions; cloning gives another handle.
+/// The hashes of recent compactions. Clones share the same hashes.
 #[derive(Clone, Default)]
 pub(crate) struct CompactionHashes(Arc<Mutex<VecDeque<Arc<CompactionHash>>>>);
 
@@ -37,7 +37,7 @@ struct CompactionHash {
 }
 
 impl CompactionHashes {
-    /// Starts the thread that computes them.
+    /// Starts the thread that computes the hashes.
     pub(crate) fn spawn(&self) -> io::Result<CompactionHasher> {
         let (to_hash, compactions) = channel::<Weak<CompactionHash>>();
         background::spawn("hashes", move || compute_all(&compactions))?;
@@ -47,8 +47,8 @@ impl CompactionHashes {
         })
     }
 
-    /// The hash of the compaction at this revision; `None` if it is not one of the last. It may take as long as reading
-    /// all keys.
+    /// The hash of the compaction at this revision, or `None` if that compaction is not a recent one. This can block
+    /// for as long as it takes to read every key.
     pub(crate) fn get(&self, revision: i64) -> Option<HashKvResponse> {
         let found = {
             let all = self.0.lock();
@@ -69,7 +69,7 @@ fn compute_all(compactions: &Receiver<Weak<CompactionHash>>) {
 }
 
 impl CompactionHasher {
-    /// Records the compactions that `now` is the first view to have. Call it before readers can see that view.
+    /// Records the compactions that first appear in `now`. Call it before readers can see that view.
     pub(crate) fn record(&self, before: &Published, now: &Published) {
         if Arc::ptr_eq(&before.compactions, &now.compactions) {
             return;

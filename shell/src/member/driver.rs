@@ -1,5 +1,5 @@
-//! The loop on the member thread: wait for calls, give them to the core, perform its outputs, sleep until its next
-//! timeout.
+//! The loop of the member thread. It waits for calls or the core's next timeout, passes them to the core, and carries
+//! out the core's outputs.
 
 mod call_batch;
 
@@ -46,62 +46,63 @@ pub(crate) struct Driver {
     pub(crate) published: Arc<ArcSwap<Published>>,
     /// Drops replaced views on another thread: freeing a large tree would delay the next write.
     pub(crate) replaced: Sender<Arc<Published>>,
-    /// One for each connection thread, and so are the view feeds.
+    /// One queue per connection thread, like the view feeds.
     pub(crate) response_queues: Vec<ResponseQueue>,
     pub(crate) view_feeds: Vec<ViewFeed>,
     pub(crate) outbound_queue: OutboundQueue,
     /// Messages to other members that are not queued yet.
     pub(crate) outbound: Vec<OutboundMessage>,
-    /// The members that the thread of the peer connections knows.
+    /// The member list that was last sent to the peer thread.
     pub(crate) members: Arc<[MemberInfo]>,
-    /// Told when leadership is transferred, or cannot be.
+    /// Notified when the leadership transfer has succeeded or failed.
     pub(crate) stepping_down: Option<Sender<()>>,
-    /// Why the loop ends before its next wait.
+    /// If set, the loop exits with this reason before it waits again.
     pub(crate) exit: Option<DriverExit>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) group_commit: GroupCommit,
     pub(crate) compaction_hasher: CompactionHasher,
     pub(crate) compacted_views: Option<CompactedViews>,
-    /// Gets the first view of each compaction, if changes are backed up.
+    /// Receives the first view after each compaction, if changes are backed up.
     pub(crate) compactions: Option<SyncSender<View>>,
     pub(crate) recorder: Option<FlightRecorder>,
-    /// Zero of the member's time.
+    /// The instant at which the member's clock was zero.
     pub(crate) origin: Instant,
     /// Whether the cluster has this member's attributes, and this member has caught up.
     pub(crate) has_published_attributes: bool,
-    /// Told when that is so, and this member votes if it is to vote.
+    /// Notified once the attributes are published and this member has become a voter, if it is meant to be one.
     pub(crate) ready: Option<SyncSender<Readiness>>,
 }
 
-/// The place where views are published, or the reason why the member cannot start. Sent when the member starts, and
-/// again when it is ready.
+/// The slot in which views are published, or the reason why the member cannot start. It is sent once when the member
+/// starts, and again when it is ready.
 pub(crate) type Readiness = Result<Arc<ArcSwap<Published>>, BadMetadata>;
 
 /// Why the loop ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum DriverExit {
-    /// The server stops.
+    /// The server is shutting down.
     Stopped,
-    /// The log cannot be written any more, so nothing more can be acknowledged.
+    /// The WAL can no longer be written, so nothing more can be acknowledged.
     WalFailed(String),
-    /// The cluster has this version, which this release does not know.
+    /// The cluster has this version, which this release does not support.
     TooOld(u32),
     /// The member was removed from the cluster.
     Removed,
-    /// The member has applied this entry, and its leader has another one or none.
+    /// The member has applied an entry that its leader lacks or has replaced.
     Diverged {
         /// The leader.
         leader: u64,
         /// The index of the entry.
         index: u64,
     },
-    /// The leader lacks entries up to this one, and knows this member by another data directory.
+    /// The leader lacks entries that this member has, and knows this member by a different data directory.
     Disputed {
         leader: u64,
         index: u64,
         member: u64,
     },
-    /// The member had the data directory `known` before, says this peer or else the replicated state.
+    /// The member used to have the data directory `known`, according to `peer` or, if that is `None`, the replicated
+    /// state.
     LostDirectory { known: u64, peer: Option<u64> },
 }
 
@@ -109,7 +110,7 @@ pub(crate) enum DriverExit {
 type Responses = [Vec<(Token, MemberResponse)>];
 
 impl Driver {
-    /// Runs until the server stops, the disk fails, or the member may not go on.
+    /// Runs until the server shuts down, the disk fails, or the member must stop.
     pub(crate) fn run(mut self) -> DriverExit {
         let mut responses: Vec<_> = self.response_queues.iter().map(|_| Vec::new()).collect();
         self.collect_outputs(self.origin.elapsed(), &mut responses);
@@ -249,7 +250,7 @@ impl Driver {
                 }
                 Output::Corrupt { index, by_majority } => log_corruption(index, by_majority),
                 Output::CorruptionCleared => tracing::warn!(
-                    "a majority has the same data as this member, which serves again"
+                    "a majority has the same data as this member, so it serves requests again"
                 ),
             }
         }
@@ -355,7 +356,7 @@ impl Driver {
                 if let [Record::TruncateFrom { index }] = records[..] {
                     tracing::warn!(
                         index,
-                        "dropping the log from this entry on, as far as there is any: the leader has other entries"
+                        "truncating the raft log at this index, because the leader has different entries"
                     );
                 }
                 self.wal.write(self.origin.elapsed(), ticket, records, sync);
@@ -376,21 +377,22 @@ fn log_corruption(index: u64, by_majority: bool) {
     match by_majority {
         true => tracing::error!(
             index,
-            "this member's data differ from those of the others; it serves no data any more. \
-             Remove it from the cluster, delete its data directory, and add it anew"
+            "this member's data differs from that of the other members, so it has stopped serving data. Remove it \
+             from the cluster, delete its data directory, and add it again"
         ),
         false => tracing::error!(
             index,
-            "this member's data differ from its leader's, and no majority says which are right; it refuses writes and \
-             linearizable reads. Start the other members, and keep its data directory until they agree"
+            "this member's data differs from its leader's, and no majority confirms either copy, so it rejects writes \
+             and linearizable reads. Start the other members, and keep its data directory until they agree"
         ),
     }
 }
 
 fn log_withheld_snapshot(target: u64, differs: u64) {
     tracing::error!(
-        "member {target:x} needs a snapshot and gets none: the data of member {differs:x} differ from those of another \
-         voter, and the snapshot could spread the wrong ones. Start all members, so that a majority can decide. If none \
-         forms, compare the data of the two, stop the one that is wrong, and restart the other"
+        "withholding a snapshot from member {target:x}: the data of member {differs:x} differs from that of another \
+         voter, and the snapshot could spread the wrong copy. Start all members so that a majority can decide. If \
+         there is still no majority, compare the data of the two members, stop the one that is wrong, and restart the \
+         other"
     );
 }

@@ -1,19 +1,19 @@
-//! Group commit: how long proposals wait for a sync of the log, so that more of them share the next one.
+//! Group commit: holds proposals back during an fsync of the WAL, so that more of them share the next fsync.
 
 use std::time::Duration;
 
 use super::queue::ProposalMode;
 use crate::sync::Instant;
 
-/// Which syncs of the log are in progress.
+/// Tracks whether an fsync of the WAL is in progress.
 ///
-/// A leader defers proposals during a sync: they can be written only when it is done, and a larger batch costs less. It
-/// never defers them for longer than [`DEFER_MAX`]. That bound holds for one sync, since other members may have faster
-/// disks, and for several syncs in a row, since messages of other members can start one after the other without a
-/// pause.
+/// A leader defers proposals during an fsync, because they cannot be written until it completes and a larger batch is
+/// cheaper. It never defers them for longer than [`DEFER_MAX`]. That bound applies to a single fsync, because other
+/// members may have faster disks. It also applies to a series of fsyncs, which messages from other members can trigger
+/// back to back.
 #[derive(Debug)]
 pub(crate) struct GroupCommit {
-    /// The ticket of the last write that needs a sync.
+    /// The ticket of the last write that needs an fsync.
     last_started: u64,
     /// The ticket of the last write that is synced.
     last_synced: u64,
@@ -36,7 +36,7 @@ impl GroupCommit {
         }
     }
 
-    /// Notes that the log was given a write that needs a sync.
+    /// Records that the WAL was given a write that needs an fsync.
     pub(crate) fn fsync_started(&mut self, ticket: u64, now: Instant) {
         if !self.fsync_in_progress() && !self.deferred {
             self.deferring_since = now;
@@ -44,12 +44,12 @@ impl GroupCommit {
         self.last_started = ticket;
     }
 
-    /// Notes that all writes up to this one are durable.
+    /// Records that all writes up to this ticket are durable.
     pub(crate) fn synced(&mut self, up_to: u64) {
         self.last_synced = up_to;
     }
 
-    /// How to treat proposals when calls are received next.
+    /// How the next receive from the queue should treat proposals.
     pub(crate) fn proposal_mode(&mut self, leads: bool, now: Instant) -> ProposalMode {
         let waited = now.saturating_duration_since(self.deferring_since);
         let mode = match self.fsync_in_progress() {

@@ -1,4 +1,4 @@
-//! Messages to other members, on their way from the member thread to the thread of the peer connections.
+//! Carries messages for other members from the member thread to the peer thread.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ pub(crate) struct OutboundMessage {
     pub(crate) message: PeerMessage,
 }
 
-/// The queue to the thread of the peer connections; cloning gives another handle.
+/// The queue to the peer thread. Clones share the same queue.
 ///
-/// It has no bound of its own: the thread empties it at once, and returns what it cannot send.
+/// It needs no bound, because the peer thread empties it immediately and returns what it cannot send.
 #[derive(Clone, Default)]
 pub(crate) struct OutboundQueue(Arc<Mutex<OutboundBatch>>);
 
-/// What was queued since the last time.
+/// Everything that was queued since the last batch was taken.
 #[derive(Default)]
 pub(crate) struct OutboundBatch {
     pub(crate) messages: Vec<OutboundMessage>,
     /// The members, if they have changed.
     pub(crate) members: Option<Arc<[MemberInfo]>>,
-    /// What handshakes list and are checked against, if that has changed.
+    /// The directory ids that handshakes send and check, if they have changed.
     pub(crate) directories: Option<Arc<DirectoryCheck>>,
     closed: bool,
     waker: Option<Waker>,
@@ -51,12 +51,12 @@ impl OutboundQueue {
         self.update(|batch| batch.members = Some(members));
     }
 
-    /// Tells the thread by which data directories the members are known.
+    /// Tells the thread the ids of the members' data directories.
     pub(crate) fn set_directories(&self, directories: Arc<DirectoryCheck>) {
         self.update(|batch| batch.directories = Some(directories));
     }
 
-    /// Ends the thread.
+    /// Makes the thread exit.
     pub(crate) fn close(&self) {
         self.update(|batch| batch.closed = true);
     }

@@ -1,9 +1,9 @@
-//! The queue of calls to the member thread, and when the thread is woken for them.
+//! The queue of calls to the member thread. It also decides when that thread is woken.
 //!
-//! While the log is being synced a proposal cannot be written: the next write has to wait for this one. So proposals do
-//! not wake the member thread then. It takes them all when the sync is done, which saves a context switch per proposal
-//! and makes batches as large as possible, at no cost in latency. A leader leaves proposals in the queue even when it
-//! is woken for something else, because each batch costs every member a sync and a few messages.
+//! A proposal cannot be written while an fsync of the WAL is in progress, so proposals do not wake the member thread
+//! during that time. The thread takes them all when the fsync completes. This saves a context switch per proposal and
+//! makes batches as large as possible, without adding latency. A leader leaves proposals in the queue even when it is
+//! woken for something else, because each batch costs every member an fsync and a few messages.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::sync::{Instant, Mutex, MutexGuard};
 #[cfg(test)]
 mod interleavings;
 
-/// Calls that may wait; one more is rejected.
+/// The maximum number of waiting calls. Further calls are rejected.
 pub(crate) const CALLS_MAX: usize = 8192;
 
 /// Bytes of peer messages that may wait. What other members may have in flight is less. This bound holds also while the
@@ -29,7 +29,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// More memory than the largest handshake takes in the queue.
 const HANDSHAKE_BYTES: usize = 4 << 10;
 
-/// The sending end; cloning copies a pointer.
+/// The sending end. Clones share the same queue.
 #[derive(Clone)]
 pub(crate) struct CallQueue(Arc<QueueState>);
 
@@ -50,9 +50,9 @@ pub(crate) enum ProposalMode {
 /// Why a call was not queued.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum QueueError {
-    /// [`CALLS_MAX`] calls wait.
+    /// [`CALLS_MAX`] calls are already waiting.
     Full,
-    /// The member thread has ended.
+    /// The member thread has exited.
     Closed,
 }
 
@@ -88,17 +88,17 @@ pub(crate) fn new() -> (CallQueue, CallReceiver) {
 }
 
 impl CallQueue {
-    /// Queues a client's call, unless too many wait.
+    /// Queues a client's call, unless the queue is full.
     pub(crate) fn try_send(&self, call: MemberCall) -> Result<(), QueueError> {
         self.push(call, CALLS_MAX)
     }
 
-    /// Queues a call of another thread of the server. There are few of these, so they have no bound.
+    /// Queues a call from another server thread. Such calls are few, so the bound does not apply to them.
     pub(crate) fn send(&self, call: MemberCall) -> Result<(), QueueError> {
         self.push(call, usize::MAX)
     }
 
-    /// Queues messages of another member and its data directory. They have this size in bytes.
+    /// Queues messages from another member, with the id of its data directory and their total size in bytes.
     pub(crate) fn send_messages(
         &self,
         (from, directory): (u64, u64),
@@ -113,7 +113,7 @@ impl CallQueue {
         })
     }
 
-    /// Queues the handshake of another member. Anybody can send one, so it counts like a message.
+    /// Queues the handshake of another member. Anybody can send one, so it counts against the same limit as messages.
     pub(crate) fn send_handshake(
         &self,
         (from, directory): (u64, u64),
@@ -129,13 +129,14 @@ impl CallQueue {
         })
     }
 
-    /// Whether no more messages should be read from connections until some are taken.
+    /// Whether peer connections must stop reading until some messages have been taken. This is the backpressure on
+    /// peers.
     pub(crate) fn has_too_many_messages(&self) -> bool {
         self.0.message_bytes.load(Ordering::Relaxed) >= MESSAGE_BYTES_MAX
     }
 
-    /// How often the receiver has taken calls. It grows for as long as the member thread works, since the thread also
-    /// wakes at each timeout of the member.
+    /// How many times the receiver has taken calls. The count keeps growing while the member thread is healthy, because
+    /// the thread also wakes for the member's timeouts.
     pub(crate) fn receive_count(&self) -> u64 {
         self.0.receive_count.load(Ordering::Relaxed)
     }
@@ -163,7 +164,7 @@ impl CallQueue {
 }
 
 impl CallReceiver {
-    /// Waits for calls and takes them all; with [`ProposalMode::Defer`] all but the proposals. After `timeout` it takes
+    /// Waits for calls and takes all of them, except for proposals in [`ProposalMode::Defer`]. After `timeout` it takes
     /// whatever is queued, which may be nothing.
     pub(crate) fn receive(&self, timeout: Option<Duration>, mode: ProposalMode) -> Vec<MemberCall> {
         let receiver = self.0.receiver.get_or_init(thread::current);

@@ -1,4 +1,4 @@
-//! Tells operators when the cluster raises NOSPACE, and when that alarm ends.
+//! Logs when the cluster raises or clears the NOSPACE alarm.
 
 use metastore_core::state::published::Published;
 
@@ -7,7 +7,9 @@ pub(super) fn report(before: &Published, now: &Published) {
     let automatic = |it: &Published| it.alarms().find(|it| it.until_bytes.is_some()).copied();
     let alarm = match (automatic(before), automatic(now)) {
         (None, Some(alarm)) => alarm,
-        (Some(_), None) => return tracing::info!("the store has room again"),
+        (Some(_), None) => {
+            return tracing::info!("the store has free space again, and NOSPACE is cleared");
+        }
         _ => return,
     };
     let member_id = format!("{:x}", alarm.member_id);
@@ -17,15 +19,15 @@ pub(super) fn report(before: &Published, now: &Published) {
             in_use = now.usage.bytes,
             quota = quota.bytes,
             member_id,
-            "the store is full: refusing what adds to it. Delete keys and compact, or raise --quota-backend-bytes; \
-             the smallest value of any voter applies"
+            "the store is full, so writes that add data are rejected. Delete keys and compact, or raise \
+             --quota-backend-bytes; the smallest value among the voters applies"
         ),
         None => tracing::warn!(
             in_use = now.usage.memory_bytes,
             quota = memory.map(|it| it.bytes),
             member_id,
-            "the store would not fit into the memory of this member: refusing what adds to it. Delete keys and compact, or \
-             raise that member's memory limit and restart it"
+            "the store has reached the memory limit of member {member_id}, so writes that add data are rejected. \
+             Delete keys and compact, or raise that member's memory limit and restart it"
         ),
     }
 }

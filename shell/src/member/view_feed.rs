@@ -1,4 +1,4 @@
-//! Published views on their way to the watchers of one connection thread.
+//! Delivers published views to the watchers of one connection thread.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 #[cfg(test)]
 mod interleavings;
 
-/// Carries views from the member thread to one connection thread; cloning gives another handle.
+/// Carries views from the member thread to one connection thread. Clones share the same feed.
 #[derive(Clone, Default)]
 pub(crate) struct ViewFeed(Arc<FeedState>);
 
@@ -52,7 +52,7 @@ impl ViewFeed {
         self.0.wakeup.notify_one();
     }
 
-    /// Subscribes the thread to views, or ends that. Every view that is published after the subscription arrives.
+    /// Subscribes or unsubscribes the thread. A subscriber receives every view that is published after it subscribed.
     pub(crate) fn subscribe(&self, subscribed: bool) {
         self.0.subscribed.store(subscribed, Ordering::SeqCst);
         if !subscribed {
@@ -71,7 +71,7 @@ impl ViewFeed {
         views.take()
     }
 
-    /// Returns when the thread was woken since the last call.
+    /// Waits until the thread is woken. Returns immediately if it was woken since the last call.
     pub(crate) async fn woken(&self) {
         self.0.wakeup.notified().await;
     }

@@ -1,10 +1,10 @@
-//! The way from the member thread to the log thread.
+//! Passes writes from the member thread to the WAL thread.
 //!
-//! Each commit is noted in a record that nobody waits for. It stays here until the next write that needs a sync, so the
-//! log thread is woken once for a batch and not twice.
+//! Each advance of the commit index produces a record that nobody waits for. Such records are held here until the next
+//! write that needs an fsync, so the WAL thread is woken once per batch instead of twice.
 //!
-//! The member thread never waits for the log thread, whose disk may hang. If the queue is full, the writes stay here, too.
-//! The core bounds them: it takes no more when the oldest has waited for a request timeout.
+//! The member thread never blocks on the WAL thread, because the disk may hang. If the channel is full, writes are held
+//! here too. The core bounds them: it accepts no more once the oldest has waited for a request timeout.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ mod interleavings;
 /// How long records wait for such a write.
 const HOLD_MAX: Duration = Duration::from_millis(20);
 
-/// Times are those of the member. Dropping it sends what it holds.
+/// The member thread's end of the queue. Times are on the member's clock. Dropping it sends the writes that it holds.
 pub(crate) struct WalQueue {
     ops: SyncSender<WalOp>,
     /// A [`WalOp::Directories`] that comes before the held write.
@@ -81,7 +81,7 @@ impl WalQueue {
         self.try_send_all();
     }
 
-    /// Sends what has waited long enough or found the queue full, and returns when to call it again.
+    /// Sends the writes that have waited long enough or found the channel full. Returns when to call it again.
     pub(super) fn handle_timeout(&mut self, now: Duration) -> Option<Duration> {
         match &self.held {
             None if self.covered.is_none() => None,
@@ -90,7 +90,7 @@ impl WalQueue {
         }
     }
 
-    /// Returns false if the queue is full. Any other error means that the log has failed. Its thread has reported that
+    /// Returns false if the queue is full. Any other error means that the WAL has failed. Its thread has reported that
     /// in a call, which ends the member.
     fn try_send_all(&mut self) -> bool {
         if let Some(directories) = self.directories.take()
@@ -124,7 +124,7 @@ impl WalQueue {
         self.covered.is_none()
     }
 
-    /// Waits for room in the queue.
+    /// Blocks while the queue is full.
     fn send_all(&mut self) {
         let covered = self
             .covered
@@ -133,7 +133,7 @@ impl WalQueue {
         let directories = self.directories.take().map(WalOp::Directories);
         let held = self.held.take().map(HeldWrite::into_op);
         for op in [directories, held, covered].into_iter().flatten() {
-            // An error means that the log has failed, which its thread has reported.
+            // An error means that the WAL has failed, which its thread has reported.
             let _ = self.ops.send(op);
         }
     }

@@ -1,4 +1,4 @@
-//! Tells operators when the log is stalled, and when it is synced again.
+//! Logs when the WAL stalls and when it recovers.
 
 use metastore_core::state::published::Published;
 
@@ -15,11 +15,11 @@ pub(super) fn report(before: &Published, now: &Published) {
             metrics::WAL_STALLS.inc();
             tracing::warn!(
                 ?waited,
-                "the disk does not sync the log; a leader hands over if the others are faster, and requests that would \
-                 wait for the disk are refused"
+                "an fsync of the WAL is stalled; check the disk. Requests that would wait for it are rejected, and a \
+                 leader transfers leadership if the other members are faster"
             );
         }
-        (Some(waited), None) => tracing::info!(?waited, "the disk syncs the log again"),
+        (Some(waited), None) => tracing::info!(?waited, "the WAL is no longer stalled"),
         _ => {}
     }
 }

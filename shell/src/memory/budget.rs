@@ -1,29 +1,30 @@
-//! Divides the memory between the state and the log.
+//! Divides the available memory between the state and the raft log.
 //!
-//! The state may need its memory twice: a member that lags receives a snapshot beside its own state, and a reader or a
-//! checkpoint keeps what compactions free and writes replace. The log needs its memory beside that, and at a start
-//! twice: as bytes, and as entries.
+//! The state may need twice its size: a lagging member receives a snapshot while it still holds its own state, and
+//! readers and checkpoints retain data that has been compacted or overwritten. The raft log needs memory on top of
+//! that, and twice its size at startup, when it exists both as bytes and as decoded entries.
 
 use metastore_core::api::command::MemberAttributes;
 use metastore_core::config::{MemberConfig, MemberLimits};
 
 use super::{MemoryLimit, find_limit};
 
-/// How much memory the state and the log may have.
+/// How much memory the state and the raft log may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemoryBudget {
-    /// Bytes for the state, more than 0; `None` if no limit is known.
+    /// The budget of the state in bytes, which is never 0, or `None` if no limit is known.
     pub(crate) state_bytes: Option<u64>,
-    /// Bytes of the log after the last checkpoint, and of the log in memory. They are more if the state is large.
+    /// The budget in bytes for the WAL since the last checkpoint, and for the raft log in memory. A large state can
+    /// raise both.
     pub(crate) log_bytes: u64,
 }
 
 impl MemoryBudget {
-    /// Finds the limit of this process, and logs the result.
+    /// Detects the memory limit of this process and logs it.
     pub(crate) fn find() -> Self {
         let Some(limit) = find_limit() else {
             tracing::warn!(
-                "found no limit on the memory of this process: nothing is refused for want of memory"
+                "found no memory limit for this process, so no request is rejected for lack of memory"
             );
             return Self::unlimited();
         };
@@ -31,19 +32,19 @@ impl MemoryBudget {
         let for_keys = budget.state_bytes.unwrap_or_default();
         match for_keys > LOW_BYTES {
             true => {
-                tracing::info!(limit = limit.bytes, set_by = %limit.source, for_keys, "found how much memory this server may use")
+                tracing::info!(limit = limit.bytes, set_by = %limit.source, for_keys, "detected the memory limit")
             }
             false => tracing::warn!(
                 limit = limit.bytes,
                 set_by = %limit.source,
                 for_keys,
-                "this server may use so little memory that hardly anything can be stored; raise the limit"
+                "the memory limit is so low that almost no data can be stored; raise the limit"
             ),
         }
         budget
     }
 
-    /// The settings of a member that keeps to this budget.
+    /// Adjusts a member's settings to fit this budget.
     pub(crate) fn apply_to(self, settings: MemberConfig) -> MemberConfig {
         let held = usize::try_from(self.log_bytes).unwrap_or(usize::MAX);
         MemberConfig {

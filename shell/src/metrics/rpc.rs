@@ -1,4 +1,4 @@
-//! The metrics of calls. Their labels are looked up once, so a call only adds to counters.
+//! Per-method gRPC metrics. Labels are resolved once per method, so a call only increments counters.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -35,7 +35,7 @@ pub(crate) struct RpcMetrics {
     seconds: Option<Histogram>,
 }
 
-/// One call. If it is dropped without a code, its client has cancelled it.
+/// Tracks one call. If it is dropped without a status code, it counts as cancelled by the client.
 pub(crate) struct Rpc {
     metrics: &'static RpcMetrics,
     began: Option<Instant>,
@@ -88,14 +88,14 @@ impl Rpc {
         SENT_BYTES.inc_by(bytes as u64);
     }
 
-    /// Ends the call if these headers or trailers have a status.
+    /// Finishes the call if these headers or trailers contain a status.
     pub(crate) fn finish_by(&self, headers: &HeaderMap) {
         if let Some(code) = headers.get(Status::GRPC_STATUS) {
             self.finish(Code::from_bytes(code.as_bytes()));
         }
     }
 
-    /// Only the first code counts.
+    /// Finishes the call with this code. Later codes are ignored.
     pub(crate) fn finish(&self, code: Code) {
         if self.is_finished.swap(true, Ordering::Relaxed) {
             return;

@@ -1,4 +1,5 @@
-//! As in etcd, the certificate of a member has to name the address that it connects from, if it names any.
+//! Checks, as etcd does, that a peer's certificate names the address that the peer connects from. Certificates that
+//! name no host are exempt.
 
 use std::net::IpAddr;
 
@@ -16,7 +17,7 @@ use crate::transport::socket::{self, MaybeTlsStream, Stream};
 /// A lookup takes a thread and cannot be cancelled.
 static REVERSE_LOOKUPS: Semaphore = Semaphore::const_new(4);
 
-/// Does the TLS handshake and that check. A failure is logged.
+/// Performs the TLS handshake and the address check. Failures are logged.
 pub(super) async fn accept(
     tls: &Tls,
     socket: Stream,

@@ -1,4 +1,5 @@
-//! The part of each member in a call of the Admin service: how it is asked for, and how the question reaches the service.
+//! Lets an Admin call collect data from every member: sends queries to peers, and passes incoming queries to the Admin
+//! service.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,7 @@ static ROUNDS: Semaphore = Semaphore::const_new(4);
 
 pub(crate) type AdminResult = Result<AdminResponse, Status>;
 
-/// The questions of other members, each with the place for its answer. Cloning gives another handle.
+/// Queries from other members, each with a channel for its answer. Clones share the same queue.
 #[derive(Debug, Clone)]
 pub(crate) struct AdminQueue {
     sender: mpsc::Sender<Question>,
@@ -41,7 +42,7 @@ pub(crate) struct AdminQueue {
 
 pub(crate) struct Question {
     pub(crate) request: AdminRequest,
-    /// Whether its connection has shown a certificate of the members' CA.
+    /// Whether the connection presented a certificate from the peer CA.
     pub(crate) is_authenticated: bool,
     pub(crate) answer: oneshot::Sender<AdminResult>,
 }
@@ -63,7 +64,7 @@ impl AdminQueue {
     }
 }
 
-/// Answers a question of another member with one frame.
+/// Answers a query from another member with a single frame.
 pub(super) async fn serve(
     body: Incoming,
     is_authenticated: bool,
@@ -101,7 +102,7 @@ pub(super) async fn serve(
     Ok(frame::encode(&response))
 }
 
-/// Asks members at their peer URLs, all at once. The results are in the same order.
+/// Queries members concurrently at their peer URLs. The results are in the order of the members.
 pub(crate) async fn ask_all(
     members: Vec<(Vec<String>, AdminRequest)>,
     tls: Option<Tls>,

@@ -1,10 +1,10 @@
-//! Keeps the two connections to one member.
+//! Maintains the two outgoing connections to one member.
 //!
-//! A connection that broke is noticed at once. A connection whose packets vanish is noticed by missing
-//! acknowledgements: then other attempts begin beside it, and the first one that the receiver accepts replaces it. So a
-//! network that works again is used at once, and not only when the back-off of the system ends.
+//! A broken connection is noticed immediately. A connection whose packets are silently dropped is noticed by its
+//! missing acknowledgements. New attempts then run alongside it, and the first one that the receiver accepts replaces
+//! it. This way a repaired network is used immediately, instead of after TCP's backoff.
 //!
-//! A message that finds no connection for half an election timeout is returned to the member thread as undelivered.
+//! A message that has no connection for half an election timeout is returned to the member thread as undelivered.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -72,9 +72,9 @@ struct PeerConnection {
 
 /// How a connection ended.
 enum ConnectionEnd {
-    /// Another one was accepted meanwhile.
+    /// A new connection was accepted in the meantime.
     Replaced(AcceptedStream),
-    /// It broke, or the receiver does not acknowledge.
+    /// The connection broke, or the receiver stopped acknowledging.
     Lost(String),
 }
 
@@ -109,7 +109,7 @@ const FAILED_PAUSE_MAX: Duration = Duration::from_millis(100);
 const UNLOGGED_FAILURE_MAX: Duration = Duration::from_secs(2);
 
 impl PeerConnections {
-    /// Begins to connect.
+    /// Starts connecting.
     pub(super) fn open(
         local: &LocalMember,
         id: u64,
@@ -148,12 +148,12 @@ impl PeerConnections {
         }
     }
 
-    /// New connections take their permits from here.
+    /// Sets the semaphore from which new connections take their permits.
     pub(super) fn set_permits(&self, permits: Arc<Semaphore>) {
         *self.shared.permits.borrow_mut() = permits;
     }
 
-    /// New connections go to these URLs. A connection to another URL that works is kept.
+    /// Sets the URLs for new connections. A working connection to another URL is kept.
     pub(super) fn set_urls(&self, urls: &[String]) {
         let parsed: Vec<Url> = urls.iter().filter_map(|url| url.parse().ok()).collect();
         if *self.shared.urls.borrow() == parsed {
@@ -166,7 +166,7 @@ impl PeerConnections {
         self.shared.count_loss();
     }
 
-    /// Queues a message for its connection, or returns it if too many wait.
+    /// Queues a message on the appropriate connection, or returns it if that queue is full.
     pub(super) fn send(&self, message: PeerMessage) -> Option<PeerMessage> {
         let queue = match message.is_bulk() {
             true => &self.bulk,
@@ -224,7 +224,7 @@ impl PeerConnection {
                     tracing::info!(
                         remote_peer_id = self.id(),
                         bulk = self.bulk,
-                        "replaced a silent connection to a member"
+                        "replaced an unresponsive connection to a member"
                     );
                     next = Some(stream);
                 }
@@ -343,7 +343,7 @@ impl PeerConnection {
         match timeout(connect_timeout, dial::connect(&url)).await {
             Ok(Ok(stream)) => Ok((permit, stream, url)),
             Ok(Err(error)) => bail!("{url}: {error}"),
-            Err(_) => bail!("{url}: nobody answered within {connect_timeout:?}"),
+            Err(_) => bail!("{url}: cannot connect within {connect_timeout:?}"),
         }
     }
 
@@ -410,7 +410,7 @@ impl PeerConnection {
                         replacement.get_or_insert_with(|| Box::pin(self.dial()));
                     }
                     Health::Dead => {
-                        return ConnectionEnd::Lost("the member does not confirm what it is sent".into());
+                        return ConnectionEnd::Lost("the member does not acknowledge messages".into());
                     }
                 },
                 accepted = async { replacement.as_mut().expect("checked").await }, if replacement.is_some() => {

@@ -1,4 +1,4 @@
-//! Since when this member is connected to each other member. Other threads read it.
+//! Tracks since when this member has been connected to each peer, for other threads to read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,17 +7,17 @@ use std::time::Instant;
 use metastore_core::member::membership_rules::{Contact, HEALTHY_AFTER};
 use parking_lot::Mutex;
 
-/// The start of the present connection to each member; cloning gives another handle.
+/// The start of the current connection to each member. Clones share the same data.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerConnectivity(Arc<Mutex<BTreeMap<u64, Instant>>>);
 
 impl PeerConnectivity {
-    /// There is a connection. It may replace another one, which does not count as an interruption.
+    /// Records that there is a connection. Replacing one connection with another does not count as an interruption.
     pub(super) fn connected(&self, id: u64) {
         self.0.lock().entry(id).or_insert_with(Instant::now);
     }
 
-    /// There is no connection any more.
+    /// Records that there is no longer a connection.
     pub(super) fn disconnected(&self, id: u64) {
         self.0.lock().remove(&id);
     }

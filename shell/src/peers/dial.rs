@@ -1,4 +1,4 @@
-//! Opens connections to another member, up to its acceptance of the handshake.
+//! Opens a connection to another member and performs the handshake.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -26,7 +26,7 @@ use crate::config::{Endpoint, Url};
 use crate::tls::Tls;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
-/// Shared by the owner of the peer, the task that keeps the connection, and the connection itself.
+/// A send queue, shared by the owner of the peer, the task that maintains the connection, and the connection itself.
 pub(super) type SharedSendQueue = Rc<RefCell<SendQueue<Instant>>>;
 
 /// An empty queue.
@@ -53,9 +53,10 @@ pub(super) struct AcceptedStream {
     _connection: LocalTask,
 }
 
-/// Opens the gate of a connection, and closes it for good when dropped.
+/// Opens the gate of a connection, and closes it permanently when dropped.
 ///
-/// The HTTP/2 layer keeps a connection until the body of its request has ended, even if nothing else refers to it.
+/// The gate is needed because hyper keeps a connection open until its request body has ended, even if nothing else
+/// refers to it.
 #[derive(Default)]
 pub(super) struct GateControl(Rc<Gate>);
 
@@ -75,10 +76,10 @@ enum GateState {
     Closed,
 }
 
-/// Why there is no connection.
+/// Why a connection attempt failed.
 #[derive(Debug)]
 pub(super) enum DialError {
-    /// The URL leads nowhere, or nothing listens there.
+    /// The URL cannot be reached, or nothing is listening there.
     Unreachable(String),
     /// The receiver rejects the handshake.
     Rejected(Status),
@@ -136,7 +137,7 @@ impl Body for OutgoingFrames {
                 if let messages @ 1.. = queue.take_too_long() {
                     tracing::error!(
                         messages,
-                        "messages to another member are too long to be sent, and count as lost"
+                        "dropped messages to another member because they are too large"
                     );
                 }
                 frame.map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
@@ -145,8 +146,8 @@ impl Body for OutgoingFrames {
     }
 }
 
-/// Sends the handshake on a connection to `url`, and waits until the receiver accepts it. The second part of
-/// `connection` is kept until the connection ends.
+/// Sends the handshake on a connection to `url`, and waits until the receiver accepts it. The second element of
+/// `connection` is dropped when the connection closes.
 pub(super) async fn shake_hands<T: 'static>(
     connection: (MaybeTlsStream, T),
     url: &Url,
@@ -158,7 +159,7 @@ pub(super) async fn shake_hands<T: 'static>(
     let accepted = tokio::time::timeout(timeout, accepted).await;
     accepted.unwrap_or_else(|_| {
         Err(DialError::Unreachable(format!(
-            "{url}: nobody accepted within {timeout:?}"
+            "{url}: the handshake was not accepted within {timeout:?}"
         )))
     })
 }
@@ -219,7 +220,7 @@ pub(crate) fn request_uri(url: &Url, method: &str) -> String {
     }
 }
 
-/// Does the TLS handshake, if the URL asks for one.
+/// Performs the TLS handshake if the URL requires one.
 pub(crate) async fn secure(
     stream: Stream,
     url: &Url,
@@ -229,7 +230,7 @@ pub(crate) async fn secure(
         (false, _) => Ok(Either::Left(stream)),
         (true, Some(tls)) => tls.connect(stream, url).await,
         (true, None) => {
-            anyhow::bail!("this member has no --peer-trusted-ca-file to verify it with")
+            anyhow::bail!("cannot verify the peer, because --peer-trusted-ca-file is not set")
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Cluster discovery: asks the processes at given peer URLs who the members are. A process does so before it joins a
-//! cluster, or founds one.
+//! Asks the processes at given peer URLs for the member list. A member does this before it joins or bootstraps a
+//! cluster.
 
 use std::io;
 use std::time::Duration;
@@ -19,15 +19,16 @@ use crate::tls::Tls;
 /// The path of the method that lists the members.
 pub(super) const LIST_MEMBERS: &str = "/metastore.peer.v1.Peer/ListMembers";
 
-/// The error of a member that has just started and has not read its log yet. Other versions compare the text.
+/// The error of a member that has just started and has not read its raft log yet. Other releases compare this text, so
+/// it must not change.
 pub(super) const MEMBERS_UNKNOWN: &str = "this member does not know yet who the members are";
 
 /// How long discovery waits for responses.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiscoveryTimeout {
-    /// In all; longer if a member responds that does not know the members yet.
+    /// The overall timeout. It is extended if a member responds that it does not know the member list yet.
     pub(crate) total: Duration,
-    /// From the first response on. The others may know something newer.
+    /// How long to keep waiting after the first response, because other members may have a newer list.
     pub(crate) after_first: Duration,
 }
 
@@ -35,14 +36,14 @@ pub(crate) struct DiscoveryTimeout {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DiscoveredCluster {
     pub(crate) cluster_id: u64,
-    /// By id.
+    /// The members, ordered by id.
     pub(crate) members: Vec<MemberInfo>,
 }
 
 /// Why a URL has not responded with its members.
 #[derive(Debug)]
 enum DiscoveryError {
-    /// A member is there that does not know the members yet.
+    /// A member responded, but does not know the member list yet.
     Starting,
     /// Anything else.
     Failed(String),
@@ -54,10 +55,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a member may take from its first response until it knows the members. It replays its log in between.
 const STARTING_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks all URLs at once, and repeatedly until the timeout. Returns the response or the last error of each.
+/// Asks all URLs concurrently, retrying until the timeout. Returns the response or the last error for each URL.
 ///
 /// # Errors
-/// The outer error means that the system refused a runtime.
+/// The outer result is an error if no runtime can be created.
 pub(crate) fn discover(
     urls: &[Url],
     tls: Option<&Tls>,

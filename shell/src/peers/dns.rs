@@ -1,4 +1,4 @@
-//! DNS lookups of peer URLs that name a host.
+//! Resolves the host names in peer URLs.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,11 +19,10 @@ thread_local! {
     static LOOKUPS: RefCell<BTreeMap<String, watch::Receiver<LookupResult>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// The addresses of a host, with this port. Call it within a `LocalSet`.
+/// Resolves a host and returns its addresses with this port. Must be called within a `LocalSet`.
 ///
-/// A lookup takes a thread and cannot be cancelled, and callers try again long before the system gives up. So a DNS
-/// server that does not answer would use up threads. Therefore each host has one lookup at a time, which all callers
-/// share.
+/// A lookup occupies a thread and cannot be cancelled, and callers retry long before the resolver gives up. An
+/// unresponsive DNS server would therefore exhaust threads, so all callers share one lookup per host.
 pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let mut lookup = shared_lookup(host);
     // The sender is dropped without a result only when the thread ends.

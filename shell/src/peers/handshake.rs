@@ -1,5 +1,5 @@
-//! The handshake of a peer connection: the sender sends its own id, that of its data directory and that of the
-//! receiver, and the receiver checks them.
+//! The handshake of a peer connection. The sender sends its member id, the id of its data directory and the id of the
+//! intended receiver, and the receiver checks them.
 
 use std::fmt;
 
@@ -9,34 +9,34 @@ use metastore_core::raft::PEER_PROTOCOL;
 use metastore_core::storage::directories::Directories;
 use tonic::Status;
 
-/// What a sender says in the headers of its request.
+/// The handshake, as sent in the request headers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Handshake {
     pub(super) cluster_id: u64,
     pub(super) from: u64,
     pub(super) to: u64,
-    /// Where to connect to the sender.
+    /// The URLs at which the sender can be reached.
     pub(super) peer_urls: Vec<String>,
-    /// The id of the sender's data directory. Releases before cluster version 3 name none, and then it is 0.
+    /// The id of the sender's data directory, or 0 for releases before cluster version 3, which do not send it.
     pub(super) directory: u64,
-    /// The directories that the sender knows the other members by.
+    /// The data directory ids that the sender has recorded for the other members.
     pub(super) known: Directories,
 }
 
-/// Why a receiver rejects a sender. Each text says what to change.
+/// Why a receiver rejects a sender. Each message says what to change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HandshakeError {
-    /// A header is missing: the sender is no member.
+    /// A header is missing, so the sender is not a member.
     NotAMember,
     /// The sender speaks another version of the protocol.
     Version { ours: u32, theirs: u32 },
     /// The sender belongs to another cluster.
     Cluster { ours: u64, theirs: u64 },
-    /// The sender means another member.
+    /// The sender wants to reach a different member.
     Receiver { ours: u64, theirs: u64 },
     /// The sender has the id of the receiver.
     SameId { ours: u64 },
-    /// The sender does not have the data directory that it is known by.
+    /// The sender's data directory is not the one that was recorded for it.
     Directory {
         member: u64,
         directory: u64,
@@ -99,7 +99,7 @@ impl Handshake {
         })
     }
 
-    /// Checks that the sender means the member with these ids.
+    /// Checks that the handshake is addressed to the member with these ids.
     pub(super) fn check(&self, cluster_id: u64, member_id: u64) -> Result<(), HandshakeError> {
         if self.cluster_id != cluster_id {
             return Err(HandshakeError::Cluster {
@@ -147,21 +147,22 @@ impl fmt::Display for HandshakeError {
             ),
             Self::Version { ours, theirs } => write!(
                 f,
-                "peer protocol mismatch: the receiver speaks version {ours}, the sender version {theirs}; \
-                 run versions of the server that speak the same"
+                "peer protocol mismatch: the receiver speaks version {ours}, the sender version {theirs}; run \
+                 releases with the same protocol version"
             ),
             Self::Cluster { ours, theirs } => write!(
                 f,
                 "cluster ID mismatch: the receiver belongs to cluster {ours:x}, the sender to cluster {theirs:x}; \
-                 correct --initial-cluster or --initial-cluster-token of whichever is wrong and remove its data directory, \
-                 or remove the other cluster's peer URL. A restore makes a new cluster: restore all members from the same \
-                 snapshot with the same flags, or add this one anew without data"
+                 correct --initial-cluster or --initial-cluster-token of whichever is wrong and remove its data \
+                 directory, or remove the other cluster's peer URL. A restore makes a new cluster: restore all \
+                 members from the same snapshot with the same flags, or add this member again with an empty data \
+                 directory"
             ),
             Self::Receiver { ours, theirs } => write!(
                 f,
-                "member ID mismatch: the receiver is member {ours:x}, the messages are for member {theirs:x}; \
-                 if a member was just replaced at this URL, this ends when all have learned that. Otherwise correct the \
-                 peer URLs of one of them with a member update"
+                "member ID mismatch: the receiver is member {ours:x}, the messages are for member {theirs:x}; if a \
+                 member was just replaced at this URL, the error stops once all members know of the change. Otherwise \
+                 correct the peer URLs with `etcdctl member update`"
             ),
             Self::SameId { ours } => write!(
                 f,
@@ -174,9 +175,10 @@ impl fmt::Display for HandshakeError {
                 error: DirectoryError::Replaced { known },
             } => write!(
                 f,
-                "data directory mismatch: member {member:x} had the data directory {known:x} and now has {directory:x}, so \
-                 it has lost its votes and the writes that it acknowledged; start it on its old data directory, or remove \
-                 it and add it anew without data: `member remove {member:x}`, then `member add`"
+                "data directory mismatch: member {member:x} had the data directory {known:x} and now has \
+                 {directory:x}, so it has lost its votes and the writes that it acknowledged; start it on its old \
+                 data directory, or remove it and add it again with an empty data directory: `member remove \
+                 {member:x}`, then `member add`"
             ),
             Self::Directory {
                 member,

@@ -1,7 +1,7 @@
-//! How many connections others may have open to the peer URLs. Connections of members take precedence.
+//! Limits the number of incoming connections on the peer URLs, and gives priority to members.
 //!
-//! A connection whose sender does not identify itself as a member in time is closed, or earlier if another connection
-//! needs its place. A process that becomes a member later connects again.
+//! A connection that does not identify itself as a member in time is closed, or sooner if another connection needs its
+//! permit. A process that becomes a member later simply reconnects.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -44,8 +44,9 @@ impl InboundConnections {
         })
     }
 
-    /// Admits a new connection. If the limit is reached, the oldest unidentified connection is closed for it; `None` if
-    /// all belong to members. The returned future resolves when the new connection has to be closed.
+    /// Admits a new connection. At the limit, the oldest unidentified connection is closed in its favour; if all
+    /// connections belong to members, the result is `None`. The returned future resolves when the new connection has to
+    /// be closed.
     pub(super) async fn admit(
         self: &Rc<Self>,
     ) -> Option<(InboundPermit, impl Future<Output = ()> + use<>)> {
@@ -75,7 +76,7 @@ async fn must_close(identified: oneshot::Receiver<Identified>) {
 }
 
 impl InboundPermit {
-    /// The sender is a member, so the connection may stay open.
+    /// Marks the sender as a member, so that the connection may stay open.
     pub(super) fn identify(&self) {
         let connection = self
             .connections

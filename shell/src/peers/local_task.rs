@@ -1,4 +1,4 @@
-//! Tasks that stay on the thread of the peer connections, and are cancelled together with their owner.
+//! Tasks that stay on the peer thread and are cancelled when their owner is dropped.
 
 use std::future::Future;
 

@@ -1,4 +1,4 @@
-//! The server for other processes: it receives messages of members, and lists the members for a process that is to
+//! The server on the peer URLs. It receives messages from members, and lists the members for a process that wants to
 //! join.
 
 use std::cell::{LazyCell, RefCell};
@@ -52,7 +52,7 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 /// How long an acknowledgement waits for further frames.
 const ACK_DELAY: Duration = Duration::from_millis(10);
 
-/// Accepts up to `inbound_max` connections at a time, for as long as the thread lives.
+/// Accepts connections for as long as the thread runs, with at most `inbound_max` open at a time.
 pub(super) async fn accept(
     (listener, encryption): (Listener, Encryption),
     inbound_max: usize,
@@ -61,7 +61,7 @@ pub(super) async fn accept(
     let listener = match listener.start() {
         Ok(listener) => listener,
         Err(error) => {
-            return tracing::error!(error = %error, "cannot accept connections of members");
+            return tracing::error!(error = %error, "cannot accept peer connections");
         }
     };
     let connections = InboundConnections::new(inbound_max);
@@ -72,7 +72,7 @@ pub(super) async fn accept(
                 let Some((permit, must_close)) = connections.admit().await else {
                     if log_limit.borrow_mut().allows("full", Instant::now()) {
                         tracing::warn!(
-                            "refused a connection on a peer URL: members have taken all that there may be"
+                            "refused a connection on a peer URL: the limit on peer connections is reached"
                         );
                     }
                     continue;
@@ -94,7 +94,7 @@ pub(super) async fn accept(
                 });
             }
             Err(error) => {
-                tracing::warn!(error = %error, "cannot accept a connection of a member");
+                tracing::warn!(error = %error, "cannot accept a peer connection");
                 // The usual reason is a lack of file descriptors, so other connections get time to close.
                 sleep(Duration::from_millis(50)).await;
             }
@@ -110,7 +110,7 @@ async fn serve(
     log_limit: Rc<RefCell<LogRateLimit>>,
 ) {
     if let Err(error) = socket::set_options(&socket) {
-        return tracing::debug!(error = %error, "a connection ended before it began");
+        return tracing::debug!(error = %error, "a peer connection closed while it was being set up");
     }
     let members = std::sync::Arc::clone(&transport.borrow().members);
     let tls = transport.borrow().local.tls.clone();
@@ -147,7 +147,7 @@ async fn serve(
         .serve_connection(TokioIo::new(socket), service)
         .await;
     if let Err(error) = served {
-        tracing::debug!(error = %error, "a connection of a member broke");
+        tracing::debug!(error = %error, "a peer connection failed");
     }
 }
 
@@ -277,7 +277,7 @@ async fn receive(
         tracing::warn!(
             remote_peer_id = format!("{from:x}"),
             error = status.message(),
-            "cannot read what a member sends"
+            "cannot read the message stream of a member"
         );
     }
     let mut progress = received.borrow_mut();
@@ -316,7 +316,7 @@ async fn receive_messages(
                 tracing::error!(
                     remote_peer_id = format!("{from:x}"),
                     messages = undecodable,
-                    "cannot decode messages of a member, which count as lost"
+                    "dropped messages from a member because they cannot be decoded"
                 );
             }
             messages.extend(decoded);

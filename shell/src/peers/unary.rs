@@ -1,4 +1,4 @@
-//! One gRPC call on a connection of its own, for what a member asks before it runs, or rarely.
+//! Makes a unary gRPC call on a new connection. It is used before the member runs, and for rare requests.
 
 use std::fmt::Display;
 
@@ -16,7 +16,7 @@ use super::local_task::{LocalExecutor, LocalTask};
 use crate::config::Url;
 use crate::tls::Tls;
 
-/// Call it within a `LocalSet`. It has no timeout.
+/// Makes the call, without a timeout. Must be called within a `LocalSet`.
 pub(crate) async fn call<T: Message + Default>(
     url: &Url,
     tls: Option<&Tls>,
@@ -63,8 +63,8 @@ pub(crate) fn check_status(headers: &HeaderMap) -> Result<(), Status> {
         .map_or(Ok(()), Err)
 }
 
-/// The status in these headers or trailers, without its details. Nothing here uses them, anybody can be behind a peer
-/// URL, and tonic requires that they are well formed.
+/// Reads the status in these headers or trailers, without its details. The details are not needed, and tonic requires
+/// them to be well formed, which an untrusted peer URL does not guarantee.
 pub(super) fn read_status(headers: &HeaderMap) -> Option<Status> {
     if !headers.contains_key(Status::GRPC_STATUS_DETAILS) {
         return Status::from_header_map(headers);
@@ -74,7 +74,7 @@ pub(super) fn read_status(headers: &HeaderMap) -> Option<Status> {
     Status::from_header_map(&headers)
 }
 
-/// What ends a call whose frames cannot be read.
+/// The status for a call whose frames cannot be read.
 pub(super) fn frame_status(error: FrameError) -> Status {
     let code = match error {
         FrameError::Compressed => Code::Unimplemented,

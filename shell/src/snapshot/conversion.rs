@@ -1,4 +1,4 @@
-//! Makes a checkpoint of a snapshot file and the changes after it.
+//! Converts a snapshot file and the change files that follow it into a checkpoint.
 
 use std::io::{Seek, Write};
 use std::path::Path;
@@ -18,9 +18,9 @@ const UNSEEN_LEASE_SECONDS: i64 = 60;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Options {
     pub(crate) skip_hash_check: bool,
-    /// Later revisions are left out.
+    /// The last revision to include.
     pub(crate) to_revision: Option<i64>,
-    /// Added to the revision, which is then compacted. At least 1.
+    /// A number, at least 1, to add to the revision. The store is then compacted at the new revision.
     pub(crate) bump_revision: Option<i64>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Conversion {
 }
 
 impl Conversion {
-    /// `folder` needs as much free space as the files have.
+    /// Starts a conversion. `folder` needs as much free space as the input files take.
     pub(crate) fn new(folder: &Path, options: Options) -> Result<Self> {
         let runs = super::temporary_file(folder)
             .with_context(|| format!("cannot write in {}", folder.display()))?;
@@ -42,7 +42,7 @@ impl Conversion {
         })
     }
 
-    /// Reads a snapshot, or after that the next file of changes.
+    /// Reads the next file: first a snapshot, then change files in order.
     pub(crate) fn add(&mut self, file: &SnapshotFile) -> Result<()> {
         let name = &file.name;
         if self.options.skip_hash_check {
@@ -62,7 +62,7 @@ impl Conversion {
             ),
             // etcdutl 3.7.4.
             Err(error) => bail!(
-                "{name}: {error}; use another copy. Only if `etcdutl hashkv` has written to it, add --skip-hash-check"
+                "{name}: {error}; use another copy. Add --skip-hash-check only if `etcdutl hashkv` has modified the file"
             ),
             Ok(()) => Ok(()),
         }
@@ -81,7 +81,7 @@ impl Conversion {
         if let Some(bump) = self.options.bump_revision {
             ensure!(
                 bump <= REVISION_MAX - revision,
-                "--bump-revision {bump} leads beyond revision {REVISION_MAX}"
+                "--bump-revision {bump} would exceed the highest possible revision, {REVISION_MAX}"
             );
             metadata.compact_revision = revision + bump;
         }
@@ -104,7 +104,7 @@ impl Conversion {
         })?)
     }
 
-    /// What was read so far.
+    /// The files that have been read so far.
     pub(crate) fn files(&self) -> &FileChain {
         &self.files
     }

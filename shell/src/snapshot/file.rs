@@ -1,4 +1,4 @@
-//! A snapshot file, or etcd's `member/snap/db`, open for reading only.
+//! Opens a snapshot file, or etcd's `member/snap/db`, for reading.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -16,7 +16,7 @@ const READ_BYTES: usize = 256 << 10;
 const SECTOR_BYTES: u64 = 512;
 
 pub(crate) struct SnapshotFile {
-    /// For messages.
+    /// The name of the file, for messages.
     pub(crate) name: String,
     file: File,
     bytes: u64,
@@ -50,7 +50,7 @@ impl SnapshotFile {
         self.bytes % SECTOR_BYTES == HASH_BYTES as u64
     }
 
-    /// Reads the whole file.
+    /// Reads the whole file to check its SHA-256.
     pub(crate) fn hash(&self) -> io::Result<HashCheck> {
         let (mut check, mut buffer) = (HashCheck::new(), vec![0; READ_BYTES]);
         for offset in (0..self.bytes).step_by(READ_BYTES) {

@@ -1,4 +1,4 @@
-//! The progress bar of a command, and its end by a signal.
+//! Shows the progress of a command, and lets a signal interrupt it.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,8 @@ const DRAW_BYTES: usize = 1 << 20;
 
 static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
-/// From now on the first SIGINT or SIGTERM is an error, so that the command cleans up. The second ends the process.
+/// Turns the first SIGINT or SIGTERM into an error, so that the command can clean up. A second signal terminates the
+/// process.
 pub(crate) fn catch_signals() -> io::Result<()> {
     for signal in [SIGINT, SIGTERM] {
         flag::register_conditional_default(signal, Arc::clone(&INTERRUPTED))?;
@@ -28,7 +29,7 @@ pub(crate) fn check_signals() -> io::Result<()> {
     }
 }
 
-/// Drawn on standard error if that is a terminal, and removed when dropped.
+/// A progress bar. It is drawn on stderr if that is a terminal, and removed when it is dropped.
 pub(crate) struct Progress {
     bar: ProgressBar,
     undrawn: usize,

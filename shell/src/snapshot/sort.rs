@@ -1,7 +1,7 @@
-//! Sorts records by key and position in bounded memory: an external merge sort.
+//! An external merge sort, which sorts records by key and position in bounded memory.
 //!
-//! The sorted runs are in one file without a name, so no crash leaves them behind. The merge takes 32 KiB and one
-//! record for each run: 16 MiB for a store of 8 GiB.
+//! The sorted runs are stored in one unnamed file, so a crash leaves nothing behind. Merging needs 32 KiB and one
+//! record per run, which is 16 MiB for a store of 8 GiB.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -28,7 +28,7 @@ pub(super) struct Sorter {
 }
 
 impl Sorter {
-    /// `file` is empty.
+    /// Creates a sorter. `file` must be empty.
     pub(super) fn new(file: File, run_bytes: u64) -> Self {
         let file = BufWriter::with_capacity(WRITE_BYTES, file);
         Self {
@@ -113,7 +113,7 @@ fn read_record(
     run.read_exact(buffer)?;
     Record::from_bytes(buffer)
         .map(Some)
-        .ok_or_else(|| io::Error::other("the disk has changed a temporary file"))
+        .ok_or_else(|| io::Error::other("a temporary file was corrupted on disk"))
 }
 
 /// One of several readers of a file.

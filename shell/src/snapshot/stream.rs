@@ -1,4 +1,4 @@
-//! Writes a snapshot file on a background thread, as fast as its chunks are taken. And checks one that arrives.
+//! Encodes a snapshot on a background thread, only as fast as its chunks are consumed, and verifies incoming snapshots.
 
 use std::io::{self, Write};
 
@@ -22,13 +22,13 @@ pub(crate) enum Selection {
 
 pub(crate) struct Chunk {
     pub(crate) bytes: Vec<u8>,
-    /// Bytes of the database after this chunk.
+    /// The number of database bytes that follow this chunk.
     pub(crate) remaining: u64,
-    /// The hash is the last chunk.
+    /// Whether this chunk is the SHA-256, which comes last.
     pub(crate) is_hash: bool,
 }
 
-/// The thread ends when the receiver is dropped. It keeps `permit` until then.
+/// Starts the encoding thread. It exits when the receiver is dropped, and holds `permit` until then.
 pub(crate) fn spawn(
     state: StateView,
     selection: Selection,
@@ -90,7 +90,7 @@ impl Write for Chunker {
     }
 }
 
-/// Checks that pieces of any size end with the SHA-256 of all bytes before it.
+/// Checks that a stream, fed in pieces of any size, ends with the SHA-256 of all preceding bytes.
 pub(crate) struct HashCheck {
     hash: Context,
     /// The last bytes, which are not hashed.
@@ -116,7 +116,7 @@ impl HashCheck {
     pub(crate) fn finish(self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.hash.finish().as_ref() == self.tail,
-            "the SHA-256 at its end is not that of its contents"
+            "the SHA-256 at its end does not match its contents"
         );
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Atomics whose operations are steps of a model.
+//! Atomics whose operations are scheduling points in a model.
 
 pub(crate) use std::sync::atomic::Ordering;
 

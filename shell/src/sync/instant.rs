@@ -1,11 +1,11 @@
-//! Points in time, which a model takes from its own clock.
+//! An `Instant` that reads the model's clock while a model runs.
 
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
 use super::model;
 
-/// As the standard library's.
+/// A drop-in replacement for the standard library's `Instant`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Instant(std::time::Instant);
 

@@ -1,17 +1,19 @@
-//! Runs a model: a test whose threads take turns as `shuttle` decides. Models are in modules named `interleavings`.
+//! Runs a model, which is a test whose threads are scheduled by `shuttle`. Models live in modules named
+//! `interleavings`.
 //!
-//! A model fails if it panics, or if all its threads wait. Seeds are fixed, and a failure prints its schedule.
+//! A model fails if it panics or deadlocks. Seeds are fixed, and a failure prints its schedule.
 //!
 //! | variable | effect |
 //! |---|---|
-//! | `METASTORE_TEST_SCHEDULE` | replays this schedule; name the one test that printed it |
-//! | `METASTORE_TEST_ROUNDS` | runs so many rounds; all but the first have fresh seeds |
+//! | `METASTORE_TEST_SCHEDULE` | replays this schedule; run only the test that printed it |
+//! | `METASTORE_TEST_ROUNDS` | runs this many rounds; all but the first use fresh seeds |
 //!
-//! Threads switch before and after each operation of [`crate::sync`], and each wake-up of a task. So one operation of
-//! another library between two of them, as of `ArcSwap` or `Notify`, is scheduled too, but its inside is not. All
-//! atomics are sequentially consistent: an `Ordering` that is too weak is not found.
+//! Threads can switch before and after each operation of [`crate::sync`], and whenever a task is woken. An operation of
+//! another library, such as `ArcSwap` or `Notify`, is therefore scheduled as a whole if it lies between two such
+//! points, but its internals are not. All atomics are sequentially consistent, so a model cannot find an `Ordering`
+//! that is too weak.
 //!
-//! Time stands still, except that a few timeouts expire. Any other wait lasts until the thread is woken, so a timeout
+//! Time stands still, except that a few timeouts expire. Every other wait lasts until the thread is woken, so a timeout
 //! cannot hide a lost wake-up.
 
 use std::cell::Cell;
@@ -49,8 +51,8 @@ thread_local! {
     static TIMEOUTS_LEFT: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Runs a model under so many schedules. Half of them switch threads at random. The others let threads run for long and
-/// switch at a few points (PCT: Burckhardt et al., 2010).
+/// Runs a model under the given number of schedules. Half of them switch threads at random. The others let threads run
+/// for a long time and switch at only a few points (PCT: Burckhardt et al., 2010).
 pub(crate) fn check(schedules: usize, model: impl Fn() + Send + Sync + 'static) {
     let model: Model = Arc::new(model);
     if let Ok(schedule) = env::var("METASTORE_TEST_SCHEDULE") {
@@ -72,7 +74,7 @@ pub(crate) fn check(schedules: usize, model: impl Fn() + Send + Sync + 'static) 
     }
 }
 
-/// Waits for a future. To wake it is a step, so the woken thread may run before its waker goes on.
+/// Blocks on a future. Waking it is a scheduling point, so the woken thread may run before its waker continues.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     shuttle::future::block_on(poll_fn(|cx| {
@@ -94,7 +96,7 @@ pub(crate) fn run_tasks<'a, T>(
     results
 }
 
-/// A number below `end`, as a part of the schedule.
+/// Draws a number below `end` as part of the schedule.
 pub(crate) fn draw(end: usize) -> usize {
     thread_rng().gen_range(0..end)
 }
@@ -114,7 +116,7 @@ pub(super) fn step<T>(operation: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Whether this thread is one of a model.
+/// Whether this thread belongs to a model.
 pub(super) fn is_running() -> bool {
     now().is_some()
 }
@@ -124,7 +126,7 @@ pub(super) fn now() -> Option<Instant> {
     CLOCK.get()
 }
 
-/// Decides whether a wait ends by its timeout. If so, that time has passed.
+/// Decides whether a wait times out. If it does, the model's clock advances by the timeout.
 pub(super) fn expires(timeout: Duration) -> bool {
     if timeout > SHORT_TIMEOUT {
         if TIMEOUTS_LEFT.get() == 0 || draw(3) > 0 {

@@ -1,4 +1,4 @@
-//! Channels: the scheduler's if they are made in a model, else the standard library's.
+//! Channels that use `shuttle` if they are created in a model, and the standard library otherwise.
 
 use std::sync::mpsc::{self as real, RecvError, SendError, TryRecvError};
 pub(crate) use std::sync::mpsc::{RecvTimeoutError, TrySendError};
@@ -13,7 +13,7 @@ pub(crate) enum Sender<T> {
     Scheduled(scheduled::Sender<T>),
 }
 
-/// Public because the log thread returns one.
+/// The sender of a bounded channel.
 #[derive(Debug)]
 pub(crate) enum SyncSender<T> {
     /// Made outside a model.

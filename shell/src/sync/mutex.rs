@@ -1,11 +1,11 @@
-//! A mutex for which the threads of a model can wait.
+//! A mutex on which the threads of a model can block.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::LockResult;
 
 use super::model;
 
-/// The standard library's mutex. In a model a thread first takes the scheduler's, so it always finds this one free.
+/// Wraps the real mutex. In a model, a thread first takes `shuttle`'s mutex, so it always finds the real one free.
 #[derive(Default)]
 pub(crate) struct Mutex<T> {
     value: parking_lot::Mutex<T>,

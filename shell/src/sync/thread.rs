@@ -1,4 +1,4 @@
-//! Threads: the scheduler's in a model, else the standard library's.
+//! Threads that use `shuttle` in a model, and the standard library otherwise.
 
 use std::cell::RefCell;
 use std::io;
@@ -125,7 +125,7 @@ pub(crate) fn sleep(time: Duration) {
     }
 }
 
-/// A `RefCell` of which each thread has its own, also in a model.
+/// A thread-local `RefCell` that also works in a model.
 pub(crate) struct LocalKey<T: 'static> {
     pub(crate) real: &'static std::thread::LocalKey<RefCell<T>>,
     pub(crate) scheduled: &'static shuttle::thread::LocalKey<RefCell<T>>,

@@ -1,4 +1,4 @@
-//! What a single certificate says: its names, dates and purposes.
+//! Reads and checks the names, validity period and purposes of a single certificate.
 
 use std::net::IpAddr;
 
@@ -6,20 +6,20 @@ use anyhow::{Result, anyhow, bail};
 use rustls::pki_types::UnixTime;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
 
-/// A command that makes a certificate which is good for every use here.
+/// Advice with a command that issues a certificate suitable for every use in MetaStore.
 pub(super) const REISSUE: &str = "issue a new one: openssl req -x509 -newkey rsa:2048 -nodes -days 365 -CA ca.crt -CAkey ca.key \
     -subj /CN=NAME -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST,IP:ADDRESS -keyout NAME.key -out NAME.crt";
 
 /// The names in a certificate.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
-    /// The last one, as in etcd. Empty if there is none.
+    /// The common name, or an empty string if there is none. If there are several, the last one is used, as in etcd.
     pub(crate) common_name: String,
     pub(crate) hosts: Vec<String>,
     pub(crate) addresses: Vec<IpAddr>,
 }
 
-/// The end of a connection that shows a certificate.
+/// The role of the side that presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Server,
@@ -64,7 +64,8 @@ pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
     Ok(parsed.1)
 }
 
-/// Whether it may sign others. Version 1 has no way to say that it may not, so there it counts if it is self-signed.
+/// Whether the certificate may sign others. X.509 version 1 cannot express that, so such a certificate counts as a CA
+/// if it is self-issued.
 pub(super) fn is_ca(certificate: &X509Certificate<'_>) -> bool {
     let may_sign = certificate
         .key_usage()
@@ -85,7 +86,7 @@ pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> R
     match (from.timestamp()..=to.timestamp()).contains(&now.as_secs().cast_signed()) {
         true => Ok(()),
         false => bail!(
-            "the certificate of {} is valid only from {from} to {to}; renew it, or set the clock",
+            "the certificate of {} is valid only from {from} to {to}; renew it, or check the system clock",
             certificate.subject()
         ),
     }

@@ -1,7 +1,7 @@
-//! The files of one side, and the configurations of rustls that are made from them.
+//! Loads and reloads the TLS files of one side, and builds the rustls configurations from them.
 //!
-//! A file that cannot be used stops the start. Later, the last good contents stay in use: a certificate and its key are
-//! not replaced at the same moment.
+//! An unusable file is an error at startup. On a reload, the last good contents stay in use instead, because a
+//! certificate and its key are never replaced at exactly the same moment.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::config::{Side, TlsConfig};
 
 #[derive(Clone)]
 pub(super) struct Configs {
-    /// `None` without a certificate.
+    /// The server configuration, or `None` if this side has no certificate.
     pub(super) server: Option<Arc<ServerConfig>>,
     pub(super) client: Arc<ClientConfig>,
 }
@@ -79,7 +79,7 @@ impl Files {
         Ok(files)
     }
 
-    /// The configurations for the files as they are now.
+    /// Rereads the files and returns the current configurations.
     pub(super) fn reload(&mut self) -> Configs {
         let changed = self.server_pair.reload()
             | self.client_pair.reload()
@@ -102,7 +102,7 @@ impl Files {
         };
         certificate::check_purpose(&certificate::parse(&pair.cert[0])?, Purpose::Client).map_err(
             |error| {
-                anyhow!("--peer-cert-file is also shown when this member connects, and {error}")
+                anyhow!("--peer-cert-file is also used as the client certificate when this member connects to its peers, but {error}")
             },
         )?;
         // Only a warning: their CA files may differ from this one's.
@@ -294,7 +294,7 @@ fn trusted(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
         .filter(|it| !certificate::is_ca(it))
     {
         tracing::warn!(
-            "the trusted certificate of {} is no CA, so it counts only for itself",
+            "the trusted certificate of {} is not a CA, so only that certificate itself is trusted",
             parsed.subject()
         );
     }

@@ -1,4 +1,4 @@
-//! The versions and cipher suites of TLS that are offered.
+//! Selects the TLS versions and cipher suites to offer.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The certificates of `--auto-tls` and `--peer-auto-tls`, where etcd keeps them.
+//! Generates the certificates for `--auto-tls` and `--peer-auto-tls`, at the paths that etcd uses.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -17,7 +17,8 @@ use crate::config::{Config, Endpoint, Side};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The paths of certificate and key. They are made if there are none, or the certificate has expired.
+/// Returns the paths of the certificate and its key. Both are generated if they are missing or the certificate has
+/// expired.
 pub(super) fn provide(config: &Config, side: Side) -> Result<(PathBuf, PathBuf)> {
     let folder = config.data_dir.join("fixtures").join(side.to_string());
     let (cert, key) = (folder.join("cert.pem"), folder.join("key.pem"));
@@ -34,7 +35,7 @@ pub(super) fn provide(config: &Config, side: Side) -> Result<(PathBuf, PathBuf)>
                 folder.display()
             )
         })?;
-        tracing::info!(path = %cert.display(), "made a self-signed certificate");
+        tracing::info!(path = %cert.display(), "generated a self-signed certificate");
     }
     Ok((cert, key))
 }

@@ -1,7 +1,8 @@
-//! Decides whether the certificate of the other side is trusted.
+//! Decides whether to trust the other side's certificate.
 //!
-//! webpki builds the chain. Around it are the rules of Go, by which the certificates of etcd's users were made: a
-//! certificate that is itself in the CA file is trusted, and a CA counts only while it is valid, and only if it is one.
+//! webpki builds the chain. This module adds the rules of Go's verifier, because the certificates of etcd users were
+//! made to pass them: a certificate that is itself in the CA file is trusted, and a CA is accepted only if it is marked
+//! as a CA and is currently valid.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -28,7 +29,7 @@ pub(super) struct Verifier {
     pub(super) side: Side,
     pub(super) settings: TlsConfig,
     pub(super) trusted: Vec<CertificateDer<'static>>,
-    /// Their subjects. A client with several certificates chooses by them.
+    /// The subjects of the trusted CAs. A client with several certificates uses them to pick one.
     pub(super) hints: Vec<DistinguishedName>,
     pub(super) revoked: Revoked,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
@@ -57,7 +58,7 @@ impl Verifier {
             .map_err(|error| {
                 let reason = match error {
                     webpki::Error::UnknownIssuer => format!(
-                        "is issued by {}, which is no valid CA in {flag}; add that CA",
+                        "is issued by {}, which is not a valid CA in {flag}; add that CA",
                         leaf.issuer()
                     ),
                     webpki::Error::CaUsedAsEndEntity => {
@@ -137,7 +138,7 @@ impl Verifier {
         };
         if !hosts.is_empty() && !hosts.iter().any(is_named) {
             bail!(
-                "the certificate of {:?} has no name of --{side}-cert-allowed-hostname",
+                "the certificate of {:?} has none of the names in --{side}-cert-allowed-hostname",
                 names.common_name
             );
         }

@@ -1,4 +1,4 @@
-//! How many connections there may be, so that the log always has the files that it needs.
+//! Limits the number of connections, so that the WAL never runs out of file descriptors.
 
 /// Connections from other members, over all peer URLs: two of each, and attempts beside them. The limit is higher where
 /// the system allows many files.
@@ -17,7 +17,7 @@ const OUTBOUND_TO_NON_MEMBERS: usize = 16;
 /// Connections that may only check the health. They are served even when clients have taken all others.
 const HEALTH: usize = 32;
 
-/// Files of the log, of checkpoints, of DNS lookups and of the process itself. Every other use has a limit, so these
+/// Files of the WAL, of checkpoints, of DNS lookups and of the process itself. Every other use has a limit, so these
 /// are always free.
 const OWN_FILES: usize = 108;
 
@@ -28,22 +28,22 @@ const RESERVED_MIN: usize =
 /// The number of files if the system has no limit, or cannot be asked.
 const UNLIMITED: u64 = 1 << 20;
 
-/// How many connections there may be at a time.
+/// The maximum numbers of open connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ConnectionLimits {
     pub(crate) clients: usize,
-    /// Connections that may only check the health.
+    /// Connections that are allowed only health checks.
     pub(crate) health: usize,
     pub(crate) peers: PeerConnectionLimits,
 }
 
-/// How many connections with other members there may be at a time.
+/// The maximum numbers of open peer connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PeerConnectionLimits {
     pub(crate) inbound: usize,
-    /// To members, attempts included.
+    /// Outgoing connections to members, including attempts in progress.
     pub(crate) outbound: usize,
-    /// To processes that are no members.
+    /// Outgoing connections to processes that are not members.
     pub(crate) outbound_to_non_members: usize,
 }
 
@@ -68,17 +68,17 @@ impl ConnectionLimits {
 /// The system's limit on open files leaves none for clients.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "only {limit} files may be open at a time, and {RESERVED_MIN} of them are needed for the log and other members; raise \
-     the limit with `ulimit -n`, or with LimitNOFILE= where systemd starts the server"
+    "only {limit} files may be open at a time, and {RESERVED_MIN} of them are needed for the WAL and for peer \
+     connections; raise the limit with `ulimit -n`, or with LimitNOFILE= in the systemd unit"
 )]
 pub struct TooFewFiles {
     limit: u64,
 }
 
-/// Raises the limit on open files as far as this process may, and derives the limits on connections from it.
+/// Raises the limit on open files as far as this process is allowed to, and derives the connection limits from it.
 ///
 /// # Errors
-/// If no client could connect.
+/// Fails if the limit is too low for even one client.
 pub(crate) fn raise_file_limit() -> Result<ConnectionLimits, TooFewFiles> {
     let limit = raise();
     let files = usize::try_from(limit).unwrap_or(usize::MAX);

@@ -1,5 +1,5 @@
-//! Counts the HTTP/2 frames that a client sends. The HTTP/2 library answers PING and SETTINGS by itself and does not show
-//! them, so they are counted in the bytes below it. Trailers are checked here too, before it decodes them.
+//! Counts the HTTP/2 frames that a client sends, to detect floods. h2 answers PING and SETTINGS frames without exposing
+//! them, so they are counted in the raw bytes. Trailers are also checked here, before h2 decodes them.
 
 use std::io::Read;
 use std::time::{Duration, Instant};
@@ -54,12 +54,12 @@ impl FrameCounter {
         }
     }
 
-    /// Bytes until the next frame begins.
+    /// The number of bytes until the next frame starts.
     pub(super) fn payload_left(&self) -> usize {
         self.payload_left
     }
 
-    /// Allows so many more pings. gRPC clients answer data with a ping, to estimate the bandwidth.
+    /// Allows `count` more pings. gRPC clients respond to data with a ping in order to estimate the bandwidth.
     pub(super) fn allow_pings(&mut self, count: u32) {
         self.tokens = BURST.min(self.tokens.saturating_add(count));
     }

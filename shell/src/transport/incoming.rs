@@ -1,4 +1,4 @@
-//! The body of a client's request, as it comes from HTTP/1 or HTTP/2.
+//! The body of a client's request, over either HTTP/1 or HTTP/2.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
@@ -7,8 +7,8 @@ use bytes::Bytes;
 use h2::RecvStream;
 use hyper::body::{Body, Frame};
 
-/// The most fields in the headers of a request, and in its trailers. An `http::HeaderMap` panics when it is changed near
-/// its capacity, so a request with more is refused before anything changes its map.
+/// The maximum number of fields in a request's headers, and in its trailers. An `http::HeaderMap` panics if it is
+/// modified near its capacity, so larger requests are rejected before anything modifies their map.
 pub(crate) const HEADER_FIELDS_MAX: usize = 256;
 
 pub(crate) enum Incoming {
@@ -31,7 +31,8 @@ impl Http2Body {
         }
     }
 
-    /// Takes the whole body, if it has arrived in one frame and is wanted. Call it once, before any read.
+    /// Takes the whole body if it has arrived in a single frame and `is_wanted` accepts it. Call it once, before any
+    /// read.
     pub(crate) fn take_whole(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<Bytes> {
         self.peeked[0] = Some(self.arrived()?);
         if !self.stream.is_end_stream() {

@@ -18,7 +18,9 @@ const BACKLOG: i32 = 4096;
 
 /// The address of a listener cannot be used: another process has the port, or the address is not this machine's.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {url}: {source}; stop what uses it or change {flag}")]
+#[error(
+    "cannot listen on {url}: {source}; stop the process that uses the address, or change {flag}"
+)]
 pub struct ListenError {
     url: String,
     /// The flag that has the URL.
@@ -35,7 +37,7 @@ pub(crate) enum Protocols {
     GrpcOnly,
     /// Plain HTTP only.
     HttpOnly,
-    /// Plain HTTP, and of that only the health check.
+    /// Plain HTTP, limited to health checks.
     HealthOnly,
 }
 
@@ -64,12 +66,12 @@ pub(crate) struct ClientListener {
     pub(crate) encryption: Encryption,
 }
 
-/// A listening socket that belongs to no runtime yet.
+/// A listening socket that is not yet registered with a runtime.
 #[derive(Debug)]
 pub(crate) enum Listener {
     /// A TCP port.
     Tcp(TcpListener),
-    /// A unix socket and its file. The file is dropped first: while it exists, something listens.
+    /// A unix socket and its file. The file is removed first, so that it never exists without a listener.
     Unix(SocketFile, UnixListener),
 }
 
@@ -97,7 +99,7 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
-    /// Starts to accept. Call it on a runtime.
+    /// Registers the listener with the current runtime.
     pub(crate) fn start(self) -> io::Result<Acceptor> {
         Ok(match self {
             Self::Tcp(listener) => Acceptor::Tcp(tokio::net::TcpListener::from_std(listener)?),

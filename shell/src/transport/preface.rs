@@ -1,12 +1,13 @@
-//! Detects whether a client has begun to speak HTTP on a connection. A connection on which nothing comes would keep its
-//! place forever, so it is closed after a while. After the preface a client may be silent for as long as it likes.
+//! Detects whether a client has started to speak HTTP. A connection that never sends anything would count against the
+//! connection limit forever, so it is closed after a timeout. Once it has sent the preface, a client may stay idle
+//! indefinitely.
 
 use std::time::Duration;
 
-/// How long a connection may take for its preface.
+/// How long a client may take to send the preface.
 pub(crate) const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What an HTTP/2 connection begins with, before its first frame.
+/// The bytes that start an HTTP/2 connection, before its first frame.
 pub(super) const HTTP2_PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub(super) const FRAME_HEADER_BYTES: usize = 9;
@@ -35,7 +36,7 @@ impl PrefaceDetector {
         self.is_complete
     }
 
-    /// Whether everything so far fits HTTP/2.
+    /// Whether all bytes so far are consistent with HTTP/2.
     pub(super) fn is_http2(&self) -> bool {
         self.is_http2
     }

@@ -1,5 +1,5 @@
-//! The graceful shutdown of one connection, in two steps. First it takes no new calls. Then its streams end, so that
-//! their clients open them again on another connection.
+//! Shuts down one connection gracefully, in two steps. First the connection stops accepting calls. Then its streams are
+//! ended, so that clients reopen them on another connection.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ pub(crate) struct GracefulShutdown {
 }
 
 impl GracefulShutdown {
-    /// Takes both steps.
+    /// Performs both steps.
     pub(crate) async fn run(&self) {
         self.close();
         tokio::time::sleep(NOTICE).await;
         self.moving.send_replace(true);
     }
 
-    /// Takes the first.
+    /// Performs only the first step.
     pub(crate) fn close(&self) {
         self.closing.send_replace(true);
     }
@@ -31,17 +31,17 @@ impl GracefulShutdown {
         *self.closing.borrow()
     }
 
-    /// Returns at the first step.
+    /// Resolves at the first step.
     pub(crate) fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
         is_set(self.closing.subscribe())
     }
 
-    /// Returns at the second. Each stream that can move waits for it.
+    /// Resolves at the second step. Every stream that can move to another connection waits for this.
     pub(crate) fn moving(&self) -> impl Future<Output = ()> + Send + use<> {
         is_set(self.moving.subscribe())
     }
 
-    /// The number of those streams.
+    /// The number of streams that are waiting for the second step.
     pub(crate) fn movable_streams(&self) -> usize {
         self.moving.receiver_count()
     }

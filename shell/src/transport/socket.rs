@@ -1,4 +1,4 @@
-//! Connections over TCP or over a unix socket, and their options.
+//! Connections over TCP or unix sockets, and their socket options.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,15 +12,15 @@ use tokio_util::either::Either;
 /// The system probes a connection that was silent for so long, and then again at this interval.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
-/// A connection on the runtime of this thread.
+/// A connection that is registered with this thread's runtime.
 pub(crate) type Stream = Either<TcpStream, UnixStream>;
 
-/// The same after the TLS handshake, if there is one.
+/// A connection after its TLS handshake, if it has one.
 pub(crate) type MaybeTlsStream = Either<Stream, Box<TlsStream<Stream>>>;
-/// A connection on its way to the runtime that serves it.
+/// A connection that is being handed to the runtime that will serve it.
 pub(crate) type DetachedStream = Either<std::net::TcpStream, std::os::unix::net::UnixStream>;
 
-/// The address of the other end; `None` for a unix socket, and for a connection that has ended.
+/// The remote address, or `None` for a unix socket or a closed connection.
 pub(crate) fn remote_address(stream: &Stream) -> Option<SocketAddr> {
     let Either::Left(stream) = stream else {
         return None;
@@ -57,8 +57,8 @@ pub(crate) fn attach(stream: DetachedStream) -> io::Result<Stream> {
     Ok(stream)
 }
 
-/// Sends small packets at once, and has the system detect that the host at the other end is gone. Without that, a dead
-/// connection that is silent would keep its socket forever. A unix socket needs neither.
+/// Disables Nagle's algorithm and enables TCP keepalive, without which an idle connection to a dead host would hold its
+/// socket forever. Unix sockets need neither.
 pub(crate) fn set_options(stream: &Stream) -> io::Result<()> {
     let Either::Left(stream) = stream else {
         return Ok(());

@@ -1,7 +1,7 @@
-//! Bounds the trailers of an HTTP/2 request before h2 decodes them.
+//! Limits the trailers of an HTTP/2 request before h2 decodes them.
 //!
-//! The server ignores trailers, but h2 keeps them for as long as their stream lives, and neither flow control nor a
-//! budget counts them. One byte of HPACK can stand for a whole field, so it is their number that has to be limited.
+//! The server ignores trailers, but h2 keeps them for the lifetime of their stream, and neither flow control nor any
+//! budget accounts for them. One byte of HPACK can encode a whole field, so the limit is on the number of fields.
 
 use super::incoming::HEADER_FIELDS_MAX;
 
@@ -10,7 +10,7 @@ const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 
-/// Whether a HEADERS frame with these flags and this payload has all trailers of its request, and not too many.
+/// Whether a HEADERS frame with these flags and this payload contains the complete trailers, and not too many fields.
 pub(super) fn are_within_limit(flags: u8, payload: &[u8]) -> bool {
     // h2 rejects a malformed block with the proper error, so only the fields before the damage are counted.
     let mut block = field_block(flags, payload).unwrap_or_default();

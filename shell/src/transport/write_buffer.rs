@@ -1,10 +1,11 @@
-//! A socket that writes once per poll of its connection, however many responses the poll produced.
+//! A socket that writes once per poll of its connection, however many responses that poll produced.
 //!
-//! The HTTP/2 layer flushes after every response of a few hundred bytes. Each flush costs a system call, a TCP segment
-//! and a wake-up of the client. Here its writes and flushes go to a buffer, and the buffer goes to the socket when the
-//! connection can do no more for now.
+//! h2 flushes after every response, even one of a few hundred bytes, and each flush costs a system call, a TCP segment
+//! and a wake-up of the client. This socket collects those writes in a buffer and sends it when the connection has
+//! nothing more to do.
 //!
-//! The socket also ends the turn of a connection that has read or written enough, so that the others get theirs.
+//! It also makes a connection yield once it has read or written enough, so that other connections on the thread get to
+//! run.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -27,7 +28,7 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// A buffer that outgrows so many bytes gets its full size at once. Doubling would copy each burst a second time.
 const SMALL_BUFFER_BYTES: usize = 32 << 10;
 
-/// A socket with a write buffer; cloning gives another handle on the same socket.
+/// A socket with a write buffer. Clones refer to the same socket.
 #[derive(Clone)]
 pub(crate) struct BufferedSocket(Arc<Mutex<SocketState>>);
 
@@ -85,8 +86,8 @@ impl BufferedSocket {
         })))
     }
 
-    /// Runs a connection that uses this socket, and writes the buffer after each poll. `take_written` returns the
-    /// number of pieces of responses that the poll has written.
+    /// Runs a connection that uses this socket, and flushes the buffer after each poll. `take_written` returns the
+    /// number of response pieces that the poll wrote.
     pub(crate) async fn drive<T>(
         self,
         connection: impl Future<Output = T>,
@@ -122,8 +123,8 @@ impl BufferedSocket {
         Ok(socket.preface.is_http2())
     }
 
-    /// After [`Self::begins_with_http2`], waits until the client begins a request, although it has got nothing yet. After
-    /// an error or a cancellation the socket is of no use.
+    /// Waits until the client starts a request, without sending it anything. Call it after [`Self::begins_with_http2`].
+    /// The socket is unusable if this fails or is cancelled.
     pub(crate) async fn wait_for_first_request(&mut self) -> io::Result<()> {
         const HEADERS: u8 = 1;
         let (mut read, mut frame) = (Vec::new(), HTTP2_PREFACE.len());

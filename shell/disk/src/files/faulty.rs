@@ -1,5 +1,5 @@
-//! Files for tests. Every operation goes to the real file system and into a journal. The journal yields the possible
-//! states of the disk after a crash at any point. A test can also make an operation fail.
+//! A file system for crash tests. Every operation is performed on the real file system and recorded in a journal, from
+//! which a test can derive the states that a crash could leave on disk. A test can also make an operation fail.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ pub struct FaultyFiles {
     state: Mutex<JournalState>,
 }
 
-/// An open file, and its number, which stays when it is renamed.
+/// An open file, with a number that identifies it across renames.
 pub struct FaultyFile {
     file: std::fs::File,
     id: usize,
@@ -23,14 +23,14 @@ pub struct FaultyFile {
 /// How an operation fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The next sync of a file fails, as on a broken disk.
+    /// The next fsync of a file fails, as on a broken disk.
     FailSync,
-    /// The next write stops after so many bytes: the disk is full.
+    /// The next write stops partway, as on a full disk.
     NoSpace {
         /// The bytes that are written.
         written: usize,
     },
-    /// The next sync of a directory fails.
+    /// The next fsync of a directory fails.
     FailSyncDir,
 }
 
@@ -40,7 +40,7 @@ struct JournalState {
     names: BTreeMap<PathBuf, usize>,
     ids: usize,
     fault: Option<Fault>,
-    /// Operations after the fault. A log that has stopped only removes files.
+    /// Operations after the fault. A WAL that has stopped only removes files.
     after_fault: Option<usize>,
 }
 
@@ -116,14 +116,14 @@ impl FaultyFiles {
         self.state().fault = Some(fault);
     }
 
-    /// The number of writes and syncs after the fault; `None` if there was no fault yet.
+    /// The number of writes and fsyncs attempted after the fault, or `None` if the fault has not happened yet.
     pub fn tried_after_fault(&self) -> Option<usize> {
         self.state().after_fault
     }
 
-    /// Writes a possible state of the disk, after a crash that follows the first `prefix` operations, into the empty
-    /// directory `into`. It has everything that was synced, any sectors of the rest, and the changes of names up to any
-    /// point after the last sync of the directory. `draw(n)` returns a random number below `n`.
+    /// Writes into the empty directory `into` a state that a crash after the first `prefix` operations could leave. It
+    /// contains everything that was fsynced, a random subset of the other sectors, and the directory changes up to a
+    /// random point after the last fsync of the directory. `draw(n)` must return a random number below `n`.
     pub fn draw_crash(&self, prefix: usize, into: &Path, mut draw: impl FnMut(usize) -> usize) {
         let state = self.state();
         let mut image = DiskImage::default();

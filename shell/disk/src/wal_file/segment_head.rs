@@ -1,4 +1,4 @@
-//! What each segment repeats in its first batch, so that it does not need earlier ones.
+//! The state that each segment repeats in its first batch, so that earlier segments can be removed.
 
 use metastore_core::storage::wal::{Encoder, RecordRef};
 
@@ -17,7 +17,7 @@ impl SegmentHead {
         self.purged = newer.purged.or(self.purged.take());
     }
 
-    /// The first batch of a segment. The log before it had entries below `next_index`.
+    /// Encodes the first batch of a segment. All entries in earlier segments have an index below `next_index`.
     pub(super) fn encode(&self, next_index: u64) -> Encoder {
         let vote = self.vote.as_deref().map(RecordRef::Vote);
         let committed = self.committed.as_deref().map(RecordRef::Committed);

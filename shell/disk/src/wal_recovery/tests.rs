@@ -131,13 +131,13 @@ fn a_missing_or_renamed_file_is_an_error() {
                 fs::remove_file(at(dir, 1)).unwrap();
             },
         ),
-        (3, "this segment of the log is missing", &|dir| {
+        (3, "this WAL segment is missing", &|dir| {
             fs::remove_file(at(dir, 3)).unwrap();
         }),
-        (5, "this segment of the log is missing", &|dir| {
+        (5, "this WAL segment is missing", &|dir| {
             fs::remove_file(at(dir, 5)).unwrap();
         }),
-        (2, "this segment of the log is missing", &|dir| {
+        (2, "this WAL segment is missing", &|dir| {
             (2..=5).for_each(|segment| fs::remove_file(at(dir, segment)).unwrap());
         }),
         (2, "offset 0: the file holds segment 4", &|dir| {
@@ -145,7 +145,7 @@ fn a_missing_or_renamed_file_is_an_error() {
             fs::rename(at(dir, 4), at(dir, 2)).unwrap();
             fs::rename(dir.join("aside"), at(dir, 4)).unwrap();
         }),
-        (5, "this segment of the log is missing", &|dir| {
+        (5, "this WAL segment is missing", &|dir| {
             fs::rename(at(dir, 5), at(dir, 6)).unwrap();
         }),
         (

@@ -166,7 +166,7 @@ fn ignored(key: &str) -> String {
 }
 
 fn removed(key: &str) -> String {
-    format!("the key {key:?} of the configuration file is ignored: etcd has it no more")
+    format!("the key {key:?} of the configuration file is ignored: etcd has removed it")
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_misspelt_key_stops_the_start_and_names_the_right_one() {
         ),
     ] {
         let text = format!(
-            "the configuration file conf.yml has the key {key:?}, which is unknown; did you mean {meant:?}?"
+            "the configuration file conf.yml has the unknown key {key:?}; did you mean {meant:?}?"
         );
         assert_eq!(file_fault(file), (text, 1), "{file}");
     }
@@ -229,7 +229,7 @@ fn a_file_replaces_flags_and_variables() {
     assert_eq!(
         warnings,
         [
-            "the configuration file conf.yml holds alone: all other flags and environment variables are ignored"
+            "the configuration file conf.yml is in use, so all other flags and environment variables are ignored"
         ]
     );
 }

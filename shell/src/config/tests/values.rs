@@ -116,15 +116,15 @@ fn doubtful_values_are_accepted_with_a_warning() {
     let cases = [
         (
             "--quota-backend-bytes 8589934593",
-            "--quota-backend-bytes=8589934593 is above the advised 8589934592 (8 GiB)",
+            "--quota-backend-bytes=8589934593 exceeds the recommended maximum of 8589934592 (8 GiB)",
         ),
         (
             "--max-request-bytes 10485761",
-            "--max-request-bytes=10485761 is above the advised 10485760 (10 MiB)",
+            "--max-request-bytes=10485761 exceeds the recommended maximum of 10485760 (10 MiB)",
         ),
         (
             "--watch-progress-notify-interval 99ms",
-            "--watch-progress-notify-interval is raised to 100ms, its least value",
+            "--watch-progress-notify-interval is raised to its minimum of 100ms",
         ),
         (
             "--unsafe-no-fsync",
@@ -132,8 +132,8 @@ fn doubtful_values_are_accepted_with_a_warning() {
         ),
         (
             "--listen-peer-urls http://0.0.0.0:2380",
-            "--initial-advertise-peer-urls names only this machine's loopback although others can connect; \
-             set it to a URL they can reach",
+            "--initial-advertise-peer-urls has only loopback URLs although the member listens on the network; \
+             set it to a URL that other machines can reach",
         ),
     ];
     for (args, warning) in cases {

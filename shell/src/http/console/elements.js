@@ -86,7 +86,7 @@ function client({ user, address, member } = {}) {
 }
 
 const renewal = (it) => (it ? [client(it.client), ' ', styled('dim whole', `(last heard ${duration((it.age_millis ?? 0) / 1000)} ago)`)] : styled('dim', 'not seen'));
-const missing = (members = []) => members.map((it) => element('p', { class: 'warning' }, `Nothing from ${it.member}: ${it.reason}.`));
+const missing = (members = []) => members.map((it) => element('p', { class: 'warning' }, `No data from ${it.member}: ${it.reason}.`));
 
 function usage(used = 0, allowed) {
   const bar = allowed && element('meter', { value: used, max: allowed, high: allowed * 0.8, 'aria-hidden': true });

@@ -36,7 +36,7 @@ function warn(text) {
 function loginReason({ message }) {
   if (/user name is empty/.test(message)) return 'The console needs a user with the role root.';
   if (/permission denied|user name not found/.test(message)) return 'This user does not have the role root.';
-  return /invalid auth token|auth store is old/.test(message) && 'Your login has ended.';
+  return /invalid auth token|auth store is old/.test(message) && 'Your session has expired.';
 }
 
 /** Replaces the page. A refresh keeps the focus, and leaves alone what somebody has selected to copy. */
@@ -74,7 +74,7 @@ async function show(isNew = false) {
   if (reason) sessionStorage.removeItem('token');
   logOut.hidden = !sessionStorage.getItem('token');
   // What is left of an earlier answer must not pass for the present.
-  warn(failure && !isNew && main.firstChild ? `${failure} What you see is old.` : failure);
+  warn(failure && !isNew && main.firstChild ? `${failure} The data below is out of date.` : failure);
   main.classList.toggle('stale', Boolean(failure));
   if (children || isNew) replace(children ?? [], isNew || Boolean(reason));
   if (!reason && (page.isLive || failure)) timer = setTimeout(refresh, REFRESH_MILLIS);

@@ -19,7 +19,7 @@ async function overviewPage() {
   const { header, problems = [], members = [], alarms = [], keys, compact_revision: compacted } = await getOverview();
   const critical = problems.filter((it) => it.is_critical).length;
   const [kind, verdict] = critical ? ['critical', 'Clients are failing.']
-    : problems.length ? ['warning', `The cluster works, but ${problems.length > 1 ? `${problems.length} things need` : 'one thing needs'} a look.`]
+    : problems.length ? ['warning', `The cluster works, but ${problems.length > 1 ? `${problems.length} problems need` : 'one problem needs'} attention.`]
       : ['good', 'Nothing is wrong.'];
   const own = members.find((it) => it.id === header.member_id);
   const known = (show) => (member) => !member.error && show(member);
@@ -29,9 +29,9 @@ async function overviewPage() {
   return [
     element('h1', { class: kind }, verdict),
     problems.map((it) => element('div', { class: `problem ${it.is_critical ? 'critical' : 'warning'}` }, p(it.what), p(withCommands(it.remedy)))),
-    alarms.filter((it) => it.is_manual).map((it) => action(`Disarm ${it.kind}`, `Disarm ${it.kind}? Writes go on at once.`,
+    alarms.filter((it) => it.is_manual).map((it) => action(`Disarm ${it.kind}`, `Disarm ${it.kind}? Writes resume immediately.`,
       'maintenance/alarm', { action: 'DEACTIVATE', memberID: it.member_id, alarm: it.kind })),
-    note(`${count(keys)} keys at revision ${header.revision}, ${compacted > 0 ? `compacted to ${compacted}` : 'never compacted'}. Seen from ${own?.name ?? hex(header.member_id)}.`),
+    note(`${count(keys)} keys at revision ${header.revision}, ${compacted > 0 ? `compacted to ${compacted}` : 'never compacted'}. Reported by ${own?.name ?? hex(header.member_id)}.`),
     h2('Members'),
     table(members, '', [
       ['Name', (it) => [it.name, ' ', styled('dim', code(hex(it.id)))]],
@@ -40,7 +40,7 @@ async function overviewPage() {
       ['Lag ', known((it) => count(it.lag))],
       ['Version', (it) => it.version],
       ['Size', known((it) => usage(it.bytes_in_use, it.quota_bytes))],
-      ['Disk sync ', known((it) => (it.sync_micros ? duration(it.sync_micros / 1e6) : '–'))],
+      ['WAL fsync ', known((it) => (it.sync_micros ? duration(it.sync_micros / 1e6) : '–'))],
       ['Connections ', known((it) => count(it.connections))],
       ['Watchers ', known((it) => count(it.watchers))],
       isWritable && own?.leader === header.member_id && ['Change', known((it) => mayLead(it)
@@ -88,18 +88,18 @@ async function keyPage(key = '') {
   return [
     h1(path(key)),
     !exists && p('This key does not exist now.'),
-    lease && p('It has the lease ', leaseLink(lease.id), ` of ${duration(Number(lease.ttl_seconds))}. Held by `, renewal(lease.renewal), '.'),
+    lease && p('It is attached to the lease ', leaseLink(lease.id), ` of ${duration(Number(lease.ttl_seconds))}. Held by `, renewal(lease.renewal), '.'),
     exists && action('Delete', `Delete ${readable(key)}?`, 'kv/deleterange', request),
     h2('History since the last compaction'),
-    table(versions, 'There is none.', [
+    table(versions, 'There is no history.', [
       ['Revision ', (it) => it.revision],
       ['Size ', (it) => !it.is_deleted && size(it.value_bytes)],
       ['By', (it) => author(it) && client(author(it).client)],
       ['Value', value],
     ]),
     more && note('Older versions are not shown.'),
-    h2('Who has changed it'),
-    accesses(changes, 'The access logs have no change of it.'),
+    h2('Who changed it'),
+    accesses(changes, 'The access logs contain no changes to this key.'),
   ];
 }
 
@@ -125,10 +125,10 @@ async function requestsPage() {
   const [slow, changes] = await Promise.all(['SLOW', 'CHANGES'].map((kind) => call('admin/accesses', { kind, limit: 25 })));
   return [
     h1('Slow and expensive requests'),
-    note('Those that took longer than --warning-unary-request-duration, went over 10,000 keys, or got 1 MiB. Without --access-log, only those with a range of keys.'),
+    note('These requests took longer than --warning-unary-request-duration, scanned 10,000 keys, or returned 1 MiB. Without --access-log, only requests for a range of keys are listed.'),
     accesses(slow, 'There were none.'),
-    h2('The last changes'),
-    accesses(changes, 'The access logs have none.'),
+    h2('Recent changes'),
+    accesses(changes, 'The access logs contain no changes.'),
   ];
 }
 
@@ -143,7 +143,7 @@ async function spacePage() {
   const line = (index, points) => index < LINES && element('polyline', { class: `line${index}`, points });
   const growth = (bytes) => (bytes > 0 ? '+' : '') + size(bytes);
   return [
-    h1(`The store has ${size(last.bytes)}.`),
+    h1(`The store uses ${size(last.bytes)}.`),
     seconds > 0 ? [
       element('div', { class: 'axis' }, size(most)),
       element('svg', { class: 'chart', viewBox: '0 0 100 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': 'The sizes of the largest prefixes over time' },
@@ -157,14 +157,14 @@ async function spacePage() {
       ['Size ', (it) => size(it.bytes)],
       seconds > 0 && [`In ${duration(seconds)} `, (it) => growth(it.bytes - bytesIn(first, it))],
     ]),
-    p(action('Compact', `Remove all history before revision ${header.revision}? Watchers that are behind end with an error.`, 'kv/compaction', { revision: header.revision })),
+    p(action('Compact', `Remove all history before revision ${header.revision}? Watchers that still need that history are canceled.`, 'kv/compaction', { revision: header.revision })),
     h2('Quotas'),
-    table(quotas.prefixes, 'No prefix has one. See metastore quota --help.', [
+    table(quotas.prefixes, 'No prefix has a quota. See metastore quota --help.', [
       ['Prefix', (it) => prefixLink(raw(it.prefix))],
       ['Used', (it) => usage(it.used_bytes, it.allowed_bytes)],
     ]),
     quotas.users && h2('Rate limits'),
-    table(quotas.users, '', [['User', (it) => it.user], ['Calls a second ', (it) => count(it.calls_per_second)]]),
+    table(quotas.users, '', [['User', (it) => it.user], ['Calls per second ', (it) => count(it.calls_per_second)]]),
   ];
 }
 
@@ -172,7 +172,7 @@ async function watchersPage() {
   const response = await call('admin/watchers');
   return [
     h1('Watchers'),
-    table(response.watchers, 'Nobody watches.', [
+    table(response.watchers, 'There are no watchers.', [
       ['Keys', range],
       ['Who', (it) => client(it.client)],
       ['Watchers ', (it) => count(it.count)],
@@ -193,7 +193,7 @@ async function leasesPage(id) {
       ['Held by', (it) => holder(it.queue[0])],
       ['Waiting', (it) => [it.queue.slice(1).map(holder), rest(it.length, it.queue)]],
     ]), h2(`Leases: ${count(response.count)}`)],
-    table(response.leases, id ? 'It has ended.' : 'There are none.', [
+    table(response.leases, id ? 'The lease has expired or was revoked.' : 'There are none.', [
       ['Lease', (it) => leaseLink(it.id)],
       ['TTL ', (it) => duration(Number(it.ttl_seconds))],
       ['Left ', (it) => it.renewal && `about ${duration(Math.max(0, it.ttl_seconds - (it.renewal.age_millis ?? 0) / 1000))}`],
@@ -213,7 +213,7 @@ async function loginPage(reason) {
     return show(true);
   }, (error) => warn(error.message));
   const trouble = health.reason === 'RAFT NO LEADER'
-    ? 'This member has no leader, so logins and writes fail. Start the other members, or mend the network to them.'
+    ? 'This member has no leader, so logins and writes fail. Start the other members, or check the network between them.'
     : `This member is not healthy: ${health.reason}.`;
   return [
     h1('Log in'),

@@ -1,4 +1,4 @@
-//! The calls that the member thread received at once, sorted into inputs of the core and requests to the driver.
+//! Sorts the calls that the member thread received together into inputs for the core and requests to the driver.
 
 use metastore_core::api::request::ClientRequest;
 use metastore_core::member::{Input, InputBatch};
@@ -12,11 +12,11 @@ use crate::sync::mpsc::Sender;
 #[derive(Default)]
 pub(super) struct CallBatch {
     pub(super) inputs: InputBatch,
-    /// Told when leadership is transferred, or cannot be.
+    /// Notified when the leadership transfer has succeeded or failed.
     pub(super) stepping_down: Option<Sender<()>>,
     /// The last ticket that is durable.
     pub(super) synced_to: Option<u64>,
-    /// The error after which the log cannot be written any more.
+    /// The error that stopped the WAL.
     pub(super) wal_failure: Option<String>,
     pub(super) state_readers: Vec<oneshot::Sender<StateView>>,
     pub(super) stop: bool,

@@ -1,4 +1,4 @@
-//! Models of writes on their way to the log thread and of its completions, with the thread that prepares segments.
+//! Models of writes on their way to the WAL thread and of its completions, with the thread that prepares segments.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ fn payload(ticket: u64) -> Vec<u8> {
     format!("{ticket:.>300}").into_bytes()
 }
 
-/// A log thread whose queue is often full. Each completion is checked on that thread, when it is reported.
+/// A WAL thread whose queue is often full. Each completion is checked on that thread, when it is reported.
 fn start(dir: &Path) -> (Arc<ScheduledFiles>, WalThread, Receiver<Result<u64, ()>>) {
     let files = Arc::<ScheduledFiles>::default();
     let limits = WalLimits {
@@ -84,7 +84,7 @@ fn a_failed_fsync_is_reported_and_leaves_no_sender_waiting() {
     let dir = TempDir::new().expect("a directory");
     check(1000, move || {
         let (files, wal_thread, completions) = start(dir.path());
-        // The log needs at least two: one for the writes, and one to be closed.
+        // The WAL needs at least two: one for the writes, and one to be closed.
         files.fail_after(draw(2));
         write_all(&mut WalQueue::new(wal_thread.ops()));
         wal_thread.stop();

@@ -117,7 +117,7 @@ fn a_leader_whose_disk_hangs_hands_over_and_keeps_no_client_waiting() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert!(stall_seconds(hung).await >= 4.0);
-        assert!(hung.stderr().contains("the disk does not sync the log"));
+        assert!(hung.stderr().contains("an fsync of the WAL is stalled"));
 
         disk.resume();
         let found = eventually("a read", async || get(hung, "k", false).await).await;

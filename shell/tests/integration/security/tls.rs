@@ -82,10 +82,10 @@ async fn a_client_without_a_good_certificate_is_rejected_and_the_log_says_why() 
         (ca.trust(), "the client has no certificate"),
         (
             of(&foreign),
-            "CN=foreign, which is no valid CA in --trusted-ca-file",
+            "CN=foreign, which is not a valid CA in --trusted-ca-file",
         ),
-        (of(&old), "CN=old, which is no valid CA"),
-        (of(&leaf), "CN=leaf, which is no valid CA"),
+        (of(&old), "CN=old, which is not a valid CA"),
+        (of(&leaf), "CN=leaf, which is not a valid CA"),
         (of(&forged), "InvalidSignature"),
         (ca.client("expired"), "renew it"),
         (ca.client("web"), "lacks the extended key usage clientAuth"),

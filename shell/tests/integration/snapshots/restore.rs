@@ -75,14 +75,14 @@ async fn a_refused_restore_leaves_nothing_behind() {
     fs::write(folder.path("cut"), &bytes[..20_000]).unwrap();
     let before = fs::read_dir(&folder.0).unwrap().count();
     for (arguments, expected) in [
-        ("changed", "SHA-256 at its end is not"),
+        ("changed", "SHA-256 at its end does not match"),
         ("cut --skip-hash-check", "truncated"),
         ("db", "add --skip-hash-check"),
         ("hash", "not a snapshot of etcd"),
         ("snapshot --to-revision 5", "has revisions 62 to 63"),
         ("snapshot --bump-revision 5", "need each other"),
         ("snapshot --data-dir .", "is not empty"),
-        ("snapshot --wal-dir /proc/none", "log directory"),
+        ("snapshot --wal-dir /proc/none", "WAL directory"),
         (
             "snapshot --initial-cluster default=http://localhost:2380,b=http://b:1",
             "--initial-cluster-token",
@@ -98,7 +98,7 @@ async fn a_refused_restore_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn after_a_bump_old_watchers_list_anew() {
+async fn after_a_bump_old_watchers_have_to_list_again() {
     let folder = files_of_etcd("3.6.17").await;
     let bumped = folder
         .restored("snapshot --bump-revision 1000 --mark-compacted")
@@ -176,7 +176,7 @@ async fn restored_members_form_a_new_cluster_and_join_no_other() {
     assert!(
         last.run_to_error()
             .stderr
-            .contains("since an earlier restore")
+            .contains("restored from this snapshot earlier")
     );
 }
 

@@ -95,7 +95,7 @@ impl Disk {
             }
             1 => {
                 segments.iter().for_each(|it| self.lose(&it.0));
-                let named = format!("{}: the log is missing", self.wal_dir().display());
+                let named = format!("{}: the WAL is missing", self.wal_dir().display());
                 (named, "all segments are lost".to_owned())
             }
             2 | 3 if count > 1 && self.is_loss_detectable(&segments, place) => {
