@@ -1,4 +1,5 @@
-//! Snapshot files: etcd's database, followed by its SHA-256. `metastore_core::backend` decides what the bytes mean.
+//! Reads and writes etcd's snapshot files, which consist of a bbolt database followed by its SHA-256. The core defines
+//! the contents.
 
 pub mod stream;
 

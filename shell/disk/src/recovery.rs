@@ -1,4 +1,4 @@
-//! Recovers a member from its data directory: the newest checkpoint, then the log after it.
+//! Recovers a member from its data directory by loading the newest checkpoint and the WAL records that follow it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,7 +7,8 @@ use std::{io, panic, thread};
 use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
 use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
-use metastore_core::storage::codec;
+use metastore_core::state::checkpoint::BadMetadata;
+use metastore_core::storage::codec::{self, DecodeError};
 use metastore_core::storage::snapshot::{Decoder, SnapshotError};
 use metastore_core::storage::wal::Replayed;
 
@@ -15,25 +16,25 @@ use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
 use crate::data_dir::{DataDir, DataDirError, MemberIdentity};
 use crate::files::Files;
 use crate::peer_directories;
-use crate::wal_error::WalError;
+use crate::wal_error::{REPLACE, WalError};
 use crate::wal_file::{TornSegment, Wal, WalOptions};
 
-/// What the disk held, and the log, open for writing.
+/// The recovered state, together with the open WAL.
 pub struct OpenedData<F: Files> {
-    /// What the member starts from.
+    /// The state from which the member starts.
     pub recovered: Recovered,
-    /// The log.
+    /// The WAL, open for writing.
     pub wal: Wal<F>,
     /// The directory of the checkpoints.
     pub checkpoints: Checkpoints<F>,
-    /// An unfinished last write that was cut off.
+    /// The torn write that was truncated from the end of the WAL, if any.
     pub torn: Option<TornSegment>,
-    /// Whether the last process has closed the log.
+    /// Whether the previous process closed the WAL cleanly.
     pub closed_cleanly: bool,
 }
 
 impl<F: Files> OpenedData<F> {
-    /// Whether the log is empty: the member has neither voted nor acknowledged anything.
+    /// Whether the raft log is empty, which means that the member has never voted or acknowledged anything.
     pub fn has_empty_log(&self) -> bool {
         let log = &self.recovered.log;
         log.vote.is_none() && log.entries.is_empty() && log.purged.is_none()
@@ -44,7 +45,7 @@ impl<F: Files> OpenedData<F> {
         raft::restored_members(&self.recovered.log, &self.recovered.checkpoint.as_ref()?.1)
     }
 
-    /// Makes this member the only one of its cluster, durably.
+    /// Durably makes this member the only member of its cluster.
     pub fn force_new_cluster(
         &mut self,
         id: u64,
@@ -57,28 +58,29 @@ impl<F: Files> OpenedData<F> {
         self.wal.commit()?;
         tracing::warn!(
             member_id = format!("{id:x}"),
-            "forced a new cluster of this member alone; start no other member of the old one again"
+            "forced a new cluster with this member as its only member; do not restart any other member of the old cluster"
         );
         Ok(())
     }
 }
 
-/// Why the data cannot be used. Each text is one line that names the file.
+/// Why recovery failed. Each error is displayed as one line that names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The identity cannot be written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The log cannot be read or written.
+    /// The WAL cannot be read or written.
     #[error(transparent)]
     Wal(#[from] WalError),
     /// The directory of the checkpoints cannot be used.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// The log and the identity are lost together. If the member started, a later start would take the old checkpoint
+    /// The WAL and the identity are lost together. If the member started, a later start would take the old checkpoint
     /// for its own.
     #[error(
-        "{path}: there is a checkpoint although the data directory names no member; restore the file `identity` and the log, or empty the data directory to start anew"
+        "{path}: there is a checkpoint although the data directory names no member; restore the `identity` file and \
+         the WAL, or empty the data directory to start from scratch"
     )]
     NoIdentity {
         /// The checkpoint.
@@ -93,36 +95,51 @@ pub enum RecoveryError {
         source: io::Error,
     },
     /// The checkpoint is damaged.
-    #[error(
-        "{path}: {source}; restore the file; if that cannot be done, and this is a member of several, remove it from the cluster and add it anew; if it is alone, restore its data directory from a backup (`metastore snapshot restore`)"
-    )]
+    #[error("{path}: {source}; restore the file; {REPLACE}")]
     Damaged {
         /// Its file.
         path: PathBuf,
         /// What is wrong.
         source: SnapshotError,
     },
-    /// The records of the log are whole, but cannot be decoded.
-    #[error("{path}: {what}; the log was written by another version or is damaged")]
+    /// The WAL records are intact but cannot be decoded.
+    #[error("{path}: {what}; the WAL is damaged or was written by another release")]
     Malformed {
-        /// The directory of the log.
+        /// The directory of the WAL.
         path: PathBuf,
         /// What is wrong.
-        what: String,
+        what: MalformedLog,
     },
+}
+
+/// Why records with valid checksums do not form a raft log.
+#[derive(Debug, thiserror::Error)]
+pub enum MalformedLog {
+    /// The vote or the commit index cannot be decoded.
+    #[error(transparent)]
+    Record(#[from] DecodeError),
+    /// The entry with this index cannot be decoded.
+    #[error("entry {0}: {1}")]
+    Entry(u64, DecodeError),
+    /// The metadata of the checkpoint cannot be decoded.
+    #[error(transparent)]
+    Metadata(#[from] BadMetadata),
+    /// The checkpoint's file name has this index, but its metadata has another.
+    #[error("the checkpoint that is named after entry {0} was taken at another entry")]
+    WrongCheckpoint(u64),
 }
 
 /// When the checkpoint is loaded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loading {
-    /// On another thread while the log is read, which can take just as long.
+    /// On another thread while the WAL is read, since both can take equally long.
     Parallel,
-    /// After the log is read.
+    /// After the WAL has been read.
     Sequential,
 }
 
-/// Opens the data of a member. A directory without an owner must have no data. It gets an empty log, and then this
-/// identity.
+/// Opens the data of a member. A directory without an owner must not contain data; it is given an empty WAL and then
+/// `identity`.
 pub fn open<F: Files>(
     data: &mut DataDir<F>,
     identity: &MemberIdentity,
@@ -151,7 +168,7 @@ pub fn open<F: Files>(
         let (wal, contents) = Wal::open(data.files(), &wal_dir, identity.log(), index, options)?;
         if let Some(torn) = &contents.torn {
             tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
-                "cut a torn tail off the log: a write that was never acknowledged");
+                "truncated a torn write at the end of the WAL; it was never acknowledged");
         }
         let closed_cleanly = contents.replayed.closed_cleanly;
         let log = decode_records(contents.replayed);
@@ -205,7 +222,7 @@ fn load_checkpoint_beside<T>(
     })
 }
 
-/// Reads a checkpoint: its store and its description.
+/// Reads a checkpoint and returns its store and its encoded metadata.
 pub fn load_checkpoint(files: &impl Files, file: &CheckpointFile) -> LoadResult {
     let damaged = |source| RecoveryError::Damaged {
         path: file.path.clone(),
@@ -222,29 +239,29 @@ pub fn load_checkpoint(files: &impl Files, file: &CheckpointFile) -> LoadResult 
     decoder.finish().map_err(damaged)
 }
 
-/// Decodes the records of a log that follows this checkpoint.
+/// Decodes WAL records into the raft log that follows the given checkpoint.
 ///
 /// # Errors
-/// What is wrong with them.
+/// Fails if a record cannot be decoded, or if the checkpoint does not match its file name.
 pub fn decode_log(
     replayed: Replayed,
     file: Option<&CheckpointFile>,
     checkpoint: Option<&(Store, Vec<u8>)>,
-) -> Result<RecoveredLog, String> {
+) -> Result<RecoveredLog, MalformedLog> {
     after_checkpoint(decode_records(replayed)?, file, checkpoint)
 }
 
-fn decode_records(replayed: Replayed) -> Result<RecoveredLog, String> {
+fn decode_records(replayed: Replayed) -> Result<RecoveredLog, MalformedLog> {
     let mut log = RecoveredLog::default();
     if let Some(vote) = replayed.vote {
-        log.vote = Some(codec::decode(&vote).map_err(|e| e.to_string())?);
+        log.vote = Some(codec::decode(&vote)?);
     }
     if let Some(committed) = replayed.committed {
-        log.committed = Some(codec::decode(&committed).map_err(|e| e.to_string())?);
+        log.committed = Some(codec::decode(&committed)?);
     }
     log.entries.reserve_exact(replayed.entries.len());
     for (index, payload) in replayed.entries {
-        let entry = codec::decode(&payload).map_err(|e| format!("entry {index}: {e}"))?;
+        let entry = codec::decode(&payload).map_err(|it| MalformedLog::Entry(index, it))?;
         log.entries.push(entry);
     }
     Ok(log)
@@ -255,14 +272,11 @@ fn after_checkpoint(
     mut log: RecoveredLog,
     file: Option<&CheckpointFile>,
     checkpoint: Option<&(Store, Vec<u8>)>,
-) -> Result<RecoveredLog, String> {
+) -> Result<RecoveredLog, MalformedLog> {
     if let (Some(file), Some((_, description))) = (file, checkpoint) {
-        let position = raft::position_of(description).map_err(|e| e.to_string())?;
+        let position = raft::position_of(description)?;
         if position.map(|at| at.index()) != Some(file.index) {
-            return Err(format!(
-                "the checkpoint named for entry {} holds another",
-                file.index
-            ));
+            return Err(MalformedLog::WrongCheckpoint(file.index));
         }
         log.purged = position;
     }
@@ -280,9 +294,9 @@ mod tests {
     use crate::checkpoint_file::Pace;
     use crate::files::RealFiles;
 
-    /// Opens a data directory without a log, with a checkpoint at this index if there is one. Returns the error, or an
+    /// Opens a data directory without a WAL, with a checkpoint at this index if there is one. Returns the error, or an
     /// empty text.
-    fn open_without_log(fresh: bool, checkpoint: Option<u64>) -> String {
+    fn open_without_wal(fresh: bool, checkpoint: Option<u64>) -> String {
         let root = TempDir::new().expect("a folder");
         let mut data = DataDir::open(root.path()).expect("a data directory");
         let identity = MemberIdentity::new(1, 2, "m2".into());
@@ -305,15 +319,15 @@ mod tests {
 
     #[test]
     fn an_incomplete_data_directory_is_an_error() {
-        assert_eq!(open_without_log(true, None), "", "a new member has no data");
-        let without_identity = open_without_log(true, Some(7));
+        assert_eq!(open_without_wal(true, None), "", "a new member has no data");
+        let without_identity = open_without_wal(true, Some(7));
         assert!(
             without_identity.contains("names no member"),
             "{without_identity}"
         );
         for checkpoint in [None, Some(7)] {
-            let without_log = open_without_log(false, checkpoint);
-            assert!(without_log.contains("the log is missing"), "{without_log}");
+            let without_wal = open_without_wal(false, checkpoint);
+            assert!(without_wal.contains("the WAL is missing"), "{without_wal}");
         }
     }
 

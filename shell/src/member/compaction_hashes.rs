@@ -1,21 +1,22 @@
-//! Hashes of the last compactions, with which `HashKV` answers. Members are compared by them.
+//! The hashes of recent compactions, which `HashKV` returns so that members can be compared.
 //!
-//! The history that a hash covers is freed soon after the compaction. A hash reads all keys, so a thread of its own
-//! computes it; a client that asks earlier waits for it. The hashes live as long as the process. If compactions come
-//! faster than they are hashed, the older ones are forgotten, because their views keep compacted values in memory.
+//! The history that a hash covers is freed soon after the compaction. Computing a hash reads every key, so it runs on
+//! its own thread, and a client that asks too early waits for it. The hashes are not persisted. If compactions arrive
+//! faster than they can be hashed, older ones are skipped, because their views keep compacted values in memory.
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use metastore_core::mvcc::{COMPACTIONS_MAX, Compaction, View};
 use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::HashKvResponse;
+use parking_lot::Mutex;
 
 use crate::background;
 use crate::sync::mpsc::{Receiver, Sender, channel};
 
-/// The hashes of the last compactions; cloning gives another handle.
+/// The hashes of recent compactions. Clones share the same hashes.
 #[derive(Clone, Default)]
 pub(crate) struct CompactionHashes(Arc<Mutex<VecDeque<Arc<CompactionHash>>>>);
 
@@ -36,7 +37,7 @@ struct CompactionHash {
 }
 
 impl CompactionHashes {
-    /// Starts the thread that computes them.
+    /// Starts the thread that computes the hashes.
     pub(crate) fn spawn(&self) -> io::Result<CompactionHasher> {
         let (to_hash, compactions) = channel::<Weak<CompactionHash>>();
         background::spawn("hashes", move || compute_all(&compactions))?;
@@ -46,19 +47,15 @@ impl CompactionHashes {
         })
     }
 
-    /// The hash of the compaction at this revision; `None` if it is not one of the last. It may take as long as reading
-    /// all keys.
+    /// The hash of the compaction at this revision, or `None` if that compaction is not a recent one. This can block
+    /// for as long as it takes to read every key.
     pub(crate) fn get(&self, revision: i64) -> Option<HashKvResponse> {
         let found = {
-            let all = self.lock();
+            let all = self.0.lock();
             let found = all.iter().find(|it| it.compaction.revision == revision);
             Arc::clone(found?)
         };
         Some(*found.compute())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<CompactionHash>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -72,13 +69,13 @@ fn compute_all(compactions: &Receiver<Weak<CompactionHash>>) {
 }
 
 impl CompactionHasher {
-    /// Records the compactions that `now` is the first view to have. Call it before readers can see that view.
+    /// Records the compactions that first appear in `now`. Call it before readers can see that view.
     pub(crate) fn record(&self, before: &Published, now: &Published) {
         if Arc::ptr_eq(&before.compactions, &now.compactions) {
             return;
         }
         let kept_bytes_max = now.limits.memory.map_or(u64::MAX, |it| it.bytes / 4);
-        self.hashes.lock().retain(|it| {
+        self.hashes.0.lock().retain(|it| {
             it.hash.get().is_some()
                 || now.removed_bytes.saturating_sub(it.removed_bytes) <= kept_bytes_max
         });
@@ -93,7 +90,7 @@ impl CompactionHasher {
             });
             // If the thread has ended, the first client that asks computes the hash.
             let _ = self.to_hash.send(Arc::downgrade(&hash));
-            let mut all = self.hashes.lock();
+            let mut all = self.hashes.0.lock();
             if all.len() == COMPACTIONS_MAX {
                 all.pop_front();
             }
@@ -105,7 +102,7 @@ impl CompactionHasher {
 impl CompactionHash {
     fn compute(&self) -> &HashKvResponse {
         self.hash.get_or_init(|| {
-            let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut view = self.view.lock();
             let view = view.take().expect("a compaction is hashed once");
             self.compaction.hash(&view)
         })
@@ -194,7 +191,7 @@ mod tests {
             while store.remove_compacted(9) == CompactionProgress::More {}
             before = now;
         }
-        let kept = Vec::from_iter(hashes.lock().iter().map(|it| it.compaction.revision));
+        let kept = Vec::from_iter(hashes.0.lock().iter().map(|it| it.compaction.revision));
         assert_eq!(kept, [9, 10, 11]);
     }
 }

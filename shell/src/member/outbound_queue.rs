@@ -1,14 +1,14 @@
-//! Messages to other members, on their way from the member thread to the thread of the peer connections.
+//! Carries messages for other members from the member thread to the peer thread.
 
 use std::future::poll_fn;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use metastore_core::api::response::MemberInfo;
 use metastore_core::member::DirectoryCheck;
 use metastore_core::raft::PeerMessage;
 
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 #[cfg(test)]
 mod interleavings;
@@ -19,19 +19,19 @@ pub(crate) struct OutboundMessage {
     pub(crate) message: PeerMessage,
 }
 
-/// The queue to the thread of the peer connections; cloning gives another handle.
+/// The queue to the peer thread. Clones share the same queue.
 ///
-/// It has no bound of its own: the thread empties it at once, and returns what it cannot send.
+/// It needs no bound, because the peer thread empties it immediately and returns what it cannot send.
 #[derive(Clone, Default)]
 pub(crate) struct OutboundQueue(Arc<Mutex<OutboundBatch>>);
 
-/// What was queued since the last time.
+/// Everything that was queued since the last batch was taken.
 #[derive(Default)]
 pub(crate) struct OutboundBatch {
     pub(crate) messages: Vec<OutboundMessage>,
     /// The members, if they have changed.
     pub(crate) members: Option<Arc<[MemberInfo]>>,
-    /// What handshakes list and are checked against, if that has changed.
+    /// The directory ids that handshakes send and check, if they have changed.
     pub(crate) directories: Option<Arc<DirectoryCheck>>,
     closed: bool,
     waker: Option<Waker>,
@@ -51,12 +51,12 @@ impl OutboundQueue {
         self.update(|batch| batch.members = Some(members));
     }
 
-    /// Tells the thread by which data directories the members are known.
+    /// Tells the thread the ids of the members' data directories.
     pub(crate) fn set_directories(&self, directories: Arc<DirectoryCheck>) {
         self.update(|batch| batch.directories = Some(directories));
     }
 
-    /// Ends the thread.
+    /// Makes the thread exit.
     pub(crate) fn close(&self) {
         self.update(|batch| batch.closed = true);
     }
@@ -64,7 +64,7 @@ impl OutboundQueue {
     /// Waits for a batch; `None` once the queue is closed.
     pub(crate) async fn take(&self) -> Option<OutboundBatch> {
         poll_fn(|cx| {
-            let mut batch = self.lock();
+            let mut batch = self.0.lock();
             if batch.closed {
                 return Poll::Ready(None);
             }
@@ -78,16 +78,12 @@ impl OutboundQueue {
     }
 
     fn update(&self, change: impl FnOnce(&mut OutboundBatch)) {
-        let mut batch = self.lock();
+        let mut batch = self.0.lock();
         change(&mut batch);
         let waker = batch.waker.take();
         drop(batch);
         if let Some(waker) = waker {
             waker.wake();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OutboundBatch> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

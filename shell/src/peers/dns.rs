@@ -1,34 +1,34 @@
-//! DNS lookups of peer URLs that name a host.
+//! Resolves the host names in peer URLs.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
 /// The result of a lookup, once there is one.
-type LookupResult = Option<Result<Rc<[IpAddr]>, String>>;
+type LookupResult = Option<Result<Rc<[IpAddr]>, Arc<io::Error>>>;
 
 thread_local! {
     /// Lookups in progress, by host.
     static LOOKUPS: RefCell<BTreeMap<String, watch::Receiver<LookupResult>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// The addresses of a host, with this port. Call it within a `LocalSet`.
+/// Resolves a host and returns its addresses with this port. Must be called within a `LocalSet`.
 ///
-/// A lookup takes a thread and cannot be cancelled, and callers try again long before the system gives up. So a DNS
-/// server that does not answer would use up threads. Therefore each host has one lookup at a time, which all callers
-/// share.
+/// A lookup occupies a thread and cannot be cancelled, and callers retry long before the resolver gives up. An
+/// unresponsive DNS server would therefore exhaust threads, so all callers share one lookup per host.
 pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let mut lookup = shared_lookup(host);
     // The sender is dropped without a result only when the thread ends.
     let found = lookup.wait_for(Option::is_some).await;
     let found = found.map_err(io::Error::other)?.clone();
-    let addresses = found.unwrap_or_else(|| Err("no answer".to_owned()));
+    let addresses = found.expect("the lookup has finished");
     let addresses = addresses.map_err(io::Error::other)?;
     let addresses = addresses.iter().map(|ip| SocketAddr::new(*ip, port));
     Ok(addresses.collect())
@@ -51,7 +51,7 @@ fn shared_lookup(host: &str) -> watch::Receiver<LookupResult> {
 async fn look_up(host: String, result: watch::Sender<LookupResult>) {
     let found = match lookup_host((host.as_str(), 0)).await {
         Ok(addresses) => Ok(addresses.map(|address| address.ip()).collect()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(Arc::new(error)),
     };
     LOOKUPS.with_borrow_mut(|lookups| lookups.remove(&host));
     // All callers may have gone.

@@ -1,4 +1,4 @@
-//! Writes a snapshot file on a background thread, as fast as its chunks are taken. And checks one that arrives.
+//! Encodes a snapshot on a background thread, only as fast as its chunks are consumed, and verifies incoming snapshots.
 
 use std::io::{self, Write};
 
@@ -26,13 +26,13 @@ pub enum Selection {
 pub struct Chunk {
     /// At most 512 KiB.
     pub bytes: Vec<u8>,
-    /// Bytes of the database after this chunk.
+    /// The number of database bytes that follow this chunk.
     pub remaining: u64,
-    /// The hash is the last chunk.
+    /// Whether this chunk is the SHA-256, which comes last.
     pub is_hash: bool,
 }
 
-/// The thread ends when the receiver is dropped. It keeps `permit` until then.
+/// Starts the encoding thread. It exits when the receiver is dropped, and holds `permit` until then.
 pub fn spawn(
     state: StateView,
     selection: Selection,
@@ -94,7 +94,7 @@ impl Write for Chunker {
     }
 }
 
-/// Checks that pieces of any size end with the SHA-256 of all bytes before it.
+/// Checks that a stream, fed in pieces of any size, ends with the SHA-256 of all preceding bytes.
 pub struct HashCheck {
     hash: Context,
     /// The last bytes, which are not hashed.
@@ -124,7 +124,7 @@ impl HashCheck {
     pub fn finish(self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.hash.finish().as_ref() == self.tail,
-            "the SHA-256 at its end is not that of its contents"
+            "the SHA-256 at its end does not match its contents"
         );
         Ok(())
     }

@@ -1,7 +1,8 @@
-//! The versions and cipher suites of TLS that are offered.
+//! Selects the TLS versions and cipher suites to offer.
 
 use std::sync::Arc;
 
+use anyhow::{Result, bail};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
@@ -24,7 +25,7 @@ impl Default for Protocol {
 
 impl Protocol {
     /// As in etcd, `--cipher-suites` limits TLS 1.2 only.
-    pub(super) fn new(config: &SecurityConfig) -> Result<Self, String> {
+    pub(super) fn new(config: &SecurityConfig) -> Result<Self> {
         let mut provider = aws_lc_rs::default_provider();
         let (suites, wanted) = (&mut provider.cipher_suites, &config.cipher_suites);
         for name in wanted
@@ -35,9 +36,9 @@ impl Protocol {
                 .iter()
                 .any(|weak| name.contains(weak))
             {
-                return Err(format!(
+                bail!(
                     "--cipher-suites: {name} is unknown; use names such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
-                ));
+                );
             }
             tracing::warn!(
                 suite = name,
@@ -58,7 +59,9 @@ impl Protocol {
             .map(|(_, version)| version)
             .collect();
         if versions.is_empty() {
-            return Err("--tls-min-version, --tls-max-version and --cipher-suites leave nothing to offer; unset one".into());
+            bail!(
+                "--tls-min-version, --tls-max-version and --cipher-suites leave nothing to offer; unset one"
+            );
         }
         Ok(Self {
             provider: Arc::new(provider),
