@@ -1,9 +1,8 @@
-//! The threads that write the log and the checkpoints. What they write, and in which order, is decided in `shell/disk/`,
-//! which the simulator runs, too.
+//! The threads that write the WAL and the checkpoints. What they write, and in which order, is decided by the crate in
+//! `shell/disk/`, which the simulator also runs.
 
 pub(crate) mod checkpoint_thread;
-pub mod log_stats;
-pub(crate) mod log_thread;
 #[cfg(test)]
 pub(crate) mod scheduled_files;
 pub(crate) mod segment_thread;
+pub(crate) mod wal_thread;

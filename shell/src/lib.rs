@@ -2,7 +2,7 @@
 //!
 //! | folder | what is in it | may use |
 //! |---|---|---|
-//! | `commands` | the commands, which serve no client | all but `server` |
+//! | `tooling` | what the commands in `shell/cli/` need besides the configuration | all but `server` |
 //! | `server` | start and stop, the threads, the connections of clients | all |
 //! | `http` | the JSON gateway, the console page, probes and `/metrics` | all below but `backup` |
 //! | `dispatch` | gives an admitted call to its service | all below but `backup` |
@@ -10,33 +10,32 @@
 //! | `services` | etcd's gRPC services, one module for each | all below but `backup` |
 //! | `admission` | whether a call may run, and when | `rpc`, `member`, `auth`, `access_log`, `overload` |
 //! | `rpc` | the gRPC wire format, and the table of methods | `overload`, `transport` |
-//! | `backup` | backups by interval | `member`, `snapshot` |
-//! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
+//! | `backup` | periodic backups | `member`, `snapshot` |
+//! | `cluster` | how a member finds, joins or bootstraps its cluster | `peers`, `member`, `disk` |
 //! | `peers` | the connections from and to other members | `member`, `transport`, `tls` |
-//! | `member` | the thread of the core, and the queues to and from it | `flight_recorder`, `disk`, `overload`, `auth` |
-//! | `flight_recorder` | the inputs of the core in a ring of files | `disk` |
-//! | `snapshot` | etcd's snapshot files, out and in | |
+//! | `member` | the member thread, which runs the core, and the queues to and from it | `flight_recorder`, `disk`, `overload`, `auth` |
+//! | `flight_recorder` | records the inputs of the core in a ring of files | `disk` |
+//! | `snapshot` | writes and checks etcd's snapshot files | |
 //! | `auth` | passwords and tokens | |
 //! | `tls` | certificates and handshakes | `transport`, `disk` |
 //! | `access_log` | who has read or changed which key | `overload`, `disk` |
 //! | `clients` | the open connections of clients, and their drain | `overload` |
 //! | `overload` | the budgets and permits of each connection and call | `transport` |
-//! | `disk` | the threads of the log and of checkpoints; their files are in `shell/disk/` | |
+//! | `disk` | the WAL and checkpoint threads; their files are in `shell/disk/` | |
 //! | `transport` | sockets and their limits | |
-//! | `metrics` | what all other parts count | |
+//! | `metrics` | the Prometheus metrics of all other parts | |
 //! | `memory` | how much memory the process may use | |
 //! | `sync` | locks, channels and threads, which tests can schedule | |
 //! | `config`, `logging` | flags and the configuration file; log lines | |
 
 #![forbid(unsafe_code)]
 
-pub mod commands;
 pub mod config;
-pub mod disk;
 pub mod logging;
 pub mod notify;
 pub mod server;
 pub mod signals;
+pub mod tooling;
 pub mod transport;
 
 mod access_log;
@@ -47,6 +46,7 @@ mod background;
 mod backup;
 mod clients;
 mod cluster;
+mod disk;
 mod dispatch;
 mod flight_recorder;
 mod http;

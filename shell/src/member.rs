@@ -1,4 +1,4 @@
-//! The thread that runs the core, and the queues to it and from it.
+//! The member thread, which runs the core, and the queues that lead to and from it.
 
 pub(crate) mod compacted_views;
 pub(crate) mod compaction_hashes;
@@ -6,10 +6,10 @@ pub(crate) mod driver;
 pub(crate) mod group_commit;
 pub(crate) mod handle;
 pub(crate) mod lock_call;
-pub(crate) mod log_queue;
-mod log_stall;
 pub(crate) mod outbound_queue;
 pub(crate) mod pending_calls;
 pub(crate) mod queue;
 mod space_alarm;
 pub(crate) mod view_feed;
+pub(crate) mod wal_queue;
+mod wal_stall;

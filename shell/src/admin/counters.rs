@@ -1,10 +1,11 @@
 //! How much some metrics have grown in about the last five minutes, for the status of this member.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_proto::metastorepb::MemberStatus;
+use parking_lot::Mutex;
 use prometheus::core::Collector;
 
 use crate::metrics;
@@ -32,8 +33,8 @@ impl Counters {
         let by_cause = metrics::SLOW_REQUESTS.collect();
         let by_cause = by_cause.iter().flat_map(|it| it.get_metric());
         Self {
-            syncs: metrics::SYNC_SECONDS.get_sample_count(),
-            sync_seconds: metrics::SYNC_SECONDS.get_sample_sum(),
+            syncs: metrics::FSYNC_SECONDS.get_sample_count(),
+            sync_seconds: metrics::FSYNC_SECONDS.get_sample_sum(),
             leader_changes: metrics::LEADER_CHANGES.get(),
             slow_requests: whole(by_cause.map(|it| it.get_counter().get_value()).sum()),
             failed_proposals: metrics::PROPOSALS_FAILED.get(),
@@ -47,15 +48,15 @@ impl RecentCounters {
     /// Samples the metrics until the server stops.
     pub(crate) async fn sample(self: Arc<Self>) {
         loop {
-            self.lock().push_front(Counters::read());
-            self.lock().truncate(SAMPLES_MAX);
+            self.0.lock().push_front(Counters::read());
+            self.0.lock().truncate(SAMPLES_MAX);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 
     /// A status that has only the fields which count recent events.
     pub(super) fn status(&self) -> MemberStatus {
-        let before = self.lock().back().copied().unwrap_or_default();
+        let before = self.0.lock().back().copied().unwrap_or_default();
         let now = Counters::read();
         let syncs = (now.syncs - before.syncs).max(1);
         MemberStatus {
@@ -67,10 +68,6 @@ impl RecentCounters {
             lost_access_records: now.lost_access_records - before.lost_access_records,
             ..MemberStatus::default()
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Counters>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,7 +8,7 @@ use metastore_proto::peer::AdminResponse;
 use metastore_proto::peer::admin_request::Query;
 
 use super::accesses;
-use super::state::{AdminState, lock};
+use super::state::AdminState;
 use crate::metrics;
 use crate::peers::admin::AdminResult;
 use crate::services::maintenance::quota_in_force;
@@ -41,7 +41,7 @@ pub(super) async fn answer(admin: &AdminState, query: Query) -> AdminResult {
 }
 
 async fn watchers(admin: &AdminState) -> Vec<Watchers> {
-    let (threads, mut all) = (lock(&admin.threads).clone(), Vec::new());
+    let (threads, mut all) = (admin.threads.lock().clone(), Vec::new());
     for thread in threads {
         // An error means that the thread has ended.
         let listed = thread

@@ -1,8 +1,9 @@
 //! What a member keeps for the Admin service.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use metastore_proto::metastorepb::SpaceSample;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::counters::RecentCounters;
@@ -51,10 +52,6 @@ impl AdminState {
 
     /// Registers the calling connection thread, so that its watchers can be listed.
     pub(crate) fn add_this_thread(&self) {
-        lock(&self.threads).push(Handle::current());
+        self.threads.lock().push(Handle::current());
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! The response to a write for which there is no space, and the log lines that explain it to the operator.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use metastore_core::api::alarm::Alarm;
 use metastore_core::api::auth::Caller;
@@ -9,6 +9,7 @@ use metastore_core::api::key::KeyRange;
 use metastore_core::auth::Access;
 use metastore_core::state::published::Published;
 use metastore_core::state::quota;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -30,15 +31,11 @@ struct Reported {
 }
 
 impl SpaceReport {
-    fn lock(&self) -> MutexGuard<'_, Reported> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// What has filled the store. `None` without a NOSPACE alarm, and until another thread has found it out.
     fn largest_prefixes(self: &Arc<Self>, published: &Arc<Published>) -> Option<String> {
         let alarm = published.alarms().find(|it| it.until_bytes.is_some())?;
         let subject = Some((*alarm, published.view.compact_revision()));
-        let mut reported = self.lock();
+        let mut reported = self.0.lock();
         if reported.subject != subject {
             (reported.subject, reported.largest_prefixes) = (subject, None);
             let (this, published) = (Arc::clone(self), Arc::clone(published));
@@ -48,7 +45,7 @@ impl SpaceReport {
                     usage,
                     "NOSPACE is raised until deletes and a compaction have freed 5%"
                 );
-                let mut reported = this.lock();
+                let mut reported = this.0.lock();
                 if reported.subject == subject {
                     reported.largest_prefixes = Some(usage);
                 }
@@ -59,7 +56,7 @@ impl SpaceReport {
 
     /// Says why a write was refused, where neither an alarm nor the text of the error does.
     fn log(&self, error: &SpaceError, caller: &Caller, published: &Published) {
-        let may_log = |what| self.lock().log_limit.allows(what, Instant::now());
+        let may_log = |what| self.0.lock().log_limit.allows(what, Instant::now());
         match (error, caller) {
             (SpaceError::Leases, Caller::User(user, _)) if may_log("leases") => tracing::warn!(
                 user = &**user,

@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -83,10 +84,10 @@ impl ConnectionLoad {
     /// Rejects a write whose headers have just arrived, if it would wait too long for a permit.
     pub(crate) fn admit_write(&self) -> Result<(), Overloaded> {
         static LOG_LIMIT: LazyLock<Mutex<LogRateLimit>> = LazyLock::new(Mutex::default);
-        if !self.write_queue().is_full() {
+        if !self.write_queue.lock().is_full() {
             return Ok(());
         }
-        if let Ok(mut limit) = LOG_LIMIT.try_lock()
+        if let Some(mut limit) = LOG_LIMIT.try_lock()
             && limit.allows("writes", Instant::now())
         {
             tracing::warn!(
@@ -101,20 +102,15 @@ impl ConnectionLoad {
         struct Waiting<'a>(&'a ConnectionLoad);
         impl Drop for Waiting<'_> {
             fn drop(&mut self) {
-                self.0.write_queue().leave();
+                self.0.write_queue.lock().leave();
             }
         }
-        self.write_queue().enter();
+        self.write_queue.lock().enter();
         let _waiting = Waiting(self);
         let permit = Arc::clone(&self.write_permits).acquire_many_owned(cost);
         let permit = permit.await.expect("it is never closed");
-        self.write_queue().count_permit(Instant::now());
+        self.write_queue.lock().count_permit(Instant::now());
         permit
-    }
-
-    fn write_queue(&self) -> MutexGuard<'_, WriteQueue> {
-        let queue = self.write_queue.lock();
-        queue.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How many pieces of responses were written since the last call.

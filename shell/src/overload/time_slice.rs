@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 const SLICE: Duration = Duration::from_millis(1);
@@ -33,7 +33,7 @@ struct SliceState {
 impl TimeSlice {
     /// Ready if a stream may work now. `has_waited` belongs to the stream, and is false at first.
     pub(crate) fn poll_turn(&self, cx: &Context<'_>, has_waited: &mut bool) -> Poll<()> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.used < SLICE && (*has_waited || state.waiting.is_empty()) {
             *has_waited = false;
             return Poll::Ready(());
@@ -48,7 +48,7 @@ impl TimeSlice {
 
     /// Charges the time that a stream has worked to the slice.
     pub(crate) fn spend(&self, time: Duration) {
-        self.state().used += time;
+        self.state.lock().used += time;
     }
 
     /// Begins the next slice whenever streams wait and the other connections have had their turn.
@@ -56,7 +56,7 @@ impl TimeSlice {
         loop {
             tokio::task::yield_now().await;
             {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 state.used = Duration::ZERO;
                 let count = state
                     .waiting
@@ -70,10 +70,6 @@ impl TimeSlice {
             }
             self.used_up.notified().await;
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, SliceState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

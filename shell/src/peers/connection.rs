@@ -1,10 +1,10 @@
-//! Keeps the two connections to one member.
+//! Maintains the two outgoing connections to one member.
 //!
-//! A connection that broke is noticed at once. A connection whose packets vanish is noticed by missing
-//! acknowledgements: then other attempts begin beside it, and the first one that the receiver accepts replaces it. So a
-//! network that works again is used at once, and not only when the back-off of the system ends.
+//! A broken connection is noticed immediately. A connection whose packets are silently dropped is noticed by its
+//! missing acknowledgements. New attempts then run alongside it, and the first one that the receiver accepts replaces
+//! it. This way a repaired network is used immediately, instead of after TCP's backoff.
 //!
-//! A message that finds no connection for half an election timeout is returned to the member thread as undelivered.
+//! A message that has no connection for half an election timeout is returned to the member thread as undelivered.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::body::{Body, Incoming};
@@ -71,9 +72,9 @@ struct PeerConnection {
 
 /// How a connection ended.
 enum ConnectionEnd {
-    /// Another one was accepted meanwhile.
+    /// A new connection was accepted in the meantime.
     Replaced(AcceptedStream),
-    /// It broke, or the receiver does not acknowledge.
+    /// The connection broke, or the receiver stopped acknowledging.
     Lost(String),
 }
 
@@ -108,7 +109,7 @@ const FAILED_PAUSE_MAX: Duration = Duration::from_millis(100);
 const UNLOGGED_FAILURE_MAX: Duration = Duration::from_secs(2);
 
 impl PeerConnections {
-    /// Begins to connect.
+    /// Starts connecting.
     pub(super) fn open(
         local: &LocalMember,
         id: u64,
@@ -147,12 +148,12 @@ impl PeerConnections {
         }
     }
 
-    /// New connections take their permits from here.
+    /// Sets the semaphore from which new connections take their permits.
     pub(super) fn set_permits(&self, permits: Arc<Semaphore>) {
         *self.shared.permits.borrow_mut() = permits;
     }
 
-    /// New connections go to these URLs. A connection to another URL that works is kept.
+    /// Sets the URLs for new connections. A working connection to another URL is kept.
     pub(super) fn set_urls(&self, urls: &[String]) {
         let parsed: Vec<Url> = urls.iter().filter_map(|url| url.parse().ok()).collect();
         if *self.shared.urls.borrow() == parsed {
@@ -165,7 +166,7 @@ impl PeerConnections {
         self.shared.count_loss();
     }
 
-    /// Queues a message for its connection, or returns it if too many wait.
+    /// Queues a message on the appropriate connection, or returns it if that queue is full.
     pub(super) fn send(&self, message: PeerMessage) -> Option<PeerMessage> {
         let queue = match message.is_bulk() {
             true => &self.bulk,
@@ -223,7 +224,7 @@ impl PeerConnection {
                     tracing::info!(
                         remote_peer_id = self.id(),
                         bulk = self.bulk,
-                        "replaced a silent connection to a member"
+                        "replaced an unresponsive connection to a member"
                     );
                     next = Some(stream);
                 }
@@ -307,7 +308,7 @@ impl PeerConnection {
                         next = next.max(Instant::now() + ACCEPT_GRACE + jitter());
                         handshakes.push(self.shake_hands(permit, stream, url));
                     }
-                    Err(reason) => self.log_long_failure(began, reason),
+                    Err(error) => self.log_long_failure(began, error.to_string()),
                 },
                 Some(accepted) = handshakes.next() => match accepted {
                     Ok(stream) => return stream,
@@ -335,15 +336,14 @@ impl PeerConnection {
     }
 
     /// A connection before its handshake, and its permit.
-    async fn open_stream(&self, url: Url) -> Result<(OwnedSemaphorePermit, Stream, Url), String> {
+    async fn open_stream(&self, url: Url) -> anyhow::Result<(OwnedSemaphorePermit, Stream, Url)> {
         let connect_timeout = self.peer.local.election_timeout;
         let permits = Arc::clone(&self.peer.permits.borrow());
-        let permit = permits.acquire_owned().await;
-        let permit = permit.map_err(|error| error.to_string())?;
+        let permit = permits.acquire_owned().await?;
         match timeout(connect_timeout, dial::connect(&url)).await {
             Ok(Ok(stream)) => Ok((permit, stream, url)),
-            Ok(Err(error)) => Err(format!("{url}: {error}")),
-            Err(_) => Err(format!("{url}: nobody answered within {connect_timeout:?}")),
+            Ok(Err(error)) => bail!("{url}: {error}"),
+            Err(_) => bail!("{url}: cannot connect within {connect_timeout:?}"),
         }
     }
 
@@ -401,7 +401,7 @@ impl PeerConnection {
                         self.acknowledge(receipt);
                         losses = self.peer.losses.get();
                     }
-                    Err(reason) => return ConnectionEnd::Lost(reason),
+                    Err(error) => return ConnectionEnd::Lost(error.to_string()),
                 },
                 () = self.peer.lost.notified(), if self.bulk => ticks.reset_immediately(),
                 _ = ticks.tick() => match self.check_health(losses) {
@@ -410,7 +410,7 @@ impl PeerConnection {
                         replacement.get_or_insert_with(|| Box::pin(self.dial()));
                     }
                     Health::Dead => {
-                        return ConnectionEnd::Lost("the member does not confirm what it is sent".into());
+                        return ConnectionEnd::Lost("the member does not acknowledge messages".into());
                     }
                 },
                 accepted = async { replacement.as_mut().expect("checked").await }, if replacement.is_some() => {
@@ -449,26 +449,22 @@ impl PeerConnection {
 }
 
 /// The next acknowledgement of the receiver.
-async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> Result<Receipt, String> {
+async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> anyhow::Result<Receipt> {
     loop {
-        if let Some(ack) = frames.next_frame().map_err(|error| error.to_string())? {
-            return Receipt::decode(ack).map_err(|error| error.to_string());
+        if let Some(ack) = frames.next_frame()? {
+            return Ok(Receipt::decode(ack)?);
         }
         let frame = poll_fn(|cx| Pin::new(&mut *acks).poll_frame(cx)).await;
-        let frame = match frame {
-            Some(Ok(frame)) => frame,
-            Some(Err(error)) => return Err(error.to_string()),
-            None => return Err("the member closed the connection".into()),
-        };
+        let frame = frame.context("the member closed the connection")??;
         match frame.into_data() {
             Ok(data) => frames.push(&data),
             Err(trailers) => {
                 let trailers = trailers.into_trailers().unwrap_or_default();
                 let status = super::unary::read_status(&trailers);
-                return Err(status.map_or_else(
-                    || "the member ended the connection".into(),
-                    |status| status.message().to_owned(),
-                ));
+                bail!(
+                    "{}",
+                    status.context("the member closed the stream")?.message()
+                );
             }
         }
     }

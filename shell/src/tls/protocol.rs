@@ -1,7 +1,8 @@
-//! The versions and cipher suites of TLS that are offered.
+//! Selects the TLS versions and cipher suites to offer.
 
 use std::sync::Arc;
 
+use anyhow::{Result, bail};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
@@ -13,9 +14,18 @@ pub(super) struct Protocol {
     pub(super) versions: Vec<&'static SupportedProtocolVersion>,
 }
 
+impl Default for Protocol {
+    fn default() -> Self {
+        Self {
+            provider: Arc::new(aws_lc_rs::default_provider()),
+            versions: vec![&TLS13, &TLS12],
+        }
+    }
+}
+
 impl Protocol {
     /// As in etcd, `--cipher-suites` limits TLS 1.2 only.
-    pub(super) fn new(config: &SecurityConfig) -> Result<Self, String> {
+    pub(super) fn new(config: &SecurityConfig) -> Result<Self> {
         let mut provider = aws_lc_rs::default_provider();
         let (suites, wanted) = (&mut provider.cipher_suites, &config.cipher_suites);
         for name in wanted
@@ -26,9 +36,9 @@ impl Protocol {
                 .iter()
                 .any(|weak| name.contains(weak))
             {
-                return Err(format!(
+                bail!(
                     "--cipher-suites: {name} is unknown; use names such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
-                ));
+                );
             }
             tracing::warn!(
                 suite = name,
@@ -49,7 +59,9 @@ impl Protocol {
             .map(|(_, version)| version)
             .collect();
         if versions.is_empty() {
-            return Err("--tls-min-version, --tls-max-version and --cipher-suites leave nothing to offer; unset one".into());
+            bail!(
+                "--tls-min-version, --tls-max-version and --cipher-suites leave nothing to offer; unset one"
+            );
         }
         Ok(Self {
             provider: Arc::new(provider),

@@ -1,19 +1,21 @@
-//! A socket that writes once per poll of its connection, however many responses the poll produced.
+//! A socket that writes once per poll of its connection, however many responses that poll produced.
 //!
-//! The HTTP/2 layer flushes after every response of a few hundred bytes. Each flush costs a system call, a TCP segment
-//! and a wake-up of the client. Here its writes and flushes go to a buffer, and the buffer goes to the socket when the
-//! connection can do no more for now.
+//! h2 flushes after every response, even one of a few hundred bytes, and each flush costs a system call, a TCP segment
+//! and a wake-up of the client. This socket collects those writes in a buffer and sends it when the connection has
+//! nothing more to do.
 //!
-//! The socket also ends the turn of a connection that has read or written enough, so that the others get theirs.
+//! It also makes a connection yield once it has read or written enough, so that other connections on the thread get to
+//! run.
 
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::frames::FrameCounter;
@@ -26,7 +28,7 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// A buffer that outgrows so many bytes gets its full size at once. Doubling would copy each burst a second time.
 const SMALL_BUFFER_BYTES: usize = 32 << 10;
 
-/// A socket with a write buffer; cloning gives another handle on the same socket.
+/// A socket with a write buffer. Clones refer to the same socket.
 #[derive(Clone)]
 pub(crate) struct BufferedSocket(Arc<Mutex<SocketState>>);
 
@@ -84,8 +86,8 @@ impl BufferedSocket {
         })))
     }
 
-    /// Runs a connection that uses this socket, and writes the buffer after each poll. `take_written` returns the
-    /// number of pieces of responses that the poll has written.
+    /// Runs a connection that uses this socket, and flushes the buffer after each poll. `take_written` returns the
+    /// number of response pieces that the poll wrote.
     pub(crate) async fn drive<T>(
         self,
         connection: impl Future<Output = T>,
@@ -94,7 +96,7 @@ impl BufferedSocket {
         let mut connection = pin!(connection);
         poll_fn(|cx| {
             let result = connection.as_mut().poll(cx);
-            let mut socket = self.lock();
+            let mut socket = self.0.lock();
             // An error returns at the next read or write of the connection, which ends it.
             let _ = socket.write_out(cx);
             socket.frames.allow_pings(take_written());
@@ -116,20 +118,20 @@ impl BufferedSocket {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        let mut socket = self.lock();
+        let mut socket = self.0.lock();
         socket.peeked = first.into();
         Ok(socket.preface.is_http2())
     }
 
-    /// After [`Self::begins_with_http2`], waits until the client begins a request, although it has got nothing yet. After
-    /// an error or a cancellation the socket is of no use.
+    /// Waits until the client starts a request, without sending it anything. Call it after [`Self::begins_with_http2`].
+    /// The socket is unusable if this fails or is cancelled.
     pub(crate) async fn wait_for_first_request(&mut self) -> io::Result<()> {
         const HEADERS: u8 = 1;
         let (mut read, mut frame) = (Vec::new(), HTTP2_PREFACE.len());
         while frame < READ_BYTES {
             match read.get(frame..frame + FRAME_HEADER_BYTES) {
                 Some([_, _, _, HEADERS, ..]) => {
-                    let mut socket = self.lock();
+                    let mut socket = self.0.lock();
                     socket.peeked = [&read[..], &socket.peeked].concat().into();
                     return Ok(());
                 }
@@ -149,16 +151,12 @@ impl BufferedSocket {
 
     /// When the client last sent anything.
     pub(crate) fn last_read(&self) -> Instant {
-        self.lock().last_read
+        self.0.lock().last_read
     }
 
     /// Whether the client has sent a whole preface.
     pub(crate) fn has_received_preface(&self) -> bool {
-        self.lock().preface.is_complete()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SocketState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().preface.is_complete()
     }
 }
 
@@ -238,7 +236,7 @@ impl AsyncRead for BufferedSocket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut socket = self.lock();
+        let mut socket = self.0.lock();
         if !socket.peeked.is_empty() {
             let count = socket.peeked.len().min(buf.remaining());
             buf.put_slice(&socket.peeked.split_to(count));
@@ -291,7 +289,7 @@ impl AsyncWrite for BufferedSocket {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut socket = self.lock();
+        let mut socket = self.0.lock();
         ready!(socket.poll_space(cx))?;
         let mut taken = 0;
         for part in parts {
@@ -305,7 +303,7 @@ impl AsyncWrite for BufferedSocket {
 
     /// Without it, h2 gathers more frames for one write. HTTP/1 would copy whole bodies, which no call counts then.
     fn is_write_vectored(&self) -> bool {
-        !self.lock().preface.is_http2()
+        !self.0.lock().preface.is_http2()
     }
 
     /// Does nothing: [`BufferedSocket::drive`] writes the buffer at the end of the poll.
@@ -314,7 +312,7 @@ impl AsyncWrite for BufferedSocket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut socket = self.lock();
+        let mut socket = self.0.lock();
         ready!(socket.write_out(cx))?;
         Pin::new(&mut socket.io).poll_shutdown(cx)
     }
@@ -343,11 +341,12 @@ mod tests {
         let client = TcpStream::connect(listener.local_addr().expect("bound"))
             .await
             .expect("a connection");
+        (accept(&listener).await, client)
+    }
+
+    async fn accept(listener: &TcpListener) -> BufferedSocket {
         let (server, _) = listener.accept().await.expect("a connection");
-        (
-            BufferedSocket::new(Either::Left(Either::Left(server))),
-            client,
-        )
+        BufferedSocket::new(Either::Left(Either::Left(server)))
     }
 
     #[tokio::test]
@@ -400,11 +399,7 @@ mod tests {
             .connect(listener.local_addr().expect("bound"))
             .await
             .expect("a connection");
-        let (server, _) = listener.accept().await.expect("a connection");
-        (
-            BufferedSocket::new(Either::Left(Either::Left(server))),
-            client,
-        )
+        (accept(&listener).await, client)
     }
 
     #[tokio::test]
@@ -417,13 +412,13 @@ mod tests {
         while received < 8 * BUFFER_BYTES_MAX {
             poll_fn(|cx| {
                 // One poll: the socket takes a part, and the connection writes as much.
-                let _ = socket.lock().write_out(cx);
+                let _ = socket.0.lock().write_out(cx);
                 let _ = Pin::new(&mut socket).poll_write(cx, &[1; POLL_BYTES]);
                 Poll::Ready(())
             })
             .await;
-            assert!(socket.lock().unwritten() > 0, "the client is behind");
-            most = most.max(socket.lock().buffer.len());
+            assert!(socket.0.lock().unwritten() > 0, "the client is behind");
+            most = most.max(socket.0.lock().buffer.len());
             match client.try_read(&mut bytes) {
                 Ok(taken) => received += taken,
                 Err(_) => tokio::time::sleep(std::time::Duration::from_millis(1)).await,

@@ -1,6 +1,6 @@
 //! The direct path, tonic and the JSON gateway give the same answers to the same requests.
 
-use metastore::methods::METHODS;
+use metastore_server::methods::METHODS;
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::http_client::{reply, send};
 use metastore_test_support::json_client::{JsonClient, Reply, bytes, key, start};

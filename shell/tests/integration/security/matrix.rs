@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use metastore::methods::{METHODS, Method, Permission};
+use metastore_server::methods::{METHODS, Method, Permission};
 use metastore_test_support::http_client::{post, reply};
 use metastore_test_support::json_client::{JsonClient, all_methods, bytes, credentials, key};
 use serde_json::{Value, json};
@@ -206,7 +206,7 @@ fn the_table_has_every_method_of_the_api() {
 }
 
 #[tokio::test]
-async fn every_method_needs_exactly_its_right() {
+async fn every_method_needs_exactly_its_permission() {
     check_all(false).await;
 }
 
