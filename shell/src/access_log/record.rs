@@ -1,4 +1,4 @@
-//! One record of the access log. `docs/access-log.md` has its layout; numbers are little-endian.
+//! One record of the access log. `docs/operating/access-log.md` has its layout; numbers are little-endian.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};

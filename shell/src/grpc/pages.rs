@@ -1,4 +1,4 @@
-//! Pages of long lists: ranges with a limit in keys or in bytes. See `docs/long-lists.md`.
+//! Pages of long lists: ranges with a limit in keys or in bytes. See `docs/operating/long-lists.md`.
 
 use std::time::Duration;
 

@@ -4,11 +4,11 @@ mod access_log;
 mod compatibility;
 mod configuration;
 mod console;
+mod documents;
 mod drain;
 mod metrics;
 mod prefix_quota;
 mod quota;
-mod readme;
 mod top;
 mod upgrade;
 

@@ -1,4 +1,4 @@
-//! Quotas of prefixes, as `docs/quotas.md` has them: they count on all members and outlast restarts, and a write is
+//! Quotas of prefixes, as `docs/operating/quotas.md` has them: they count on all members and outlast restarts, and a write is
 //! rejected exactly if it does not fit into one of them.
 
 use std::collections::BTreeMap;

@@ -77,7 +77,7 @@ fn check_revision(
     Err(Failure::new("space", details))
 }
 
-/// The bytes by which overwrites may exceed a quota, as `docs/quotas.md` has them.
+/// The bytes by which overwrites may exceed a quota, as `docs/operating/quotas.md` has them.
 pub fn reserve_bytes(quota: u64) -> u64 {
     (quota / 20).max((quota / 4).min(256 << 10))
 }

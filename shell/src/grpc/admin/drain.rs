@@ -1,4 +1,4 @@
-//! The drain of this member before a stop, and the spreading of clients after a restart. See `docs/drain.md`.
+//! The drain of this member before a stop, and the spreading of clients after a restart. See `docs/operating/drain.md`.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Writes the tables of `docs/compatibility.md` from what a running server does. With `METASTORE_TEST_UPDATE=1` the file
+//! Writes the tables of `docs/reference/compatibility.md` from what a running server does. With `METASTORE_TEST_UPDATE=1` the file
 //! is replaced, otherwise it is compared.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,7 +96,7 @@ async fn the_page_says_what_works() {
     ];
     let ((server, client), mut reference) = (start(&flags), ServerProcess::of(&etcd(), &flags));
     reference.start();
-    let path = at_root("docs/compatibility.md");
+    let path = at_root("docs/reference/compatibility.md");
     let old = fs::read_to_string(&path).unwrap();
     let mut page = format!(
         "{}{MARK}{}",

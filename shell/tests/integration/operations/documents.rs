@@ -84,10 +84,10 @@ fn the_secure_cluster_of_the_readme_serves_every_command_of_etcdctl() {
 fn the_commands_of_the_pages_on_moves_and_backups_work() {
     for (page, check) in [
         (
-            "docs/migration.md",
+            "docs/operating/migration.md",
             "etcdctl get greeting | grep 'hello again'",
         ),
-        ("docs/backups.md", "etcdctl get greeting | grep hello"),
+        ("docs/operating/backups.md", "etcdctl get greeting | grep hello"),
     ] {
         run_commands(&fs::read_to_string(at_root(page)).unwrap(), check);
     }
