@@ -21,7 +21,7 @@ groups:
         expr: etcd_debugging_server_alarms == 1
         for: 0m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} has the alarm {{ $labels.alarm_type }}, which stops writes. See the README."}
+        annotations: {summary: "{{ $labels.instance }} has the alarm {{ $labels.alarm_type }}, which stops writes. See docs/operating/monitoring.md."}
       - alert: MetaStoreNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.85
         for: 10m

@@ -37,8 +37,10 @@ def files(prefix):
         "share/zsh/vendor-completions/_metastore": output("--generate=zsh"),
         "share/fish/vendor_completions.d/metastore.fish": output("--generate=fish"),
     }
-    for path in ["LICENSE", "README.md", "CHANGELOG.md", "contrib/alerts.yml", "contrib/dashboard.json"]:
+    for path in ["LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md", "contrib/alerts.yml", "contrib/dashboard.json"]:
         contents[f"share/doc/metastore/{Path(path).name}"] = (ROOT / path).read_bytes()
+    for path in (ROOT / "docs").rglob("*.*"):
+        contents[f"share/doc/metastore/{path.relative_to(ROOT)}"] = path.read_bytes()
     return {f"{prefix}/{path}": data for path, data in contents.items()}
 
 

@@ -1,4 +1,4 @@
-//! Limits that keep one client from slowing or filling the server for others. The README lists them for operators.
+//! Limits that keep one client from slowing or filling the server for others. See `docs/reference/limits.md`.
 //!
 //! The server has a [`budget::Budget`] for each resource. A [`ConnectionLoad`] is one connection's part of them. A
 //! [`Call`] holds its part from its first header until its last byte is written, and until the member has answered it.

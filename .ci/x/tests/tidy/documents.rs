@@ -3,26 +3,6 @@
 use crate::Finding;
 use crate::tree::Tree;
 
-/// The documents that show a reader around.
-pub(crate) const DOCUMENTS: &[&str] = &[
-    ".ci/clients/README.md",
-    "ARCHITECTURE.md",
-    "README.md",
-    "benches/RESULTS.md",
-    "docs/operating/access-log.md",
-    "docs/operating/console.md",
-    "docs/operating/drain.md",
-    "docs/operating/long-lists.md",
-    "docs/operating/quotas.md",
-    "docs/operating/top.md",
-    "fuzz/README.md",
-    "sim/BUGS.md",
-    "sim/FAULTS.md",
-    "sim/README.md",
-    "sim/checkers/README.md",
-    "sim/mutants/README.md",
-];
-
 /// Endings by which a word in backticks is taken for a file.
 const ENDINGS: &[&str] = &[".rs", ".toml", ".md", ".proto", ".yml"];
 
@@ -43,10 +23,7 @@ pub(crate) fn missing_paths(tree: &Tree) -> Vec<Finding> {
         .chain(["core", "proto", "shell", "sim", "benches", "fuzz"])
         .collect();
     let mut findings = Vec::new();
-    for document in DOCUMENTS {
-        let Some(text) = tree.text(document) else {
-            continue;
-        };
+    for (document, text) in tree.markdown() {
         for (line, word) in words(text) {
             let top = word.split_once('/').map(|(top, _)| top);
             let is_ours = top.is_some_and(|top| tops.contains(&top));
@@ -63,6 +40,27 @@ pub(crate) fn missing_paths(tree: &Tree) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Pages under `docs/` that Rust code names and that are not there.
+pub(crate) fn missing_pages(tree: &Tree) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    // The tests of these rules name made-up pages.
+    for (path, text) in tree.rust().filter(|(path, _)| !path.contains("/tidy/")) {
+        for (line, text) in (1..).zip(text.lines()) {
+            for word in text.split(|it| !is_in_path(it)) {
+                let page = word.trim_end_matches('.');
+                if page.starts_with("docs/") && page.ends_with(".md") && tree.text(page).is_none() {
+                    findings.push(Finding::at(path, line, format!("{page} does not exist")));
+                }
+            }
+        }
+    }
+    findings
+}
+
+fn is_in_path(letter: char) -> bool {
+    letter.is_ascii_alphanumeric() || "._-/".contains(letter)
 }
 
 /// Absolute paths that hold on one machine only.
@@ -98,7 +96,7 @@ fn exists(tree: &Tree, word: &str) -> bool {
     })
 }
 
-/// The words of a document that could be paths: in backticks, in fenced blocks, in links.
+/// The words of a document that could be paths: those in backticks and in fenced blocks.
 fn words(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut fenced = false;
@@ -112,17 +110,14 @@ fn words(text: &str) -> Vec<(usize, String)> {
             pieces.push(line);
         } else {
             pieces.extend(line.split('`').skip(1).step_by(2));
-            let links = line.split("](").skip(1);
-            pieces.extend(links.filter_map(|rest| rest.split([')', '#']).next()));
         }
-        let is_path = |it: char| it.is_ascii_alphanumeric() || "._-/".contains(it);
         for word in pieces.iter().flat_map(|piece| piece.split_whitespace()) {
             let word = word.trim_matches([',', ';', ':', '(', ')', '"']);
             let word = word
                 .strip_prefix("./")
                 .unwrap_or(word)
                 .trim_end_matches('.');
-            if !word.is_empty() && word.chars().all(is_path) && !word.starts_with('/') {
+            if !word.is_empty() && word.chars().all(is_in_path) && !word.starts_with('/') {
                 found.push((index + 1, word.to_owned()));
             }
         }
@@ -132,15 +127,16 @@ fn words(text: &str) -> Vec<(usize, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DOCUMENTS, MACHINE_FOLDERS, machine_paths, missing_paths};
+    use super::{MACHINE_FOLDERS, machine_paths, missing_pages, missing_paths};
     use crate::tree::Tree;
 
     fn count(text: &str) -> usize {
-        let in_each = DOCUMENTS.iter().map(|document| {
-            let files = [(*document, text), ("core/src/a/b.rs", ""), (".ci/run", "")];
-            missing_paths(&Tree::of(&files)).len()
-        });
-        in_each.max().unwrap_or(0)
+        let files = [
+            ("any/page.md", text),
+            ("core/src/a/b.rs", ""),
+            (".ci/run", ""),
+        ];
+        missing_paths(&Tree::of(&files)).len()
     }
 
     #[test]
@@ -148,7 +144,6 @@ mod tests {
         for text in [
             "see `core/src/gone.rs`",
             "see `gone.rs`, which",
-            "see [it](core/gone.md)",
             "the folder `fuzz/`",
             "run\n```sh\n.ci/gone now\n```\n",
             "```\ncore/  the core\nsim/gone.rs  gone\n```",
@@ -169,6 +164,13 @@ mod tests {
         ] {
             assert_eq!(count(text), 0, "{text}");
         }
+    }
+
+    #[test]
+    fn a_moved_page_in_a_comment_is_found() {
+        let count = |code| missing_pages(&Tree::of(&[("a.rs", code), ("docs/b/c.md", "")])).len();
+        assert_eq!(count("//! See `docs/c.md`."), 1);
+        assert_eq!(count("//! See docs/b/c.md."), 0);
     }
 
     #[test]

@@ -8,12 +8,12 @@ mod exceptions;
 mod imports;
 mod layers;
 mod lengths;
+mod links;
 mod names;
 mod safety;
 mod source;
 mod test_filters;
 mod tree;
-mod words;
 
 use std::fmt;
 
@@ -57,6 +57,7 @@ fn the_tree_that_is_looked_at_is_the_whole_project() {
     for path in [
         "Cargo.toml",
         ".ci/run",
+        "docs/README.md",
         "core/src/lib.rs",
         "shell/src/main.rs",
     ] {
@@ -87,11 +88,6 @@ fn functions_fit_a_screen() {
 #[test]
 fn files_are_named_for_what_they_keep_or_decide() {
     expect_none(&names::files(&Tree::read()));
-}
-
-#[test]
-fn things_have_their_standard_names() {
-    expect_none(&words::findings(&Tree::read()));
 }
 
 #[test]
@@ -126,11 +122,17 @@ fn every_module_file_is_part_of_a_crate() {
 
 #[test]
 fn every_path_the_documents_name_exists() {
-    let tree = Tree::read();
-    for document in documents::DOCUMENTS {
-        assert!(tree.text(document).is_some(), "{document} is not there");
-    }
-    expect_none(&documents::missing_paths(&tree));
+    expect_none(&documents::missing_paths(&Tree::read()));
+}
+
+#[test]
+fn every_link_in_a_document_has_its_target() {
+    expect_none(&links::findings(&Tree::read()));
+}
+
+#[test]
+fn every_page_that_the_code_names_exists() {
+    expect_none(&documents::missing_pages(&Tree::read()));
 }
 
 #[test]

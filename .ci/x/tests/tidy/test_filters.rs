@@ -13,7 +13,7 @@ pub(crate) fn findings(tree: &Tree) -> Vec<Finding> {
         names.extend(functions.into_iter().map(|it| it.name));
     }
     let mut findings = Vec::new();
-    for (path, text) in tree.iter().filter(|(path, _)| path.ends_with(".md")) {
+    for (path, text) in tree.markdown() {
         for (index, line) in text.lines().enumerate() {
             let commands = line.split('`').filter(|it| it.starts_with("cargo test -p"));
             for filter in commands.filter_map(|it| it.rsplit(' ').next()) {

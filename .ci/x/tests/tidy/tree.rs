@@ -45,6 +45,10 @@ impl Tree {
         self.iter().filter(|(path, _)| path.ends_with(".rs"))
     }
 
+    pub(crate) fn markdown(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.iter().filter(|(path, _)| path.ends_with(".md"))
+    }
+
     fn read_folder(&mut self, folder: &Path, prefix: &str) {
         let entries = std::fs::read_dir(folder).expect("a folder of the project can be read");
         for entry in entries {

@@ -1,4 +1,4 @@
-//! The README's cluster with TLS and users, every command of etcdctl against it, and the pages that it links.
+//! Runs the commands of the guides under `docs/`, and every command of etcdctl against the secure cluster of one of them.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -68,37 +68,78 @@ cmp ours.db theirs.db
 etcdctl auth disable
 "#;
 
+/// Stands in for `cargo run --release`, with explicit ports so that they can be replaced.
+const SERVER: &str = "
+metastore --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
+    --listen-peer-urls http://127.0.0.1:2380 2>server.log &
+until grep 'ready to serve client requests' server.log; do sleep 0.1; done
+export ETCDCTL_ENDPOINTS=127.0.0.1:2379
+";
+
+#[test]
+#[ignore = "needs etcdctl and curl"]
+fn the_commands_for_getting_started_print_what_the_page_says() {
+    let page = commands("docs/getting-started.md");
+    let check = "etcdctl get b | grep -x 2";
+    run_script(&format!("{SERVER}{page}"), check);
+}
+
 #[test]
 #[ignore = "needs openssl 3 and etcdctl"]
-fn the_secure_cluster_of_the_readme_serves_every_command_of_etcdctl() {
-    let readme = fs::read_to_string(at_root("README.md")).unwrap();
-    let section = readme
-        .split("\n## ")
-        .find(|it| it.starts_with("TLS and users"))
-        .unwrap();
-    run_commands(section, COMMANDS);
+fn the_secure_cluster_of_the_guide_serves_every_command_of_etcdctl() {
+    run_script(&commands("docs/operating/security.md"), COMMANDS);
 }
 
 #[test]
 #[ignore = "needs etcd and its tools"]
-fn the_commands_of_the_pages_on_moves_and_backups_work() {
+fn the_commands_of_the_pages_on_migration_and_backups_work() {
     for (page, check) in [
         (
             "docs/operating/migration.md",
             "etcdctl get greeting | grep 'hello again'",
         ),
-        ("docs/operating/backups.md", "etcdctl get greeting | grep hello"),
+        (
+            "docs/operating/backups.md",
+            "etcdctl get greeting | grep hello",
+        ),
     ] {
-        run_commands(&fs::read_to_string(at_root(page)).unwrap(), check);
+        run_script(&commands(page), check);
     }
 }
 
-/// Runs the `sh` blocks of a text on free ports, and more commands after them.
-fn run_commands(text: &str, more: &str) {
-    let mut script: String = text
-        .split("```")
-        .filter_map(|it| it.strip_prefix("sh\n"))
-        .collect();
+/// The `sh` and `console` blocks of a page as one script, without those that call cargo.
+fn commands(page: &str) -> String {
+    let text = fs::read_to_string(at_root(page)).unwrap();
+    let blocks = text.split("```").filter_map(|it| it.split_once('\n'));
+    blocks
+        .map(|(language, block)| match language {
+            "sh" if !block.starts_with("cargo ") => block.to_owned(),
+            "console" => block.split("$ ").skip(1).map(check_output).collect(),
+            _ => String::new(),
+        })
+        .collect()
+}
+
+/// A script that runs the first line of `transcript`, and fails unless the other lines are what it prints. A last line
+/// `^C` stands for a command that runs until it is interrupted.
+fn check_output(transcript: &str) -> String {
+    let (command, output) = transcript.split_once('\n').unwrap();
+    let (run, output) = match output.strip_suffix("^C\n") {
+        Some(output) => {
+            let lines = output.lines().count();
+            let wait = format!("until [ $(wc -l <printed) -ge {lines} ]; do sleep 0.1; done");
+            let run = format!(": >printed; {command} >>printed & {wait}; kill $!");
+            (run, output)
+        }
+        None => (format!("{command} >printed 2>&1 || true"), output),
+    };
+    // etcdctl also logs each failed call, as a line of JSON.
+    format!("{run}\ndiff <(grep -v '^{{\"level\"' printed) - <<'OUTPUT'\n{output}OUTPUT\n")
+}
+
+/// Runs a script on free ports, and more commands after it.
+fn run_script(script: &str, more: &str) {
+    let mut script = script.to_owned();
     for (port, free) in ["2379", "2380", "3379", "3380"]
         .iter()
         .zip(free_addresses(4))
