@@ -1,6 +1,5 @@
 //! Bootstraps or joins a cluster, and derives the cluster and member ids.
 
-pub(crate) mod auto_promote;
 pub(crate) mod bootstrap;
 pub(crate) mod discovery;
 pub(crate) mod ids;

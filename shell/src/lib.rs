@@ -2,54 +2,63 @@
 //!
 //! | folder | what is in it | may use |
 //! |---|---|---|
-//! | `commands` | the commands, which serve no client | all but `server` |
+//! | `tooling` | what the commands in `shell/cli/` need besides the configuration | all but `server` |
 //! | `server` | start and stop, the threads, the connections of clients | all |
-//! | `grpc`, `http` | the services for clients | all below but `backup` |
-//! | `backup` | backups by interval | `member`, `snapshot` |
-//! | `cluster` | how a member finds or founds its cluster | `peers`, `member`, `disk` |
+//! | `http` | the JSON gateway, the console page, probes and `/metrics` | all below but `backup` |
+//! | `dispatch` | gives an admitted call to its service | all below but `backup` |
+//! | `admin` | the Admin service, behind the console and the operator commands | all below but `backup` |
+//! | `services` | etcd's gRPC services, one module for each | all below but `backup` |
+//! | `admission` | whether a call may run, and when | `rpc`, `member`, `auth`, `access_log`, `overload` |
+//! | `rpc` | the gRPC wire format, and the table of methods | `overload`, `transport` |
+//! | `backup` | periodic backups | `member`, `snapshot` |
+//! | `cluster` | how a member finds, joins or bootstraps its cluster | `peers`, `member`, `disk` |
 //! | `peers` | the connections from and to other members | `member`, `transport`, `tls` |
-//! | `member` | the thread of the core, and the queues to and from it | `flight_recorder`, `disk`, `overload`, `auth` |
-//! | `flight_recorder` | the inputs of the core in a ring of files | `disk` |
-//! | `snapshot` | etcd's snapshot files, out and in | |
+//! | `member` | the member thread, which runs the core, and the queues to and from it | `flight_recorder`, `disk`, `overload`, `auth` |
+//! | `flight_recorder` | records the inputs of the core in a ring of files | `disk` |
+//! | `snapshot` | writes and checks etcd's snapshot files | |
 //! | `auth` | passwords and tokens | |
 //! | `tls` | certificates and handshakes | `transport`, `disk` |
 //! | `access_log` | who has read or changed which key | `overload`, `disk` |
 //! | `clients` | the open connections of clients, and their drain | `overload` |
-//! | `overload` | the shares of each connection and call | `transport` |
-//! | `disk` | the threads of the log and of checkpoints; their files are in `shell/disk/` | |
+//! | `overload` | the budgets and permits of each connection and call | `transport` |
+//! | `disk` | the WAL and checkpoint threads; their files are in `shell/disk/` | |
 //! | `transport` | sockets and their limits | |
-//! | `metrics` | what all other parts count | |
+//! | `metrics` | the Prometheus metrics of all other parts | |
 //! | `memory` | how much memory the process may use | |
 //! | `sync` | locks, channels and threads, which tests can schedule | |
 //! | `config`, `logging` | flags and the configuration file; log lines | |
 
 #![forbid(unsafe_code)]
 
-pub mod commands;
 pub mod config;
 pub mod logging;
 pub mod notify;
 pub mod server;
 pub mod signals;
+pub mod tooling;
 pub mod transport;
 
 mod access_log;
+mod admin;
+mod admission;
 mod auth;
 mod background;
 mod backup;
 mod clients;
 mod cluster;
 mod disk;
+mod dispatch;
 mod flight_recorder;
-mod grpc;
 mod http;
 mod member;
 mod memory;
 mod metrics;
 mod overload;
 mod peers;
+mod rpc;
+mod services;
 mod snapshot;
 mod sync;
 mod tls;
 
-pub use grpc::methods;
+pub use rpc::methods;

@@ -7,25 +7,27 @@ use serde::Serialize;
 use crate::state::checkpoint::BadMetadata;
 use crate::storage::codec::{self, DecodeError};
 
-/// Length and checksum.
+/// The size of a frame's header in bytes: its length and its checksum.
 pub const FRAME_HEAD_BYTES: usize = 8;
 
-/// Why a replay cannot go on.
+/// Why a replay cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordingError {
-    /// A frame does not have its checksum. A crash can leave that at the end of a file.
+    /// A frame is incomplete or has a wrong checksum. A crash can leave such a frame at the end of a file.
     Torn,
-    /// Intact frames make no sense.
+    /// The frames are intact, but their contents are invalid.
     Malformed(String),
-    /// The replay does not do what the member did. The text has both.
+    /// The replay behaved differently from the member. The text describes the difference.
     Diverged(String),
 }
 
 impl fmt::Display for RecordingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Torn => f.write_str("a frame does not have its checksum"),
-            Self::Malformed(what) => write!(f, "{what}; use the release that has recorded it"),
+            Self::Torn => f.write_str("a frame is incomplete or has a wrong checksum"),
+            Self::Malformed(what) => {
+                write!(f, "{what}; replay it with the release that recorded it")
+            }
             Self::Diverged(what) => write!(f, "the replay differs from the recording: {what}"),
         }
     }
@@ -56,7 +58,7 @@ pub(super) fn push(bytes: &mut Vec<u8>, tag: u8, value: &impl Serialize) {
     push_with(bytes, tag, |bytes| codec::encode_into(value, bytes));
 }
 
-/// Appends a frame with what `write` appends.
+/// Appends a frame whose value is written by `write`.
 pub(super) fn push_with(bytes: &mut Vec<u8>, tag: u8, write: impl FnOnce(&mut Vec<u8>)) {
     let start = bytes.len();
     bytes.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
@@ -83,5 +85,5 @@ pub(super) fn open(frame: &[u8]) -> Result<(u8, &[u8]), RecordingError> {
 }
 
 pub(super) fn unknown(tag: u8) -> RecordingError {
-    RecordingError::Malformed(format!("a frame of the unknown kind {tag}"))
+    RecordingError::Malformed(format!("unknown frame type {tag}"))
 }

@@ -1,9 +1,10 @@
-//! Changes of the membership: the leader makes one at a time and answers when it is in effect. Other members forward theirs.
+//! Membership changes. The leader makes one change at a time and responds once it has taken effect. Other members
+//! forward their clients' changes to the leader.
 //!
-//! A change is forwarded again only if a leader said that it did nothing about it. If the leader changes meanwhile, the result
-//! is unknown, and the client is told so: unlike a proposal, the log entry does not name the client. The result of a forwarded
-//! change is reported once this member has applied as much as the leader had then. So the members listed here are those after
-//! the change.
+//! A change is forwarded again only if the leader replied that it did not act on it. If leadership changes while a
+//! change is pending, the client is told that the result is unknown: unlike the entry of a proposal, a membership entry
+//! does not identify its client. A member reports the result of a forwarded change only after it has reached the
+//! applied index that the leader had at the time, so its member list already reflects the change.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Output;
 use super::context::{Client, Context, NOT_LEADER_PAUSE};
 use super::kept::Kept;
 use super::membership_rules::{self, ClusterStatus, Rules};
@@ -25,7 +27,7 @@ use crate::raft::message::Forwarded;
 use crate::raft::metrics::{self, Progress};
 use crate::raft::types::LogId;
 
-/// The requested changes and the running one.
+/// The queued, forwarded and running membership changes.
 #[derive(Default)]
 pub(super) struct MembershipChanges {
     queue: VecDeque<ChangeRequest>,
@@ -49,8 +51,11 @@ struct ChangeRequest {
 }
 
 /// A change that raft is making. It goes on after its client has timed out.
+#[derive(Default)]
 struct Running {
     client: Option<(Client, Duration)>,
+    /// The learner that this change promotes without a request.
+    learner: Option<u64>,
 }
 
 struct ForwardedChange {
@@ -68,7 +73,7 @@ const CHANGES_MAX: usize = 256;
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
 impl MembershipChanges {
-    /// A client of this member requests a change.
+    /// Queues a change that a local client has requested.
     pub(super) fn handle_request(
         &mut self,
         cx: &mut Context,
@@ -82,7 +87,7 @@ impl MembershipChanges {
         self.enqueue(cx, client, change);
     }
 
-    /// Another member forwards a change to the leader of this term.
+    /// Queues a change that another member has forwarded to the leader of `term`.
     pub(super) fn handle_forwarded(
         &mut self,
         cx: &mut Context,
@@ -107,7 +112,7 @@ impl MembershipChanges {
         self.enqueue(cx, client, change);
     }
 
-    /// A leader answers a forwarded change.
+    /// Handles the leader's answer to a forwarded change. `index` is the leader's applied index.
     pub(super) fn handle_result(
         &mut self,
         cx: &Context,
@@ -130,8 +135,8 @@ impl MembershipChanges {
         }
     }
 
-    /// Answers finished and expired changes. Then starts the next one if this member leads, or forwards all if another does.
-    /// `timeout_error` is the error for those that have expired. Returns whether it has started a change.
+    /// Answers finished changes, and expired ones with `timeout_error`. Then starts the next change if this member is
+    /// the leader, or forwards all queued changes if another member is. Returns whether it started a change.
     pub(super) fn poll(&mut self, cx: &mut Context, timeout_error: &RequestError) -> bool {
         self.finish_running(cx);
         self.expire(cx, timeout_error);
@@ -141,6 +146,30 @@ impl MembershipChanges {
             return false;
         }
         self.start_next(cx)
+    }
+
+    /// Starts to promote a learner without a client, if the rules allow that and no other change runs or waits. Returns
+    /// whether it has started.
+    pub(super) fn promote_learner(&mut self, cx: &Context, id: u64) -> bool {
+        if self.running.is_some() || !self.queue.is_empty() || !self.may_start(cx) {
+            return false;
+        }
+        // `poll` has run before this, and would have started to leave a joint membership.
+        let membership = cx.state_machine.borrow().membership.membership().clone();
+        let change = MembershipChange::Promote { id };
+        let failpoints = cx.config.failpoints();
+        let is_allowed = match check(cx, &change, &membership, &cx.followers()) {
+            Err(MembershipError::NotInSync) => {
+                failpoints.is(Failpoint::AutoPromotesLaggingLearners)
+            }
+            checked => checked.is_ok(),
+        };
+        if is_allowed {
+            let (client, learner) = (None, Some(id));
+            let step = MembershipStep::of(change, &membership);
+            self.start(cx, step, Running { client, learner });
+        }
+        is_allowed
     }
 
     /// Answers all waiting clients with an error.
@@ -154,7 +183,7 @@ impl MembershipChanges {
         self.close_forwarded(cx, error);
     }
 
-    /// The next timeout of a client, or the end of a pause. Zero if raft has finished the running change.
+    /// When the next client times out or a retry pause ends. Zero if raft has finished the running change.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
         if self.result.borrow().is_some() {
             return Some(Duration::ZERO);
@@ -171,7 +200,7 @@ impl MembershipChanges {
             .min()
     }
 
-    /// Adds what this keeps about members.
+    /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
         let running = self.running.iter().filter_map(|it| Some(it.client?.0));
         let clients = self.queue.iter().map(|it| it.client).chain(running);
@@ -195,8 +224,13 @@ impl MembershipChanges {
         if result.is_err() {
             self.start_not_before = cx.now + FAILURE_PAUSE;
         }
-        let client = self.running.take().and_then(|running| running.client);
-        if let Some((client, _)) = client {
+        let Some(running) = self.running.take() else {
+            return;
+        };
+        if let (Some(id), Ok(())) = (running.learner, &result) {
+            cx.output(Output::LearnerPromoted(id));
+        }
+        if let Some((client, _)) = running.client {
             respond(cx, client, result);
         }
     }
@@ -301,25 +335,26 @@ impl MembershipChanges {
     // Changes that this member leads.
 
     fn start_next(&mut self, cx: &mut Context) -> bool {
-        if self.running.is_some() || !self.has_work(cx) {
-            return false;
-        }
-        // A leader that has removed itself steps down soon and must start nothing else.
-        let votes = cx.raft.voter_ids().any(|voter| voter == cx.id);
-        if !cx.is_leader() || !votes || self.start_not_before > cx.now {
-            return false;
-        }
-        if !metrics::membership_is_settled(&cx.raft, &cx.state_machine.borrow()) {
+        if self.running.is_some() || !self.has_work(cx) || !self.may_start(cx) {
             return false;
         }
         let membership = cx.state_machine.borrow().membership.membership().clone();
         if let Some(step) = MembershipStep::unfinished(&membership) {
-            self.start(cx, step, None);
+            self.start(cx, step, Running::default());
             return true;
         }
         let followers = cx.followers();
         self.start_next_request(cx, &membership, &followers)
             || self.promote_joining_voter(cx, &membership, &followers)
+    }
+
+    fn may_start(&self, cx: &Context) -> bool {
+        // A leader that has removed itself steps down soon and must start nothing else.
+        let votes = cx.raft.voter_ids().any(|voter| voter == cx.id);
+        if !cx.is_leader() || !votes || self.start_not_before > cx.now {
+            return false;
+        }
+        metrics::membership_is_settled(&cx.raft, &cx.state_machine.borrow())
     }
 
     /// Whether a client waits, or the membership has to be completed. This runs in every step, so its result is kept.
@@ -343,33 +378,19 @@ impl MembershipChanges {
         membership: &MembershipConfig,
         followers: &Progress,
     ) -> bool {
-        let voting = membership.voter_ids().collect();
-        let rules = Rules {
-            learners_max: cx.config.learners_max,
-            strict: cx.config.strict_reconfiguration,
-        };
         while let Some(request) = self.queue.pop_front() {
-            let view = cx.state_machine.borrow().state.view();
-            let members = list_members(membership, &view.members);
-            let status = ClusterStatus {
-                members: &members,
-                voting: &voting,
-                removed: &view.removed,
-                matched: &followers.matched,
-                active: &followers.active,
-                leader: cx.id,
-            };
-            match membership_rules::check(&request.change, &status, rules) {
+            match check(cx, &request.change, membership, followers) {
                 Err(error) if !is_ignored(&cx.config, &request.change, error) => {
                     respond(cx, request.client, Err(RequestError::Membership(error)));
                 }
-                _ if membership_rules::must_wait(&request.change, &status) => {
+                Ok(Allowed::Later) => {
                     self.queue.push_front(request);
                     return false;
                 }
                 _ => {
+                    let (client, learner) = (Some((request.client, request.deadline)), None);
                     let step = MembershipStep::of(request.change, membership);
-                    self.start(cx, step, Some((request.client, request.deadline)));
+                    self.start(cx, step, Running { client, learner });
                     return true;
                 }
             }
@@ -397,18 +418,52 @@ impl MembershipChanges {
             return false;
         };
         let step = MembershipStep::of(MembershipChange::Promote { id }, membership);
-        self.start(cx, step, None);
+        self.start(cx, step, Running::default());
         true
     }
 
-    fn start(&mut self, cx: &Context, step: MembershipStep, client: Option<(Client, Duration)>) {
-        self.running = Some(Running { client });
+    fn start(&mut self, cx: &Context, step: MembershipStep, running: Running) {
+        self.running = Some(running);
         let (raft, result) = (cx.raft.clone(), Rc::clone(&self.result));
         cx.spawn(async move {
             let finished = step.run(raft).await;
             *result.borrow_mut() = Some(finished);
         });
     }
+}
+
+/// When a change that the rules allow may start.
+enum Allowed {
+    Now,
+    /// After a joining voter has caught up.
+    Later,
+}
+
+/// Checks a change against the rules, with what this leader knows about its followers.
+fn check(
+    cx: &Context,
+    change: &MembershipChange,
+    membership: &MembershipConfig,
+    followers: &Progress,
+) -> Result<Allowed, MembershipError> {
+    let view = cx.state_machine.borrow().state.view();
+    let status = ClusterStatus {
+        members: &list_members(membership, &view.members),
+        voting: &membership.voter_ids().collect(),
+        removed: &view.removed,
+        matched: &followers.matched,
+        active: &followers.active,
+        leader: cx.id,
+    };
+    let rules = Rules {
+        learners_max: cx.config.learners_max,
+        strict: cx.config.strict_reconfiguration,
+    };
+    membership_rules::check(change, &status, rules)?;
+    Ok(match membership_rules::must_wait(change, &status) {
+        true => Allowed::Later,
+        false => Allowed::Now,
+    })
 }
 
 /// Answers a client here with all members, or another member with the applied index and the result.
@@ -425,8 +480,9 @@ fn respond(cx: &mut Context, client: Client, result: Result<(), RequestError>) {
     }
 }
 
-/// The members without this one after its removal, if its log tells: either the log contains the removal, or it reaches the
-/// leader's applied index of that time. A shorter log that does not list this member may date from before it was added.
+/// The member list after this member's own removal, or `None` if the local log cannot tell. It can tell if it contains
+/// the removal, or if it reaches `index`, the leader's applied index at the time. A shorter log that does not list this
+/// member may predate its addition.
 pub(super) fn remaining_members(cx: &Context, index: u64) -> Option<Arc<[MemberInfo]>> {
     let newest = cx.newest_membership();
     let membership = newest.membership();

@@ -1,4 +1,4 @@
-//! Everything that can wake a member without an input.
+//! The timers that can wake a member without an input.
 
 use std::time::Duration;
 
@@ -17,34 +17,38 @@ pub enum Timer {
     ProposalForwarding,
     /// A heartbeat is due, or the leader has been silent for too long.
     CheckQuorum,
-    /// A linearizable read has to go on, or times out.
+    /// A linearizable read needs its next step, or times out.
     ReadIndex,
     /// The next slice of a background compaction is due.
     BackgroundCompaction,
-    /// A lease expires, or a lease request has to go on.
+    /// A lease expires, or a lease request needs its next step.
     Leases,
     /// The next auto compaction is due.
     AutoCompaction,
-    /// A change of the membership has to go on, or times out.
+    /// A membership change needs its next step, or times out.
     MembershipChange,
     /// A leader transfer times out.
     LeaderTransfer,
-    /// An incoming snapshot is given up.
+    /// An incomplete incoming snapshot times out.
     SnapshotInstall,
     /// A snapshot waits until other voters confirm the leader's state.
     SnapshotCheck,
-    /// The other members are asked who the members are.
+    /// It is time to ask the peers for the member list.
     MemberDiscovery,
     /// The next corruption check is due.
     CorruptionCheck,
-    /// A write of the log has waited for another half of an election timeout.
-    LogStall,
+    /// A WAL write has waited for another half election timeout.
+    WalStall,
     /// The attributes of this member are proposed again.
     Attributes,
+    /// The leader tries to promote its learners.
+    LearnerPromotion,
+    /// The key of an abandoned lock call is deleted.
+    LockKeyCleanup,
 }
 
 impl Member {
-    /// The next timeout and what it is for.
+    /// The time of the next timeout, and the timer that causes it.
     pub fn next_timer(&self) -> Option<(Duration, Timer)> {
         if self.is_stopped {
             return None;
@@ -54,7 +58,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 17] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 19] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -80,8 +84,10 @@ impl Member {
             (Timer::SnapshotCheck, self.snapshot_check.deadline()),
             (Timer::MemberDiscovery, self.member_discovery.deadline(cx)),
             (Timer::CorruptionCheck, self.corruption_check.deadline(cx)),
-            (Timer::LogStall, self.log_stall.deadline(cx.now)),
+            (Timer::WalStall, self.wal_stall.deadline(cx.now)),
             (Timer::Attributes, self.attributes.deadline()),
+            (Timer::LearnerPromotion, self.learner_promotion.deadline()),
+            (Timer::LockKeyCleanup, self.lock_keys.deadline()),
         ]
     }
 }

@@ -1,7 +1,7 @@
 //! A request, and its bytes in HTTP/1.1, in HTTP/2 or on a WebSocket. The framing is valid unless the input damages it.
 
 use arbitrary::Arbitrary;
-use metastore::methods::{METHODS, Method};
+use metastore_server::methods::{METHODS, Method};
 
 /// Headers that the server or its libraries read.
 #[rustfmt::skip]
@@ -124,7 +124,8 @@ impl Request {
     }
 
     fn verb_and_path(&self) -> (&'static str, Vec<u8>) {
-        let gateway = format!("/v3/{}", self.method().json_path).into_bytes();
+        let json_path = self.method().json_paths.first().unwrap_or(&"");
+        let gateway = format!("/v3/{json_path}").into_bytes();
         match (&self.page, &self.protocol) {
             (Some((verb, page, rest)), _) => (
                 pick(VERBS, *verb),

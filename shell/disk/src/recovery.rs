@@ -8,8 +8,8 @@ use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
 use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
 use metastore_core::state::checkpoint::BadMetadata;
+use metastore_core::storage::checkpoint::{self, Decoder};
 use metastore_core::storage::codec::{self, DecodeError};
-use metastore_core::storage::snapshot::{Decoder, SnapshotError};
 use metastore_core::storage::wal::Replayed;
 
 use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
@@ -100,7 +100,7 @@ pub enum RecoveryError {
         /// Its file.
         path: PathBuf,
         /// What is wrong.
-        source: SnapshotError,
+        source: checkpoint::DecodeError,
     },
     /// The WAL records are intact but cannot be decoded.
     #[error("{path}: {what}; the WAL is damaged or was written by another release")]
@@ -287,7 +287,7 @@ fn after_checkpoint(
 mod tests {
     use std::sync::Arc;
 
-    use metastore_core::storage::snapshot::Encoder;
+    use metastore_core::storage::checkpoint::Encoder;
     use tempfile::TempDir;
 
     use super::*;

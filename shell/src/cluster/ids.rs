@@ -8,16 +8,17 @@ use crate::config::Url;
 
 /// The ids of a cluster and of its initial members.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ClusterIds {
-    pub(crate) cluster_id: u64,
+pub struct ClusterIds {
+    /// Derived from the member ids.
+    pub cluster_id: u64,
     /// The member ids by member name.
-    pub(crate) members: BTreeMap<String, u64>,
+    pub members: BTreeMap<String, u64>,
 }
 
 /// Derives the ids of a new cluster. A member id is the start of the SHA-1 of the member's sorted peer URLs and the
 /// cluster token. The cluster id is the start of the SHA-1 of all member ids in ascending order, as eight big-endian
 /// bytes each.
-pub(crate) fn initial_ids(members: &BTreeMap<String, Vec<Url>>, token: &str) -> ClusterIds {
+pub fn initial_ids(members: &BTreeMap<String, Vec<Url>>, token: &str) -> ClusterIds {
     let members: BTreeMap<String, u64> = members
         .iter()
         .map(|(name, urls)| (name.clone(), member_id(urls, token)))

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
@@ -37,12 +37,8 @@ pub(super) fn peer_urls(servers: &[SocketAddr], domain: &str, suffix: &str) -> R
         for server in servers.iter().chain(servers) {
             found = found.or_else(|_| look_up(*server, &name));
         }
-        for target in found.map_err(|error| anyhow!("cannot look up {name}: {error}"))? {
-            urls.push(
-                format!("{scheme}://{target}")
-                    .parse::<Url>()
-                    .map_err(|error| anyhow!("{target}: {error}"))?,
-            );
+        for target in found.with_context(|| format!("cannot look up {name}"))? {
+            urls.push(format!("{scheme}://{target}").parse().context(target)?);
         }
     }
     Ok(urls)
@@ -67,7 +63,7 @@ pub(super) fn name_members(urls: Vec<Url>, name: &str, advertised: &[Url]) -> Re
     let own: Vec<usize> = (0..urls.len()).filter(is_own).collect();
     let [own] = own[..] else {
         bail!(
-            "{} of its {} SRV records lead to --initial-advertise-peer-urls; exactly one must",
+            "{} of its {} SRV records lead to --initial-advertise-peer-urls, but exactly one must",
             own.len(),
             urls.len()
         );

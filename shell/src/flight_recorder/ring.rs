@@ -30,11 +30,13 @@ pub(super) type SegmentWriter = PacedFile<'static, RealFiles>;
 
 /// The directory of one process.
 #[derive(Clone)]
-pub(crate) struct Recording {
-    pub(crate) path: PathBuf,
+pub struct Recording {
+    /// The path of the directory.
+    pub path: PathBuf,
     /// The wall-clock time at which the member's own clock was zero.
-    pub(crate) origin: DateTime<Utc>,
-    pub(crate) member_id: u64,
+    pub origin: DateTime<Utc>,
+    /// The member that was recorded.
+    pub member_id: u64,
 }
 
 impl Recording {
@@ -58,7 +60,7 @@ impl Recording {
     }
 
     /// Opens the recording in this directory, even if the directory was renamed.
-    pub(crate) fn at(path: &Path) -> Option<Self> {
+    pub fn at(path: &Path) -> Option<Self> {
         Self::named(&fs::read_to_string(path.join(NAME)).ok()?, path.into())
     }
 
@@ -74,7 +76,7 @@ impl Recording {
     }
 
     /// Lists the recordings in `ring`, oldest first.
-    pub(crate) fn list(ring: &Path) -> io::Result<Vec<Self>> {
+    pub fn list(ring: &Path) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(ring)? {
             let entry = entry?;
@@ -88,7 +90,7 @@ impl Recording {
     }
 
     /// The numbers of the segments that have a base, ascending.
-    pub(crate) fn bases(&self) -> io::Result<Vec<u64>> {
+    pub fn bases(&self) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let name = entry?.file_name();
@@ -102,7 +104,7 @@ impl Recording {
 
     /// Opens all segments, starting at the first that has a base. Once they are open, a running member can no longer
     /// take them away.
-    pub(crate) fn open(&self) -> io::Result<Vec<Segment>> {
+    pub fn open(&self) -> io::Result<Vec<Segment>> {
         let (bases, mut segments) = (self.bases()?, Vec::new());
         for number in bases.first().into_iter().flat_map(|first| *first..) {
             let path = self.events_path(number);
@@ -182,14 +184,17 @@ fn unless_missing(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// The open files of a segment.
-pub(crate) struct Segment {
+pub struct Segment {
     /// The base, or `None` if it was never completed.
-    pub(crate) base: Option<FrameFile>,
-    pub(crate) events: FrameFile,
+    pub base: Option<FrameFile>,
+    /// The events that follow the base.
+    pub events: FrameFile,
 }
 
-pub(crate) struct FrameFile {
-    pub(crate) path: PathBuf,
+/// An open file of a recording.
+pub struct FrameFile {
+    /// Its path, for messages.
+    pub path: PathBuf,
     file: File,
 }
 
@@ -204,7 +209,7 @@ impl FrameFile {
     }
 
     /// Reads the frames that the file contains now. The last one may be truncated.
-    pub(crate) fn frames(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+    pub fn frames(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
         let mut file = BufReader::new(&self.file).take(self.file.metadata()?.len());
         let mut next = move || {
             let mut frame = Vec::new();

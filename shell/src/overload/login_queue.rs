@@ -1,14 +1,15 @@
-//! Decides whose password is hashed next: hierarchical round robin by address, connection and user.
+//! Decides whose password is hashed next, by hierarchical round robin over addresses, connections and users.
 //!
-//! A login passes through a chain of first-in, first-out queues, and stays at the head of each until it is hashed. So
-//! all logins that share a queue have only one place in the next one, however many they are.
+//! A login passes through a chain of FIFO queues, and stays at the head of each until it is hashed. So all logins that
+//! share one queue occupy only one place in the next, however many they are.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// The connection that logins come from.
@@ -55,11 +56,11 @@ enum QueueId {
 
 type Queue = Arc<tokio::sync::Mutex<()>>;
 
-/// The queues that are not empty, each with the number of its logins. Cloning gives another handle.
+/// The non-empty queues, each with the number of logins in it. Clones share the queues.
 #[derive(Clone, Default)]
 pub(crate) struct LoginQueues(Arc<Mutex<BTreeMap<QueueId, (Queue, usize)>>>);
 
-/// The places of one login. Dropping it lets the next ones go on.
+/// The positions that one login holds in the queues. Dropping it lets the next logins advance.
 pub(crate) struct Places {
     queues: LoginQueues,
     entered: Vec<QueueId>,
@@ -90,16 +91,12 @@ impl LoginQueues {
         places.enter(QueueId::Network(network)).await;
         places
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<QueueId, (Queue, usize)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Places {
     async fn enter(&mut self, id: QueueId) {
         let queue = {
-            let mut all = self.queues.lock();
+            let mut all = self.queues.0.lock();
             let (queue, logins) = all.entry(id.clone()).or_default();
             *logins += 1;
             Arc::clone(queue)
@@ -111,7 +108,7 @@ impl Places {
 
 impl Drop for Places {
     fn drop(&mut self) {
-        let mut all = self.queues.lock();
+        let mut all = self.queues.0.lock();
         for id in &self.entered {
             match all.get_mut(id) {
                 Some((_, logins @ 2..)) => *logins -= 1,
@@ -146,7 +143,7 @@ mod tests {
             waiting.retain_mut(|it| it.now_or_never().map(|head| heads.push(head)).is_none());
             if heads.remove(0).0 == others.len() {
                 drop((waiting, heads));
-                assert!(queues.lock().is_empty());
+                assert!(queues.0.lock().is_empty());
                 return turns;
             }
         }

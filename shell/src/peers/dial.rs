@@ -213,7 +213,7 @@ async fn request_delivery<T: 'static>(
 }
 
 /// The URI of a request for a method. A unix socket has no host to name.
-pub(crate) fn request_uri(url: &Url, method: &str) -> String {
+pub(super) fn request_uri(url: &Url, method: &str) -> String {
     match url.is_unix() {
         true => format!("http://localhost{method}"),
         false => format!("{url}{method}"),
@@ -221,7 +221,7 @@ pub(crate) fn request_uri(url: &Url, method: &str) -> String {
 }
 
 /// Performs the TLS handshake if the URL requires one.
-pub(crate) async fn secure(
+pub(super) async fn secure(
     stream: Stream,
     url: &Url,
     tls: Option<&Tls>,

@@ -27,6 +27,8 @@ pub(super) type Revoked = BTreeSet<(String, Vec<u8>)>;
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) side: Side,
+    /// The flag that names the CA file, for error messages.
+    pub(super) ca_flag: String,
     pub(super) settings: TlsConfig,
     pub(super) trusted: Vec<CertificateDer<'static>>,
     /// The subjects of the trusted CAs. A client with several certificates uses them to pick one.
@@ -53,7 +55,7 @@ impl Verifier {
         if self.trusted.contains(der) {
             return Ok(());
         }
-        let flag = self.side.flag("trusted-ca-file");
+        let flag = &self.ca_flag;
         self.verify_chain(der, others, purpose, now)
             .map_err(|error| {
                 let reason = match error {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use metastore::methods::METHODS;
+use metastore_server::methods::METHODS;
 use metastore_test_support::etcd_programs::etcd;
 use metastore_test_support::http_client::{post, reply, send};
 use metastore_test_support::json_client::{Reply, bytes};
@@ -30,7 +30,7 @@ pub(crate) async fn call_both(
         .iter()
         .find(|it| it.path.ends_with(&format!("/{method}")))
         .expect("a method")
-        .json_path;
+        .json_paths[0];
     let (ours, theirs) = tokio::join!(
         post(addresses[0], path, tokens[0], body),
         post(addresses[1], path, tokens[1], body)

@@ -1,14 +1,14 @@
-//! What operators and their tools use.
+//! Features for operators and their tools.
 
 mod access_log;
 mod compatibility;
 mod configuration;
 mod console;
+mod documents;
 mod drain;
 mod metrics;
 mod prefix_quota;
 mod quota;
-mod readme;
 mod top;
 mod upgrade;
 
@@ -21,7 +21,9 @@ use metastore_test_support::server_process::{
 
 /// A file of the repository.
 fn at_root(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(path)
 }
 
 /// Runs a command of `metastore` against a member. The clients of the test go on meanwhile.

@@ -1,6 +1,9 @@
-//! Membership changes as clients see them: every acknowledged change was applied once before it was acknowledged, a
-//! rejected one never and for a reason, no other change was applied, and a member list is no older than what was
-//! committed before the request.
+//! Checks membership changes as clients see them:
+//!
+//! - An acknowledged change was applied exactly once, before it was acknowledged.
+//! - A rejected change was never applied, and there was a reason to reject it.
+//! - No change was applied that nobody requested.
+//! - A linearizable member list includes everything that was committed before the request.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +17,15 @@ use crate::history::{Ending, Record};
 use crate::memberships::{Committed, Memberships, Step};
 use crate::model::Op;
 
-/// Checks all changes and lists.
+/// Checks all changes and lists. With `auto_promote_learners`, a promotion needs no request.
 ///
 /// # Errors
 /// If a check fails.
-pub fn check(history: &[Record], memberships: &Memberships) -> Result<(), Failure> {
+pub fn check(
+    history: &[Record],
+    memberships: &Memberships,
+    auto_promote_learners: bool,
+) -> Result<(), Failure> {
     let mut made = BTreeSet::new();
     let mut unknown = Vec::new();
     for record in history {
@@ -50,7 +57,8 @@ pub fn check(history: &[Record], memberships: &Memberships) -> Result<(), Failur
     }
     for committed in memberships.committed() {
         let index = committed.configuration.index;
-        if committed.step == Step::Internal || made.contains(&index) {
+        let is_automatic = auto_promote_learners && matches!(committed.step, Step::Promoted { .. });
+        if committed.step == Step::Internal || is_automatic || made.contains(&index) {
             continue;
         }
         let asked = unknown.iter().position(|(record, change)| {
@@ -90,7 +98,7 @@ fn matches(change: &MembershipChange, step: &Step) -> bool {
                 learner,
             },
             Step::Added { id: added, peer },
-        ) => (id, peer_urls, *learner) == (added, &peer.urls, !peer.auto_promote),
+        ) => (id, peer_urls, *learner) == (added, &peer.urls, !peer.added_as_voter),
         (MembershipChange::Remove { id }, Step::Removed { id: removed }) => id == removed,
         (MembershipChange::Update { id, peer_urls }, Step::Updated { id: updated, urls }) => {
             (id, peer_urls) == (updated, urls)
@@ -159,7 +167,7 @@ fn refused(
     let votes = |committed: &Committed, id: u64| {
         let of = &committed.configuration;
         let peer = of.members.get(&id);
-        peer.is_some_and(|peer| peer.auto_promote || of.is_voter(id))
+        peer.is_some_and(|peer| peer.added_as_voter || of.is_voter(id))
     };
     let voters = |committed: &Committed| {
         let ids = committed.configuration.members.keys();

@@ -1,4 +1,5 @@
-//! Turns what reached a member into its inputs. Each kind of request takes the same way as on a server.
+//! Converts the items in a member's inbox into inputs of the core. Each kind of request takes the same route as on a
+//! server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::api::error::{KvError, RequestError, SpaceError};
+use metastore_core::api::lock::LockRequest;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::api::validate::TxnLimits;
@@ -30,7 +32,8 @@ use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
 
 impl Cluster {
-    /// Sends a command that passes no admission and is not in the client history. None without a response.
+    /// Sends a command that bypasses admission and is not recorded in the client history. Returns `None` if no response
+    /// arrives.
     pub(crate) async fn command(
         &self,
         id: u64,
@@ -46,7 +49,7 @@ impl Cluster {
 /// Longer than the request timeout of a member.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The inputs of one step, in the order that the server uses. Without any input a timeout has fired.
+/// Builds the inputs of one step, in the order that the server uses. If there are none, a timeout has fired.
 pub(super) fn inputs(
     cluster: &Cluster,
     process: &Process,
@@ -109,6 +112,7 @@ pub(super) fn inputs(
                 process.kept.replace(member.kept());
                 answer.push(StateSummary::of(member));
             }
+            Call::LockCallEnded(call, end) => batch.push(Input::LockCallEnded { call, end }),
             Call::State(answer) => answer.push(member.state_view()),
             Call::Nothing => {}
         }
@@ -135,9 +139,20 @@ fn enqueue(
             pending.caller.clone(),
         );
         match op {
-            // Lock keys. Their clients have to know the outcome, as on a server.
-            Op::Campaign { .. } => {
-                batch.request(token, ClientRequest::ProposeWithoutTimeout(command))
+            Op::Campaign {
+                call,
+                name,
+                lease,
+                value,
+            } => {
+                let request = LockRequest {
+                    call: *call,
+                    name: name.clone(),
+                    lease: *lease,
+                    value: Some(value.clone()),
+                    create: command,
+                };
+                batch.request(token, ClientRequest::Lock(Box::new(request)));
             }
             _ => batch.request(token, ClientRequest::Propose(command)),
         }
@@ -182,7 +197,7 @@ fn admit(
     })
 }
 
-/// How a request ends that admission or apply has refused.
+/// The outcome of a request that was rejected for lack of space, at admission or when it was applied.
 pub(super) fn no_space(cluster: &Cluster, error: SpaceError) -> Ending {
     bump(&cluster.counts.full);
     if error == SpaceError::Alarm {

@@ -1,5 +1,5 @@
-//! One seed from its start to its result. In the fault phase anything may fail. In the recovery phase the cluster must
-//! recover.
+//! Runs one seed from start to result. Anything may fail in the fault phase, and the cluster must recover in the
+//! recovery phase.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,8 +35,8 @@ use metastore_checkers::{
     waste, watches,
 };
 
-/// Runs a world. Prints it first and the result last. Returns whether all checks passed. `replay` are the arguments
-/// that repeat the run.
+/// Runs a world, printing the world first and the result last. Returns whether all checks passed. `replay` holds the
+/// arguments that reproduce the run.
 pub(crate) fn run(world: World, telling: Telling, replay: &str) -> bool {
     println!("{world}");
     constants::lower(world.constants_seed);
@@ -238,7 +238,8 @@ fn check(cluster: &Cluster) -> Result<(), Failure> {
         fairness::check(&history, within, timeout)?;
     }
     hung_disk::check_handovers(cluster)?;
-    membership_changes::check(&history, &checkers.memberships)?;
+    let auto_promotes = cluster.world.auto_promote_learners > 0;
+    membership_changes::check(&history, &checkers.memberships, auto_promotes)?;
     check_watches(cluster)?;
     let at_first = revision_history
         .keys(revision_history.base())
@@ -342,7 +343,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     sleep(SETTLE).await;
     if cluster.world.lock_clients > 0 {
         let client = Client::new(Rc::clone(cluster), LOCK_CLIENT);
-        let round = clients::locks::acquire_all(client).await;
+        let round = clients::locks::recover(client).await;
         round.map_err(|failure| first_failure_or(cluster, failure))?;
     }
     let ended = leases_end(cluster).await;
@@ -547,7 +548,7 @@ fn keep_first_panic() {
     }));
 }
 
-/// Begins the line of each fault of a later round in a report.
+/// The prefix of the report lines that list the faults of a later round.
 pub(crate) const SCHEDULED: &str = "    scheduled: ";
 
 /// When a run ended, and its result.

@@ -1,8 +1,8 @@
-//! "Sometimes" assertions: counters of the situations that the worlds are there for.
+//! "Sometimes" assertions, which count the situations that the worlds are designed to reach.
 //!
-//! A checker that never saw a torn tail says nothing about torn tails. So each run counts the situations that it
-//! reached, and the counts of many seeds are added up. If one never occurred in many seeds, the worlds have become too
-//! tame, and the command fails.
+//! A passing run says nothing about torn WAL tails unless a tail was actually torn. Each run therefore counts the
+//! situations that it reached, and the counts of many seeds are added up. If a situation never occurs in many seeds,
+//! the worlds no longer cover it, and the command fails.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ situations! {
     LostFilesRefused = "a member refused a log with truncated, lost or swapped files",
     DamageNeverRead = "damaged data was removed before it was read",
     DamagedNodeReplaced = "a node with a damaged disk was replaced",
-    LogStalled = "a write of the log waited for half an election timeout",
+    WalStalled = "a write of the log waited for half an election timeout",
     HandedOverStalled = "a leader handed over while its log was stalled",
     RefusedWhileStalled = "a member with a stalled log refused a request",
     ForcedNewCluster = "a new cluster was forced on a copy of a disk",
@@ -86,6 +86,10 @@ situations! {
     RenewedTooLate = "a renewal came too late",
     LeasedKeysDeleted = "a range with keys of a lease was deleted",
     AttachedTooLate = "a key was to be attached to a missing lease",
+    // Locks.
+    LockCallAbandoned = "a client left a lock call before its response",
+    LockKeyRewritten = "a lock call found the key of an earlier one and wrote it again",
+    LockCleanupFailed = "an attempt to delete an abandoned lock key failed",
     // Watchers.
     ResumedAcrossCompaction = "a watcher resumed across a compaction",
     OvertakenByCompaction = "a watcher was cancelled because its start was compacted",
@@ -113,6 +117,7 @@ situations! {
     RemovedRestarted = "a removed member was restarted and told",
     NonMemberSent = "a non-member told a member that it was removed",
     NotInSync = "a promotion was rejected because the learner lagged",
+    AutoPromoted = "a leader promoted a learner without a request",
     NodeReplaced = "a destroyed node was replaced",
     ChangeForwarded = "a membership change was forwarded to the leader",
     AddedAtOldAddress = "a member was added at the peer URL of a removed one",
@@ -131,7 +136,7 @@ situations! {
     RefusedAtApply = "an admitted write found no space when it was applied",
     RolledBack = "an upgraded member was started with the previous release again",
     UpgradedUnderFaults = "the cluster version rose in the fault phase",
-    RightMissing = "a user had only some of the rights that a request needs",
+    PermissionMissing = "a user had only some of the rights that a request needs",
     CertificateOutlivedPassword = "the password of a user with a certificate was changed",
     // The final phase.
     CostsMeasured = "the costs of a cluster were measured under one leader",
@@ -200,17 +205,17 @@ impl Default for Sometimes {
 }
 
 impl Sometimes {
-    /// A situation occurred.
+    /// Counts one occurrence of a situation.
     pub(crate) fn saw(&self, situation: Situation) {
         self.saw_times(situation, 1);
     }
 
-    /// As [`Sometimes::saw`], if `holds`.
+    /// Counts one occurrence of a situation if `holds` is true.
     pub(crate) fn saw_if(&self, holds: bool, situation: Situation) {
         self.saw_times(situation, u64::from(holds));
     }
 
-    /// A situation occurred this many times.
+    /// Counts `times` occurrences of a situation.
     pub(crate) fn saw_times(&self, situation: Situation, times: u64) {
         let count = &self.0[situation as usize];
         count.set(count.get() + times);
@@ -221,7 +226,7 @@ impl Sometimes {
         self.0[situation as usize].get()
     }
 
-    /// One line for each, which [`Tally::take`] parses.
+    /// Formats one line per situation, in the form that [`Tally::take`] parses.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> + '_ {
         let all = Situation::ALL.iter().zip(&self.0);
         all.map(|((_, words), count)| line(count.get(), words))
@@ -262,7 +267,7 @@ impl Tally {
         names.filter(|words| self.times(words) == 0).collect()
     }
 
-    /// One line for each, the rarest first.
+    /// Formats a table with one line per situation, the rarest first.
     pub(crate) fn table(&self) -> String {
         let row = |words: &'static str| {
             let (times, runs) = self.seen.get(words).copied().unwrap_or_default();

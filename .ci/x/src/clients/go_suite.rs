@@ -1,4 +1,4 @@
-//! Scenarios of our own in Go: through etcd's client, and through an API server of Kubernetes.
+//! Runs our own Go scenarios, which use etcd's Go client and a Kubernetes API server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,14 +16,14 @@ pub(super) fn clientv3(place: &Place) -> Result<Vec<Ended>, Failure> {
     })
 }
 
-/// It starts and stops its own members.
+/// Runs the drain scenario, which starts and stops its own members.
 pub(super) fn drain(place: &Place) -> Result<Vec<Ended>, Failure> {
     build_with_client(place, &["drain"])?;
     ends(place, place.with_program(runner(place)))
 }
 
 fn build_with_client(place: &Place, names: &[&str]) -> Outcome {
-    // Files that are named are built with the module of the current folder: that of etcd, which is compiled already.
+    // Go builds explicitly named files with the module in the current folder, here etcd's, which is already compiled.
     let file = |name| format!("{}/{name}_test.go", place.kept.display());
     Child::new("go", "test -c -vet=off -mod=readonly -o")
         .argument(tests(place))
@@ -32,7 +32,7 @@ fn build_with_client(place: &Place, names: &[&str]) -> Outcome {
         .run()
 }
 
-/// Builds the API server and the tests. Returns the path of the first.
+/// Builds the API server and the tests. Returns the path of the API server.
 pub(super) fn build_kubernetes(place: &Place) -> Result<PathBuf, Failure> {
     let program = place.built.join("apiserver");
     for (verb, output, package) in [
@@ -108,7 +108,7 @@ fn runner(place: &Place) -> Child {
     Child::new(tests(place), "-test.v -test.parallel=8 -test.timeout=4m")
 }
 
-/// Every test that the program lists has failed unless it says that it passed.
+/// Runs the tests. Every test that the binary lists counts as failed unless it reports that it passed.
 fn ends(place: &Place, runner: Child) -> Result<Vec<Ended>, Failure> {
     let listed = Child::new(tests(place), "-test.list=.").output()?;
     let path = place.built.join("tests.log");
@@ -123,7 +123,7 @@ fn ends(place: &Place, runner: Child) -> Result<Vec<Ended>, Failure> {
     Ok(listed.lines().map(end).collect())
 }
 
-/// There is no main API server to ask, so what needs one is off.
+/// The flags of the API server. Features that would need a main API server are turned off.
 const API_SERVER: &str = "--bind-address=127.0.0.1 --tls-cert-file=server.crt --tls-private-key-file=server.key \
     --client-ca-file=ca.crt --etcd-cafile=ca.crt --etcd-certfile=root.crt --etcd-keyfile=root.key \
     --kubeconfig=kubeconfig --authentication-kubeconfig=kubeconfig --authorization-kubeconfig=kubeconfig \

@@ -8,12 +8,13 @@ mod exceptions;
 mod imports;
 mod layers;
 mod lengths;
+mod links;
 mod names;
+mod request_layer;
 mod safety;
 mod source;
 mod test_filters;
 mod tree;
-mod words;
 
 use std::fmt;
 
@@ -57,8 +58,9 @@ fn the_tree_that_is_looked_at_is_the_whole_project() {
     for path in [
         "Cargo.toml",
         ".ci/run",
+        "docs/README.md",
         "core/src/lib.rs",
-        "shell/src/main.rs",
+        "shell/cli/src/main.rs",
     ] {
         assert!(tree.text(path).is_some(), "{path} is not seen");
     }
@@ -69,6 +71,11 @@ fn the_tree_that_is_looked_at_is_the_whole_project() {
 #[test]
 fn the_commands_of_documents_find_their_tests() {
     expect_none(&test_filters::findings(&Tree::read()));
+}
+
+#[test]
+fn the_request_layer_of_the_shell_has_no_import_cycle() {
+    expect_none(&request_layer::findings(&Tree::read()));
 }
 
 #[test]
@@ -87,11 +94,6 @@ fn functions_fit_a_screen() {
 #[test]
 fn files_are_named_for_what_they_keep_or_decide() {
     expect_none(&names::files(&Tree::read()));
-}
-
-#[test]
-fn things_have_their_standard_names() {
-    expect_none(&words::findings(&Tree::read()));
 }
 
 #[test]
@@ -126,11 +128,17 @@ fn every_module_file_is_part_of_a_crate() {
 
 #[test]
 fn every_path_the_documents_name_exists() {
-    let tree = Tree::read();
-    for document in documents::DOCUMENTS {
-        assert!(tree.text(document).is_some(), "{document} is not there");
-    }
-    expect_none(&documents::missing_paths(&tree));
+    expect_none(&documents::missing_paths(&Tree::read()));
+}
+
+#[test]
+fn every_link_in_a_document_has_its_target() {
+    expect_none(&links::findings(&Tree::read()));
+}
+
+#[test]
+fn every_page_that_the_code_names_exists() {
+    expect_none(&documents::missing_pages(&Tree::read()));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Start errors: one line with the reason, the right exit code, and no data written.
+//! A failed start must print the reason on one line, exit with the right code, and write no data.
 
 use std::{
     collections::BTreeSet,
@@ -221,6 +221,8 @@ fn help_and_version_print_to_stdout_and_start_nothing() {
     let folder = TempDir::new().expect("a temporary folder");
     for (flag, start, part) in [
         ("--help", "Usage", "--listen-client-urls"),
+        ("help", "Usage", "snapshot restore"),
+        ("version", "etcd Version: 3.7.0\n", "metastore Version: "),
         ("--version", "etcd Version: 3.7.0\n", "metastore Version: "),
     ] {
         let mut command = clean_command(&program_under_test());

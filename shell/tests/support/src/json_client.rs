@@ -1,4 +1,4 @@
-//! A gRPC client that calls any method by its name, with messages written as JSON. For tests that go through tables.
+//! A gRPC client for table-driven tests. It calls any method by name, with messages written as JSON.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::client::Grpc;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Status};
@@ -22,10 +23,10 @@ static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(metastore_proto::FILE_DESCRIPTOR_SET).expect("valid descriptors")
 });
 
-/// A response, or `Code: message`.
+/// A response, or an error in the form `Code: message`.
 pub type Reply = Result<Value, String>;
 
-/// Clones share the connection.
+/// A client for one server. Clones share the connection.
 #[derive(Clone)]
 pub struct JsonClient {
     channel: Channel,
@@ -52,7 +53,7 @@ pub fn all_methods() -> impl Iterator<Item = (String, MethodDescriptor)> {
     })
 }
 
-/// A field of bytes.
+/// Encodes text as a protobuf `bytes` field, which is base64 in JSON.
 pub fn bytes(text: &str) -> Value {
     base64::engine::general_purpose::STANDARD
         .encode(text)
@@ -64,7 +65,7 @@ pub fn key(key: &str) -> Value {
     json!({"key": bytes(key)})
 }
 
-/// A running server with cheap hashes, and an anonymous client.
+/// Starts a server with a low bcrypt cost, and returns it with an unauthenticated client.
 pub fn start(flags: &[&str]) -> (ServerProcess, JsonClient) {
     let mut server = ServerProcess::metastore(&[&["--bcrypt-cost=4"], flags].concat());
     server.start();
@@ -78,7 +79,7 @@ pub fn watch(name: &str) -> Value {
 }
 
 impl JsonClient {
-    /// It connects at its first call.
+    /// Creates a client that connects on its first call.
     pub fn new(url: &str) -> Self {
         Self {
             channel: endpoint(url).connect_lazy(),
@@ -103,19 +104,13 @@ impl JsonClient {
         }
     }
 
-    /// Begins a call. `method` is its path, or the last part of that.
+    /// Starts a call with its first request. `method` is either the full path or only the method name.
     pub fn open(&self, method: &str, first: Value) -> JsonStream {
-        let found = all_methods().find(|(path, it)| path == method || it.name() == method);
-        let (path, method) = found.unwrap_or_else(|| panic!("there is no method {method}"));
+        let (path, method) = find_method(method);
         let (requests, mut queued) = mpsc::unbounded_channel();
         requests.send(first).expect("an open queue");
         let requests = method.is_client_streaming().then_some(requests);
-        let mut request = Request::new(stream::poll_fn(move |cx| queued.poll_recv(cx)));
-        if let Some(token) = &self.token {
-            request
-                .metadata_mut()
-                .insert("token", token.parse().expect("plain text"));
-        }
+        let request = self.request(stream::poll_fn(move |cx| queued.poll_recv(cx)));
         let (mut grpc, (sender, responses)) =
             (Grpc::new(self.channel.clone()), mpsc::unbounded_channel());
         let task = tokio::spawn(async move {
@@ -142,12 +137,42 @@ impl JsonClient {
         }
     }
 
-    /// The first response of a call.
+    /// Makes a unary call, compressed with gzip if `is_compressed`, and returns its whole status if it fails.
+    pub async fn unary(
+        &self,
+        method: &str,
+        message: Value,
+        is_compressed: bool,
+    ) -> Result<Value, Status> {
+        let ((path, method), mut grpc) = (find_method(method), Grpc::new(self.channel.clone()));
+        if is_compressed {
+            grpc = grpc.send_compressed(Gzip).accept_compressed(Gzip);
+        }
+        grpc.ready()
+            .await
+            .map_err(|error| Status::from_error(error.into()))?;
+        let path = path.parse().expect("a path");
+        Ok(grpc
+            .unary(self.request(message), path, JsonCodec(method))
+            .await?
+            .into_inner())
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            let token = token.parse().expect("plain text");
+            request.metadata_mut().insert("token", token);
+        }
+        request
+    }
+
+    /// Calls a method and returns its first response.
     pub async fn call(&self, method: &str, request: Value) -> Reply {
         self.open(method, request).next().await
     }
 
-    /// The same for a call that must succeed.
+    /// Like [`Self::call`], but panics if the call fails.
     pub async fn ok(&self, method: &str, request: Value) -> Value {
         self.call(method, request.clone())
             .await
@@ -188,9 +213,14 @@ impl JsonClient {
     }
 }
 
-/// The name and the password of a user of [`JsonClient::add_user`].
+/// The name and password of a user that [`JsonClient::add_user`] created.
 pub fn credentials(name: &str) -> Value {
     json!({"name": name, "password": format!("secret-{name}")})
+}
+
+fn find_method(method: &str) -> (String, MethodDescriptor) {
+    let found = all_methods().find(|(path, it)| path == method || it.name() == method);
+    found.unwrap_or_else(|| panic!("there is no method {method}"))
 }
 
 fn endpoint(url: &str) -> Endpoint {

@@ -1,4 +1,4 @@
-//! Histories that the checker must reject, each beside a correct one.
+//! Histories that the checker must reject, each paired with a correct one.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -394,6 +394,7 @@ fn a_second_campaign_returns_the_existing_key() {
     let grant = LeaseGrantRequest { id: 7, ttl: 5 };
     scene.store.grant_lease(1, &grant).expect("it is free");
     let stake = Op::Campaign {
+        call: 1,
         name: b"c/n".to_vec(),
         lease: 7,
         value: b"v".to_vec(),

@@ -1,6 +1,8 @@
-//! A member with backups whose history forks. It starts from a state of the simulated cluster and lives on beside it, with
-//! a time of its own. Its data directory is copied, rolled back, wiped and forced into a new cluster, and its clock jumps
-//! by a year. The bucket damages uploads and may forbid deletes, and the process dies between any two requests.
+//! Tests the backups of a member whose history forks. The member starts from a state of the simulated cluster, and then
+//! runs separately with its own clock.
+//!
+//! Its data directory is copied, rolled back, wiped and forced into a new cluster, and its clock jumps by a year. The
+//! bucket damages uploads and may forbid deletes, and the process can die between any two requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,11 +13,11 @@ use metastore_checkers::backups;
 use metastore_checkers::revision_history::RevisionHistory;
 use metastore_core::api::auth::{AuthChange, AuthRequest, Caller};
 use metastore_core::api::command::{Command, Request};
-use metastore_core::backend::{Export, LeaseTime};
 use metastore_core::backup::{
     BackupFile, Bookmark, Catalog, Clocks, Folder, MemberState, NewSeries, Object, Plan, Policy,
     RecoveryPoint, SelectError, SeriesId, Step, Writer,
 };
+use metastore_core::etcd_snapshot::{Export, LeaseTime};
 use metastore_core::failpoint::Failpoints;
 use metastore_core::mvcc::Record;
 use metastore_core::state::{State, StateView};
@@ -58,8 +60,10 @@ struct Drill<'a> {
     checker: BackupHistories,
 }
 
+/// Runs one such member, starting from `state`.
+///
 /// # Errors
-/// What the checkers find.
+/// Returns the first failure that the checkers report.
 pub(super) fn run(cluster: &Cluster, mut state: StateView, rng: &mut Rng) -> Result<(), Failure> {
     state.cluster.alarms.clear();
     if state.cluster.history_id == 0 || rng.permille(300) {

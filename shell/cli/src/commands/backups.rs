@@ -1,0 +1,171 @@
+//! Reads the backups that members have written, and explains to the operator why none of them can be selected.
+
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use chrono::TimeDelta;
+use metastore_core::backup::{BackupFile, Catalog, RecoveryPoint, SelectError, Selected};
+use metastore_server::tooling::{Location, backup_names as names};
+
+use crate::snapshot::conversion::Conversion;
+use crate::snapshot::file::SnapshotFile;
+use crate::snapshot::temporary_file;
+
+/// A larger difference between the time in the name of a file and the time it was stored suggests a wrong clock.
+const UPLOAD_TIME_MAX: TimeDelta = TimeDelta::minutes(15);
+
+/// A location with at least one backup.
+pub(super) struct BackupSource {
+    location: Location,
+    pub(super) catalog: Catalog,
+}
+
+impl BackupSource {
+    pub(super) async fn open(url: &str) -> Result<Self> {
+        let location = Location::open(url)?;
+        let catalog = location.catalog().await?;
+        ensure!(
+            !catalog.series().is_empty(),
+            "this is not a folder with backups; a backup is used only if its .verified file is next to it"
+        );
+        Ok(Self { location, catalog })
+    }
+
+    /// See [`Catalog::select`].
+    pub(super) async fn select(
+        &self,
+        point: RecoveryPoint,
+        series: Option<&str>,
+    ) -> Result<Selected<'_>> {
+        let selected = self.catalog.select(point, series);
+        let selected = selected.map_err(|error| anyhow!(self.explain(error)))?;
+        let series = selected.series;
+        let copies = "two copies of a data directory wrote them";
+        for (count, reason) in [
+            (series.conflicting_files, copies),
+            (series.unverified_files, "they have no .verified file"),
+        ] {
+            if count > 0 {
+                say!("note: the last {count} files of this series are skipped, because {reason}");
+            }
+        }
+        if let RecoveryPoint::Time { .. } = point {
+            self.compare_clocks(selected).await?;
+        }
+        Ok(selected)
+    }
+
+    /// The catalog cannot detect a clock that was always wrong, because the files are still in order. The storage has
+    /// its own clock, but copying the files also changes their times there, so a difference is only a warning.
+    async fn compare_clocks(&self, selected: Selected<'_>) -> Result<()> {
+        let (series, file) = (selected.series, selected.newest());
+        for file in series.files.iter().skip_while(|it| *it != file).take(2) {
+            let named = names::time(file);
+            let stored = self.location.stored_at(&series.path, file).await?;
+            if let Some(stored) = stored.filter(|it| (*it - named).abs() > UPLOAD_TIME_MAX) {
+                say!(
+                    "warning: the member dated its backup of revision {} at {named:?}, but it was stored at {stored:?}. Unless the files were copied then, a clock was wrong and this may not be the state of --to-time; use --to-revision",
+                    file.position.revision
+                );
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn explain(&self, error: SelectError) -> String {
+        const ADVICE: &str = "so --to-time cannot identify a backup. Use --to-revision, or the --series of a member whose clock was correct; `metastore snapshot list` shows the backups";
+        let describe = |file: &BackupFile| {
+            let (revision, time) = (file.position.revision, names::time(file));
+            format!("backup of revision {revision} is dated {time:?}")
+        };
+        match error {
+            SelectError::SeveralHistories => self.several_histories(),
+            SelectError::UnknownSeries => {
+                format!(
+                    "there is no such series; choose one of these:{}",
+                    self.choices()
+                )
+            }
+            SelectError::NotReached => {
+                "no backup reaches that point; `metastore snapshot list` shows the backups".into()
+            }
+            SelectError::WrongClock { earlier, later } => {
+                let problem = match later.map(|it| describe(&it)) {
+                    None => "which is in the future. A clock is or was wrong".into(),
+                    Some(it) => format!("but the newer {it}. A clock was wrong or a member lagged"),
+                };
+                format!("the {}, {problem}, {ADVICE}", describe(&earlier))
+            }
+        }
+    }
+
+    pub(super) fn several_histories(&self) -> String {
+        format!(
+            "the backups belong to several histories, for example from before and after a data directory was wiped, restored or rolled back. Choose one with an argument to `snapshot restore`:{}",
+            self.choices()
+        )
+    }
+
+    /// One line for each series, in the order of their first files.
+    fn choices(&self) -> String {
+        let mut all = Vec::from_iter(self.catalog.series());
+        all.sort_by_key(|series| series.files[0].time_ms);
+        let lines = all.into_iter().map(|series| {
+            let (first, last) = (&series.files[0], series.newest());
+            let history = match last.position.history_id {
+                0 => "unknown".into(),
+                id => format!("{id:x}"),
+            };
+            format!(
+                "\n  --series {:<16}  revision {} to {}  {:?} to {:?}  history {history}  in ./{}",
+                series.name,
+                first.position.revision,
+                last.position.revision,
+                names::time(first),
+                names::time(last),
+                series.path
+            )
+        });
+        lines.collect()
+    }
+
+    /// Downloads the selected files into `folder`, one at a time, and adds them to the conversion.
+    pub(super) async fn read(
+        &self,
+        selected: Selected<'_>,
+        conversion: &mut Conversion,
+        folder: &Path,
+    ) -> Result<()> {
+        let Selected { series, files } = selected;
+        let name = |file| format!("{}{}", series.path, names::of_file(file));
+        say!(
+            "reading {} and {} files of changes, up to {:?}",
+            name(&files[0]),
+            files.len() - 1,
+            names::time(selected.newest())
+        );
+        let mut others = self.catalog.series().iter();
+        let other = others
+            .rfind(|it| it.name != series.name && self.catalog.has_one_history())
+            .map_or(String::new(), |it| format!("--series {} or ", it.name));
+        for file in files {
+            let mut copy = temporary_file(folder)?;
+            self.location
+                .read(&series.path, file, |piece| copy.write_all(piece))
+                .await?;
+            let time = names::time(file);
+            let advice =
+                format!("cannot use the backup of {time:?} (try {other}an earlier --to-time)");
+            conversion
+                .add(&SnapshotFile::new(copy, name(file))?)
+                .context(advice.clone())?;
+            ensure!(
+                conversion.files().revision() == file.position.revision,
+                "{advice}: an earlier file is missing"
+            );
+        }
+        Ok(())
+    }
+}

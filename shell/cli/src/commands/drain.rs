@@ -1,0 +1,142 @@
+//! `metastore drain`: moves leadership and clients away from a member, and rebalances the clients afterwards.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use metastore_client::{CallError, Client, RETRY_PAUSE};
+use metastore_proto::metastorepb::drain_request::Action;
+use metastore_proto::metastorepb::{DrainRequest, DrainResponse, RebalanceRequest};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::connection::ClusterFlags;
+use super::{positive_duration, text};
+
+/// The pause between two rounds of rebalancing, during which the disconnected clients reconnect.
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+
+/// Rebalancing stops after this many consecutive rounds in which the member gained no clients.
+const IDLE_ROUNDS_MAX: u32 = 8;
+
+/// Prepare a member for shutdown by moving its leadership and its clients to the others
+#[derive(clap::Args)]
+pub(super) struct Drain {
+    /// End the drain, with or without a restart: wait until the member serves, then spread the clients over all members
+    #[arg(long)]
+    undo: bool,
+    /// Drain even if the other members have no quorum without this one
+    #[arg(long, conflicts_with = "undo")]
+    force: bool,
+    /// Close each client connection at a random time within this period
+    #[arg(long, default_value = "2s", value_parser = positive_duration)]
+    jitter: Duration,
+    /// Give up after this long. The member keeps draining
+    #[arg(long, default_value = "60s", value_parser = positive_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+impl Drain {
+    pub(super) async fn run(self) -> Result<()> {
+        ensure!(
+            !self.cluster.endpoints.contains(','),
+            "--endpoints must name exactly one member"
+        );
+        let client = self.cluster.credentials.client(&self.cluster.endpoints)?;
+        let deadline = Instant::now() + self.timeout;
+        match self.undo {
+            true => self.undo(&client, deadline).await,
+            false => self.drain(&client, deadline).await,
+        }
+    }
+
+    async fn drain(&self, client: &Client, deadline: Instant) -> Result<()> {
+        let mut state = self.ask(client, Action::Begin, deadline).await?;
+        let name = text::name(&state.member);
+        say!("{name} is draining.");
+        loop {
+            ensure!(
+                state.is_draining,
+                "{name} is no longer draining: the drain was undone, or the member restarted"
+            );
+            if state.dependents.is_empty() {
+                say!("Nothing depends on {name} any more. It can be stopped.");
+                return Ok(());
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "this still depends on {name}: {}. Such clients usually wait for a lock, have stopped reading, or keep reconnecting. \
+                 Stop the member anyway, or run `metastore drain --undo`",
+                state.dependents.join("; ")
+            );
+            sleep(RETRY_PAUSE).await;
+            state = self.ask(client, Action::Get, deadline).await?;
+        }
+    }
+
+    async fn undo(&self, client: &Client, deadline: Instant) -> Result<()> {
+        let name = self.ask(client, Action::End, deadline).await?.member;
+        let shown = text::name(&name);
+        let (mut most, mut idle_rounds) = (None, 0);
+        loop {
+            let round = client.call(&RebalanceRequest {}).await?;
+            let own = round.members.iter().find(|it| it.name == name);
+            let load = own.map(|it| it.streams + it.connections);
+            let has_gained = load > most || load.is_none();
+            idle_rounds = if has_gained { 0 } else { idle_rounds + 1 };
+            most = most.max(load);
+            let is_late = Instant::now() >= deadline;
+            match own {
+                None if is_late => {
+                    bail!("{shown} is a learner, or has not caught up with its cluster")
+                }
+                Some(_) if round.closed == 0 || idle_rounds == IDLE_ROUNDS_MAX || is_late => {
+                    let loads = round.members.iter().map(|it| {
+                        let name = text::name(&it.name);
+                        [name, it.connections.to_string(), it.streams.to_string()]
+                    });
+                    let table = text::table(["MEMBER", "CONNECTIONS ", "STREAMS "], loads);
+                    say!("{shown} serves clients again.\n{}", table.join("\n"));
+                    if round.closed > 0 {
+                        say!(
+                            "The other clients are not moving to {shown}. Check that they all have its URL."
+                        );
+                    }
+                    return Ok(());
+                }
+                _ => sleep(ROUND_PAUSE).await,
+            }
+        }
+    }
+
+    /// Retries the call while the member is unavailable. Only `--undo` waits for a member that is down.
+    async fn ask(
+        &self,
+        client: &Client,
+        action: Action,
+        deadline: Instant,
+    ) -> Result<DrainResponse> {
+        let request = DrainRequest {
+            action: action.into(),
+            force: self.force,
+            jitter_millis: self.jitter.as_millis().try_into().unwrap_or(u32::MAX),
+        };
+        let is_repeated =
+            |error: &CallError| error.is_transient() && (self.undo || !error.is_refused());
+        // The last call may finish a little after the deadline.
+        let last_call = deadline + 5 * ROUND_PAUSE;
+        let mut has_said = false;
+        loop {
+            match timeout_at(last_call, client.call_once(&request)).await {
+                Ok(Err(error)) if is_repeated(&error) && Instant::now() < deadline => {
+                    if !std::mem::replace(&mut has_said, true) && !error.is_refused() {
+                        eprintln!("Trying again. {error}");
+                    }
+                    sleep(RETRY_PAUSE).await
+                }
+                Ok(result) => return Ok(result?),
+                Err(_) => bail!("{} does not respond", client.endpoint()),
+            }
+        }
+    }
+}
