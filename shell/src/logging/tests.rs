@@ -1,7 +1,7 @@
 //! Log lines, as other programs read them.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ struct Captured(Arc<Mutex<Vec<u8>>>);
 
 impl Write for Captured {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().extend_from_slice(bytes);
+        self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -51,7 +51,7 @@ fn lines(level: LogLevel, format: LogFormat, log: impl FnOnce()) -> Vec<String> 
         Sink::Writer(Mutex::new(Box::new(captured.clone()))),
     ];
     tracing::subscriber::with_default(subscriber(&config(level, format), sinks).0, log);
-    let bytes = captured.0.lock().unwrap().clone();
+    let bytes = captured.0.lock().clone();
     String::from_utf8(bytes)
         .unwrap()
         .lines()

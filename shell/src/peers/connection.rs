@@ -308,7 +308,7 @@ impl PeerConnection {
                         next = next.max(Instant::now() + ACCEPT_GRACE + jitter());
                         handshakes.push(self.shake_hands(permit, stream, url));
                     }
-                    Err(error) => self.log_long_failure(began, error.to_string()),
+                    Err(error) => self.log_long_failure(began, error),
                 },
                 Some(accepted) = handshakes.next() => match accepted {
                     Ok(stream) => return stream,
@@ -370,9 +370,9 @@ impl PeerConnection {
     }
 
     /// Members do not start at the same moment, so short failures are not logged.
-    fn log_long_failure(&self, began: Instant, reason: String) {
+    fn log_long_failure(&self, began: Instant, reason: impl ToString) {
         if began.elapsed() > UNLOGGED_FAILURE_MAX {
-            self.log_failure(&reason, "cannot reach a member");
+            self.log_failure(&reason.to_string(), "cannot reach a member");
         }
     }
 
