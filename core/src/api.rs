@@ -1,4 +1,4 @@
-//! Requests, responses, keys and errors of the client API. This layer knows no store.
+//! Requests, responses, keys and errors of the client API. This layer does not depend on the store.
 
 pub mod alarm;
 pub mod auth;
@@ -6,6 +6,7 @@ pub mod command;
 pub mod error;
 pub mod key;
 pub mod lease;
+pub mod lock;
 pub mod membership;
 pub mod request;
 pub mod response;

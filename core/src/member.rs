@@ -1,4 +1,4 @@
-//! One member of a cluster as a value: the entry point of the core.
+//! The entry point of the core: [`Member`], one cluster member as a sans-IO state machine.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -39,9 +39,10 @@ mod input_batch;
 mod inspect;
 mod kept;
 mod leader_transfer;
+mod learner_promotion;
 mod lease_requests;
 mod lessor;
-mod log_stall;
+mod lock_keys;
 mod member_discovery;
 mod membership_change;
 pub mod membership_rules;
@@ -58,6 +59,7 @@ mod snapshot_check;
 mod snapshot_install;
 mod stopping;
 mod timers;
+mod wal_stall;
 
 pub use input::{Input, Recovered};
 pub use input_batch::InputBatch;
@@ -74,8 +76,9 @@ use checkpoints::Checkpoints;
 use context::Context;
 use corruption_check::CorruptionCheck;
 use leader_transfer::LeaderTransfer;
+use learner_promotion::LearnerPromotion;
 use lease_requests::LeaseRequests;
-use log_stall::LogStall;
+use lock_keys::LockKeys;
 use member_discovery::MemberDiscovery;
 use membership_change::MembershipChanges;
 use peer_directories::PeerDirectories;
@@ -85,16 +88,17 @@ use read_index::ReadIndex;
 use request_numbers::RequestNumbers;
 use snapshot_check::SnapshotCheck;
 use snapshot_install::SnapshotInstall;
+use wal_stall::WalStall;
 
-/// A cluster member: raft, the replicated state and the waiting clients, without any IO.
+/// A cluster member: raft, the replicated state and the pending client requests, without any IO.
 ///
 /// How to use it:
-/// 1. Call [`Member::handle`] with one [`Input`] and the time. Time never goes backwards.
-/// 2. Call [`Member::poll_output`] until it returns `None`, and perform each [`Output`] in this order. Only then comes the
-///    next input.
-/// 3. If there is no other input, call `handle` with [`Input::Tick`] at the time that [`Member::poll_timeout`] returns.
+/// 1. Call [`Member::handle`] with one [`Input`] and the current time. Time must never go backwards.
+/// 2. Call [`Member::poll_output`] until it returns `None`, and perform each [`Output`] in order. Do this before
+///    passing the next input.
+/// 3. If no input arrives, call `handle` with [`Input::Tick`] at the time that [`Member::poll_timeout`] returns.
 ///
-/// Equal inputs at equal times give equal outputs, in any process.
+/// The same inputs at the same times produce the same outputs, in any process.
 ///
 /// A member is not `Send`: it stays on the thread that created it.
 pub struct Member {
@@ -105,10 +109,12 @@ pub struct Member {
     proposals: Proposals,
     read_index: ReadIndex,
     lease_requests: LeaseRequests,
+    lock_keys: LockKeys,
     membership_changes: MembershipChanges,
     leader_transfer: LeaderTransfer,
     // The cluster.
     attributes: AttributePublisher,
+    learner_promotion: LearnerPromotion,
     check_quorum: CheckQuorum,
     member_discovery: MemberDiscovery,
     peer_directories: PeerDirectories,
@@ -119,7 +125,7 @@ pub struct Member {
     background_compaction: BackgroundCompaction,
     checkpoints: Checkpoints,
     log_compaction: LogCompaction,
-    log_stall: LogStall,
+    wal_stall: WalStall,
     snapshot_install: SnapshotInstall,
 }
 
@@ -127,10 +133,10 @@ pub struct Member {
 const ROUNDS_MAX: usize = 3;
 
 impl Member {
-    /// Starts a member from what its disk held.
+    /// Starts a member from the data recovered from its disk.
     ///
     /// # Errors
-    /// If the checkpoint cannot be read.
+    /// If the checkpoint's metadata cannot be decoded.
     pub fn new(
         settings: MemberConfig,
         recovered: Recovered,
@@ -181,9 +187,11 @@ impl Member {
             proposals: Proposals::new(config.incarnation),
             read_index: ReadIndex::new(config.incarnation),
             lease_requests: LeaseRequests::new(config),
+            lock_keys: LockKeys::default(),
             membership_changes: MembershipChanges::default(),
             leader_transfer: LeaderTransfer::default(),
             attributes: AttributePublisher::default(),
+            learner_promotion: LearnerPromotion::default(),
             check_quorum: CheckQuorum::default(),
             member_discovery: MemberDiscovery::new(&cx, &view.removed),
             peer_directories,
@@ -193,7 +201,7 @@ impl Member {
             background_compaction: BackgroundCompaction::new(&cx),
             checkpoints,
             log_compaction,
-            log_stall: LogStall::new(config),
+            wal_stall: WalStall::new(config),
             snapshot_install: SnapshotInstall::new(&cx),
             cx,
         };
@@ -230,7 +238,7 @@ impl Member {
             } => self.handle_handshake(from, directory, known),
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
             Input::Written { up_to, result } => {
-                self.log_stall.handle_synced(up_to);
+                self.wal_stall.handle_synced(up_to);
                 let confirm = || cx.outbox.borrow_mut().confirm_writes(up_to, &result);
                 cx.executor.enter(confirm);
                 if result.is_ok() {
@@ -240,21 +248,22 @@ impl Member {
             Input::Checkpointed { index, result } => {
                 self.checkpoints.handle_result(cx, index, result);
             }
+            Input::LockCallEnded { call, end } => self.lock_keys.handle_end(cx, call, end),
         }
         self.step();
     }
 
-    /// The next output, until there is none.
+    /// Returns the next output, or `None` when all have been taken.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.cx.outputs.pop_front()
     }
 
-    /// When to call [`Member::handle`] again if there is no other input before.
+    /// When to call [`Member::handle`] with [`Input::Tick`] if no other input arrives first.
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.next_timer().map(|(at, _)| at)
     }
 
-    /// The state after the last applied entry. It takes O(1) in the number of keys.
+    /// A view of the state after the last applied entry. The cost does not depend on the number of keys.
     pub fn state_view(&self) -> StateView {
         self.cx.state_machine.borrow().state.view()
     }
@@ -264,7 +273,7 @@ impl Member {
         self.cx.id
     }
 
-    /// What clients see now.
+    /// The most recently published state, which is what clients see.
     pub fn published(&self) -> &Published {
         &self.cx.published
     }
@@ -276,7 +285,7 @@ impl Member {
         let membership = state_machine.membership.membership();
         let mut configs = membership.get_joint_config().iter();
         membership.get_node(&self.cx.id).is_some_and(|peer| {
-            !peer.auto_promote || configs.all(|voters| voters.contains(&self.cx.id))
+            !peer.added_as_voter || configs.all(|voters| voters.contains(&self.cx.id))
         })
     }
 
@@ -287,7 +296,7 @@ impl Member {
         if is_new && !cx.config.initial_members.is_empty() {
             let peer = |urls: &Vec<String>| Peer {
                 urls: urls.clone(),
-                auto_promote: true,
+                added_as_voter: true,
             };
             let initial = cx.config.initial_members.iter();
             let members: BTreeMap<u64, Peer> =
@@ -319,7 +328,7 @@ impl Member {
     /// reads.
     fn run_raft(&mut self) {
         self.proposals.send_queued(&mut self.cx);
-        let is_blocked = self.log_stall.blocks_raft(self.cx.now);
+        let is_blocked = self.wal_stall.blocks_raft(self.cx.now);
         self.check_quorum.poll(&self.cx, is_blocked);
         let forward = |cx: &mut Context, request| self.lease_requests.forward(cx, request);
         self.read_index.start(&mut self.cx, forward);
@@ -374,6 +383,7 @@ impl Member {
                     .handle_proposal_result(proposal, result.err()),
                 Proposer::AutoCompaction => self.auto_compactor.handle_result(&self.cx, &result),
                 Proposer::Attributes => self.attributes.handle_result(&self.cx, result.is_ok()),
+                Proposer::LockKeys(proposal) => self.handle_lock_result(*proposal, result),
                 Proposer::Client(_) | Proposer::Remote { .. } => {
                     unreachable!("clients are answered at once")
                 }
@@ -389,8 +399,8 @@ impl Member {
             RaftStatus::at(&self.cx.raft, applied, self.cx.now, active)
         };
         let leader = self.check_quorum.update(&self.cx, &status);
-        let leader = leader.filter(|_| !self.log_stall.blocks_raft(self.cx.now));
-        self.log_stall
+        let leader = leader.filter(|_| !self.wal_stall.blocks_raft(self.cx.now));
+        self.wal_stall
             .handle_committed(self.cx.now, status.committed);
         self.compact_log(&status);
         self.background_compaction.handle_applied(&self.cx);
@@ -403,12 +413,18 @@ impl Member {
     fn poll_protocols(&mut self) -> bool {
         let mut has_work = self.poll_lease_requests();
         has_work |= self.poll_auto_compaction();
+        while let Some(cleanup) = self.lock_keys.poll(&self.cx) {
+            self.propose_for_lock(cleanup);
+        }
         let is_corrupt = self.corruption_check.is_corrupt();
         if let Some(attributes) = self.attributes.poll(&mut self.cx, is_corrupt) {
             self.proposals.propose_attributes(&self.cx, attributes);
         }
         let timeout_error = self.check_quorum.timeout_error(&self.cx);
         has_work |= self.membership_changes.poll(&mut self.cx, &timeout_error);
+        for id in self.learner_promotion.poll(&self.cx) {
+            has_work |= self.membership_changes.promote_learner(&self.cx, id);
+        }
         has_work |= self.poll_leader_transfer();
         let is_raft_leader = metrics::leads(&self.cx.raft);
         let (comparisons, is_corrupt) = (
@@ -472,10 +488,10 @@ impl Member {
     /// A leader gives up leadership without a request if it is corrupt, or if its log is stalled.
     fn poll_leader_transfer(&mut self) -> bool {
         if self.cx.is_leader()
-            && self.log_stall.should_hand_over(self.cx.now)
+            && self.wal_stall.should_hand_over(self.cx.now)
             && self.leader_transfer.resign(&self.cx)
         {
-            self.log_stall.handle_handover(self.cx.now);
+            self.wal_stall.handle_handover(self.cx.now);
             return true;
         }
         let is_corrupt = self.corruption_check.is_corrupt();

@@ -9,10 +9,11 @@ mod probes;
 mod scrape;
 mod websocket;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use parking_lot::Mutex;
 use tonic::body::Body;
 
 pub(crate) use self::access::{FOREIGN_ORIGIN, HttpAccess};
@@ -37,10 +38,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn take_upgraded(&self) -> Option<BoxFuture<'static, ()>> {
-        self.upgraded
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
+        self.upgraded.lock().take()
     }
 }
 

@@ -1,8 +1,8 @@
-//! TLS of one side: towards clients, or between members. All listeners of a side share it.
+//! TLS for either clients or peers. All listeners of one side share the same configuration.
 //!
-//! Each side has a thread for its handshakes, so that their arithmetic delays no request and no heartbeat. That thread
-//! reads the files before every handshake. So a new certificate, key, CA or revocation list counts from the next
-//! connection on, and open connections go on.
+//! Each side runs its handshakes on a dedicated thread, so that their cryptography does not delay requests or
+//! heartbeats. That thread rereads the files before every handshake. A new certificate, key, CA or revocation list
+//! therefore applies from the next connection, and open connections are not affected.
 
 mod certificate;
 mod files;
@@ -10,10 +10,12 @@ mod protocol;
 mod self_signed;
 mod verifier;
 
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use std::{fmt, io};
 
+use anyhow::{Result, anyhow};
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
@@ -22,15 +24,15 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::either::Either;
 
 pub(crate) use self::certificate::Names;
-use self::files::{Configs, Files};
-use crate::config::{Config, Endpoint, Side, TlsConfig, Url};
+use self::files::{Configs, DialFlags, Files};
+use crate::config::{Config, Endpoint, SecurityConfig, Side, TlsConfig, Url};
 use crate::logging::rate_limit::LogRateLimit;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
 const ERROR_LETTERS_MAX: usize = 600;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Cloning copies a pointer.
+/// The TLS state of one side. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Tls(Arc<Shared>);
 
@@ -43,11 +45,11 @@ struct Shared {
 }
 
 impl Tls {
-    /// `None` if the side has no TLS settings. The data directory must exist.
+    /// Loads the TLS files of a side, or returns `None` if it has no TLS settings. The data directory must exist.
     ///
     /// # Errors
-    /// One line for the operator, if a file cannot be used.
-    pub(crate) fn start(config: &Config, side: Side) -> Result<Option<Self>, String> {
+    /// Fails with a one-line message for the operator if a file cannot be used.
+    pub(crate) fn start(config: &Config, side: Side) -> Result<Option<Self>> {
         let mut settings = config.security.tls(side).clone();
         settings.auto_tls &= settings.cert_file.is_none();
         if settings.auto_tls {
@@ -57,31 +59,24 @@ impl Tls {
         if settings.cert_file.is_none() && settings.trusted_ca_file.is_none() {
             return Ok(None);
         }
-        Self::with_settings(config, side, settings).map(Some)
-    }
-
-    /// The same with other files than those of the flags of that side.
-    pub(crate) fn with_settings(
-        config: &Config,
-        side: Side,
-        settings: TlsConfig,
-    ) -> Result<Self, String> {
         let uses_names = match side {
             Side::Client => settings.client_cert_auth,
             Side::Peer => !settings.skip_client_san_verification,
         };
-        let files = Files::load(side, settings, protocol::Protocol::new(&config.security)?)?;
+        let protocol = protocol::Protocol::new(&config.security)?;
+        let files = Files::load(side, DialFlags::of(side), settings, protocol)?;
         let handshakes =
-            spawn_thread(side).map_err(|error| format!("cannot start a thread: {error}"))?;
-        Ok(Self(Arc::new(Shared {
+            spawn_thread(side).map_err(|error| anyhow!("cannot start a thread: {error}"))?;
+        Ok(Some(Self(Arc::new(Shared {
             side,
             files: Mutex::new(files),
             handshakes,
             uses_names,
-        })))
+        }))))
     }
 
-    /// Shakes hands with a client. Returns the names of its verified certificate too, if they count. A failure is logged.
+    /// Performs the handshake of an incoming connection. Also returns the names in the client's verified certificate,
+    /// if this side uses them. Failures are logged.
     pub(crate) async fn accept(
         &self,
         stream: Stream,
@@ -123,23 +118,19 @@ impl Tls {
         }
     }
 
-    /// Shakes hands with the member at a URL.
-    pub(crate) async fn connect(
-        &self,
-        stream: Stream,
-        url: &Url,
-    ) -> Result<MaybeTlsStream, String> {
+    /// Performs the handshake of an outgoing connection to this URL.
+    pub(crate) async fn connect(&self, stream: Stream, url: &Url) -> Result<MaybeTlsStream> {
         let host = match &url.endpoint {
             Endpoint::Tcp { host, .. } => host,
             Endpoint::Unix(_) => "localhost",
         };
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+        let name = ServerName::try_from(host.to_owned())?;
         let connected = self.handshake(async |configs| {
             TlsConnector::from(configs.client)
                 .connect(name, stream)
                 .await
         });
-        let stream = connected.await.map_err(|error| explain(&error))?;
+        let stream = connected.await.map_err(|error| anyhow!(explain(&error)))?;
         Ok(Either::Right(Box::new(stream.into())))
     }
 
@@ -154,11 +145,7 @@ impl Tls {
     {
         let shared = Arc::clone(&self.0);
         let handshake = async move {
-            let configs = shared
-                .files
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .reload();
+            let configs = shared.files.lock().reload();
             begin(configs).await
         };
         // Dropping the set ends the task.
@@ -178,15 +165,34 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// Logs in etcd's words why a connection was closed. Most clients only report a timeout, so this is all that their
-/// users can go by.
+/// Reads the files with which a command or discovery connects to a cluster. The server's certificate is verified by the
+/// same rules as that of a peer. `security` restricts the TLS versions and cipher suites.
+///
+/// # Errors
+/// If a file cannot be used. The error names its flag: `flag_prefix`, followed by `cacert`, `cert` or `key`.
+pub fn client_config(
+    settings: TlsConfig,
+    security: Option<&SecurityConfig>,
+    flag_prefix: &str,
+) -> Result<Arc<rustls::ClientConfig>> {
+    let [ca, cert, key] = ["cacert", "cert", "key"].map(|it| format!("{flag_prefix}{it}"));
+    let protocol = security
+        .map(protocol::Protocol::new)
+        .transpose()?
+        .unwrap_or_default();
+    let flags = DialFlags { ca, cert, key };
+    Ok(Files::load(Side::Client, flags, settings, protocol)?
+        .reload()
+        .client)
+}
+
+/// Logs why a connection was rejected, in etcd's wording. Most clients report only a timeout, so this line is the only
+/// clue that their users get.
 pub(crate) fn log_rejection(side: Side, remote: Option<std::net::SocketAddr>, error: &str) {
     static LIMITS: LazyLock<[Mutex<LogRateLimit>; 2]> = LazyLock::new(Default::default);
     // It has names from the certificate, which anybody can choose.
     let error = &format!("{error:.ERROR_LETTERS_MAX$}");
-    let mut limit = LIMITS[side as usize]
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let mut limit = LIMITS[side as usize].lock();
     if limit.allows(
         &format!("{:?} {error}", remote.map(|it| it.ip())),
         Instant::now(),
@@ -218,7 +224,7 @@ fn explain(error: &io::Error) -> String {
             "the other side speaks plain text where TLS is expected; use https:// on both sides".into()
         }
         Some(Error::NoCertificatesPresented) => {
-            "the client has no certificate; give it one of the trusted CA (etcdctl --cert and --key)".into()
+            "the client has no certificate; give it one that the trusted CA has issued (etcdctl --cert and --key)".into()
         }
         Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.to_string(),
         Some(Error::AlertReceived(alert)) => format!(

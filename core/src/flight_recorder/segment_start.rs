@@ -1,4 +1,4 @@
-//! What a segment of a recording begins with: a checkpoint, and the log after it.
+//! The base at the start of each segment of a recording: a checkpoint, and the log after it.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::raft::RecoveredLog;
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::state::checkpoint::SnapshotMetadata;
 use crate::storage::directories::Directories;
-use crate::storage::{codec, snapshot};
+use crate::storage::{checkpoint, codec};
 
 const RELEASE: u8 = 16;
 const HEADER: u8 = 17;
@@ -44,9 +44,9 @@ struct Header {
     directories: Directories,
 }
 
-/// A base that was read.
+/// A decoded base.
 pub struct LoadedBase {
-    /// The member's time when it was taken.
+    /// The member's time when the base was taken.
     pub time: Duration,
     /// The configuration, if the member has started from this base.
     pub config: Option<MemberConfig>,
@@ -59,12 +59,12 @@ pub struct LoadedBase {
 pub struct BaseDecoder {
     header: Header,
     entries: Vec<Entry>,
-    checkpoint: Option<snapshot::Decoder>,
+    checkpoint: Option<checkpoint::Decoder>,
     has_ended: bool,
 }
 
 impl Base {
-    /// The arguments of [`Member::new`].
+    /// Creates the first base of a process from the arguments of [`Member::new`].
     pub fn at_start(config: &MemberConfig, recovered: &Recovered, now: Duration) -> Self {
         let (log, checkpoint) = (&recovered.log, recovered.checkpoint.as_ref());
         Self {
@@ -81,7 +81,7 @@ impl Base {
         }
     }
 
-    /// The state of a running member, and the entries that it has yet to apply.
+    /// Creates a base from a running member: its state, and the entries that it has yet to apply.
     pub fn of(member: &Member, now: Duration) -> Self {
         let checkpoint = member.state_machine().checkpoint();
         Self {
@@ -94,7 +94,7 @@ impl Base {
         }
     }
 
-    /// Its frames. Each is encoded when it is taken.
+    /// The frames of this base, encoded lazily.
     pub fn into_frames(self) -> impl Iterator<Item = Vec<u8>> {
         let first = [
             value_frame(RELEASE, &env!("CARGO_PKG_VERSION")),
@@ -106,7 +106,7 @@ impl Base {
                 Metadata::Encoded(bytes) => bytes,
                 Metadata::Shared(metadata) => metadata.encode(),
             };
-            snapshot::Encoder::new(view, &metadata).map(|chunk| {
+            checkpoint::Encoder::new(view, &metadata).map(|chunk| {
                 let mut bytes = Vec::new();
                 frame::push_with(&mut bytes, CHUNK, |bytes| bytes.extend(chunk));
                 bytes
@@ -124,23 +124,23 @@ fn value_frame(tag: u8, value: &impl Serialize) -> Vec<u8> {
 }
 
 impl BaseDecoder {
-    /// Takes the next whole frame.
+    /// Decodes the next whole frame.
     ///
     /// # Errors
-    /// If it is torn, or of another release.
+    /// If the frame is torn or was written by another release.
     pub fn push(&mut self, frame: &[u8]) -> Result<(), RecordingError> {
         match frame::open(frame)? {
             (RELEASE, value) => {
                 let release: String = codec::decode(value)?;
                 if release != env!("CARGO_PKG_VERSION") {
-                    let what = format!("it is a recording of release {release}");
+                    let what = format!("the recording is from release {release}");
                     return Err(RecordingError::Malformed(what));
                 }
             }
             (HEADER, value) => self.header = codec::decode(value)?,
             (ENTRY, value) => self.entries.push(codec::decode(value)?),
             (CHUNK, value) => {
-                let decoder = self.checkpoint.get_or_insert_with(snapshot::Decoder::new);
+                let decoder = self.checkpoint.get_or_insert_with(checkpoint::Decoder::new);
                 decoder.push(value).map_err(malformed)?;
             }
             (END, _) => self.has_ended = true,
@@ -149,7 +149,7 @@ impl BaseDecoder {
         Ok(())
     }
 
-    /// Call it after the last frame.
+    /// Returns the decoded base. Call this after the last frame.
     ///
     /// # Errors
     /// If frames are missing.
@@ -157,7 +157,7 @@ impl BaseDecoder {
         if !self.has_ended {
             return Err(RecordingError::Torn);
         }
-        let checkpoint = self.checkpoint.map(snapshot::Decoder::finish);
+        let checkpoint = self.checkpoint.map(checkpoint::Decoder::finish);
         Ok(LoadedBase {
             time: self.header.time,
             config: self.header.config,
@@ -175,6 +175,6 @@ impl BaseDecoder {
     }
 }
 
-fn malformed(error: snapshot::SnapshotError) -> RecordingError {
+fn malformed(error: checkpoint::DecodeError) -> RecordingError {
     RecordingError::Malformed(error.to_string())
 }

@@ -1,16 +1,16 @@
-//! Checkpoints: when the member writes its state to the disk, so that the log before it can go.
+//! Checkpoints: decides when the member writes its state to disk, so that older WAL segments can be deleted.
 
 use super::context::Context;
 use crate::member::Output;
 use crate::raft::disk_op::DiskOp;
 
-/// The last checkpoint and the log after it.
+/// Tracks the last checkpoint and how much the WAL has grown since.
 #[derive(Default)]
 pub(super) struct Checkpoints {
     /// The index of the checkpoint that is being written. Those of incoming snapshots do not count.
     running: Option<u64>,
     /// Bytes of the log after the last checkpoint.
-    log_bytes: u64,
+    wal_bytes: u64,
     /// The index of the last checkpoint.
     index: u64,
     /// The size of its file.
@@ -18,21 +18,21 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// `log_bytes` is the size of the log after the checkpoint at `index`.
-    pub(super) fn new(log_bytes: u64, index: u64) -> Self {
+    /// `wal_bytes` is the number of WAL bytes written after the checkpoint at `index`.
+    pub(super) fn new(wal_bytes: u64, index: u64) -> Self {
         Self {
-            log_bytes,
+            wal_bytes,
             index,
             ..Self::default()
         }
     }
 
-    /// The log grows by this many bytes.
-    pub(super) fn handle_log_write(&mut self, bytes: u64) {
-        self.log_bytes += bytes;
+    /// Records that `bytes` were appended to the WAL.
+    pub(super) fn handle_wal_write(&mut self, bytes: u64) {
+        self.wal_bytes += bytes;
     }
 
-    /// The disk has written a checkpoint, with this file size, or failed to.
+    /// Handles the result of writing the checkpoint at `index`: the file size in bytes, or an error.
     pub(super) fn handle_result(
         &mut self,
         cx: &mut Context,
@@ -52,7 +52,7 @@ impl Checkpoints {
         }
     }
 
-    /// Starts a checkpoint if the log has grown enough and none is running.
+    /// Starts a checkpoint if the WAL has grown enough and no checkpoint is in progress.
     pub(super) fn poll(&mut self, cx: &mut Context) {
         // The last checkpoint may be an incoming snapshot that this member has yet to install.
         let entries = cx.applied().saturating_sub(self.index);
@@ -66,7 +66,7 @@ impl Checkpoints {
         let checkpoint = cx.state_machine.borrow().checkpoint();
         if let Some(checkpoint) = checkpoint {
             self.running = Some(checkpoint.index);
-            self.log_bytes = 0;
+            self.wal_bytes = 0;
             self.index = checkpoint.index;
             cx.output(Output::Disk(DiskOp::Checkpoint(checkpoint)));
         }
@@ -74,8 +74,8 @@ impl Checkpoints {
 
     /// A large state is written less often, so that checkpoints do not dominate the disk.
     fn is_due(&self, cx: &Context, entries: u64) -> bool {
-        let bytes_due = cx.config.checkpoint_log_bytes.max(self.file_bytes / 2);
+        let bytes_due = cx.config.checkpoint_wal_bytes.max(self.file_bytes / 2);
         let entries_due = cx.config.checkpoint_entries;
-        self.log_bytes >= bytes_due || entries_due.is_some_and(|due| entries >= due)
+        self.wal_bytes >= bytes_due || entries_due.is_some_and(|due| entries >= due)
     }
 }

@@ -10,7 +10,7 @@ use metastore_proto::metastorepb::{PrefixSize, SpaceSample};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::state::{AdminState, lock};
+use super::state::AdminState;
 use crate::admission::{AdmittedRequest, blocking_read};
 
 /// The pause after a sample is so many times as long as the sample took, within these bounds.
@@ -30,7 +30,7 @@ pub(crate) async fn sample(admin: Arc<AdminState>) {
         tokio::time::sleep(pause).await;
         let (began, published) = (Instant::now(), Arc::clone(&admin.context.published()));
         if let Ok(sample) = tokio::task::spawn_blocking(move || take(&published)).await {
-            add(&mut lock(&admin.space), sample);
+            add(&mut admin.space.lock(), sample);
         }
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
     }
@@ -41,7 +41,7 @@ pub(super) async fn history(
     admin: &AdminState,
     request: &AdmittedRequest,
 ) -> Result<Vec<SpaceSample>, Status> {
-    let mut samples = lock(&admin.space).clone();
+    let mut samples = admin.space.lock().clone();
     let read = |published: &Published, _: &mut _| Ok(take(published));
     samples.push(blocking_read::run_from(request, blocking_read::LAST_CLASS, read).await?);
     Ok(samples)

@@ -1,14 +1,16 @@
 //! What a member keeps for the Admin service.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use metastore_proto::metastorepb::SpaceSample;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
 use crate::config::Console;
+use crate::peers::admin::AdminQueue;
 use crate::services::renewals::Renewals;
 use crate::tls::Tls;
 
@@ -20,6 +22,8 @@ pub(crate) struct AdminState {
     pub(crate) renewals: Arc<Renewals>,
     pub(crate) counters: Arc<RecentCounters>,
     pub(super) peer_tls: Option<Tls>,
+    /// The queries that other members have sent.
+    pub(super) queries: AdminQueue,
     /// The runtimes of the connection threads, which own the watchers.
     pub(super) threads: Mutex<Vec<Handle>>,
     /// The sizes of the largest prefixes, oldest sample first.
@@ -27,7 +31,12 @@ pub(crate) struct AdminState {
 }
 
 impl AdminState {
-    pub(crate) fn new(context: Context, console: Console, peer_tls: Option<Tls>) -> Self {
+    pub(crate) fn new(
+        context: Context,
+        console: Console,
+        peer_tls: Option<Tls>,
+        queries: AdminQueue,
+    ) -> Self {
         Self {
             context,
             clients: Clients::default(),
@@ -35,6 +44,7 @@ impl AdminState {
             renewals: Arc::new(Renewals::new(console != Console::Off)),
             counters: Arc::default(),
             peer_tls,
+            queries,
             threads: Mutex::default(),
             space: Mutex::default(),
         }
@@ -42,10 +52,6 @@ impl AdminState {
 
     /// Registers the calling connection thread, so that its watchers can be listed.
     pub(crate) fn add_this_thread(&self) {
-        lock(&self.threads).push(Handle::current());
+        self.threads.lock().push(Handle::current());
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

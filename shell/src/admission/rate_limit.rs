@@ -1,11 +1,12 @@
 //! Enforces the rate limits of users with the generic cell rate algorithm. Each member counts only its own calls.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_core::state::prefix_quota::{QUOTAS_MAX, rate_limit};
 use metastore_proto::metastorepb::Quotas;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -47,7 +48,7 @@ impl RateLimits {
 
     /// Counts a call unless it would exceed the limit, which must not be 0.
     fn allows(&self, user: &Arc<str>, calls_per_second: u32, now: Instant) -> bool {
-        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.lock();
         let interval = Duration::from_secs(1) / calls_per_second;
         let Some(until) = users.get_mut(user) else {
             // Some of them have no limit any more.

@@ -1,16 +1,17 @@
-//! The tokens that this member knows: simple ones from the log, and JWTs whose signature it has verified.
+//! The tokens that this member knows: simple tokens from the raft log, and JWTs whose signatures it has verified.
 //!
-//! They are kept in memory and by their digests only. As in etcd, a restart ends simple tokens.
+//! Only digests of the tokens are kept, and only in memory. As in etcd, a restart invalidates simple tokens.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aws_lc_rs::digest::SHA256;
 use metastore_core::api::auth::{Caller, Credential, Login};
 use metastore_core::auth::token::{Claims, JWT_BYTES_MAX, SECRET_LETTERS, SimpleToken};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::jwt::unix_time;
@@ -37,7 +38,7 @@ struct Table {
     queue: VecDeque<TokenId>,
 }
 
-/// What a token stands for.
+/// The login that a token represents.
 pub(super) struct Session {
     user: Arc<str>,
     credential: Credential,
@@ -93,7 +94,7 @@ impl Tokens {
         ))
     }
 
-    /// Uses a token. `None` if it has expired.
+    /// Records a use of a token and returns its caller, or `None` if the token has expired.
     pub(super) fn touch(&self, session: &Session) -> Option<Caller> {
         let now = self.now();
         self.is_valid(session, now).then(|| {
@@ -117,7 +118,7 @@ impl Tokens {
     }
 
     fn find(&self, id: &TokenId) -> Option<Arc<Session>> {
-        self.lock().sessions.get(id).cloned()
+        self.table.lock().sessions.get(id).cloned()
     }
 
     fn insert(
@@ -128,7 +129,7 @@ impl Tokens {
         claims: Option<Claims>,
     ) -> Arc<Session> {
         let now = self.now();
-        let Table { sessions, queue } = &mut *self.lock();
+        let Table { sessions, queue } = &mut *self.table.lock();
         let mut samples: Vec<TokenId> = queue.drain(..SAMPLES.min(queue.len())).collect();
         // Who logs in without end loses their own tokens first.
         samples.sort_by_cached_key(|id| {
@@ -159,10 +160,6 @@ impl Tokens {
     fn now(&self) -> u64 {
         u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn jwt_id(token: &[u8]) -> Option<TokenId> {
@@ -174,7 +171,7 @@ pub(crate) fn digest(secret: &[u8]) -> [u8; 32] {
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// The letters of a new simple token.
+/// Generates the random part of a new simple token.
 pub(crate) fn random_secret() -> [u8; SECRET_LETTERS] {
     let mut letters = std::iter::repeat_with(random::<128>)
         .flatten()
@@ -227,7 +224,7 @@ mod tests {
         for index in 2..TOKENS_MAX as u64 * 13 / 10 {
             log_in(&tokens, "bob", index);
         }
-        assert_eq!(tokens.lock().sessions.len(), TOKENS_MAX);
+        assert_eq!(tokens.table.lock().sessions.len(), TOKENS_MAX);
         assert!(tokens.find_simple(&token).is_some());
         assert!(
             tokens

@@ -1,12 +1,12 @@
-//! The files of the flight recorder. Each process has a directory, named after the zero of its time and its member.
+//! The files of the flight recorder. Each process has its own directory, named after its time origin and its member id.
 //!
 //! ```text
-//! 20261225T080000.000Z-8e9e05c52164694d/00000007.base      a checkpoint and the log after it
-//! 20261225T080000.000Z-8e9e05c52164694d/00000007.events    what followed
-//! 20261225T080000.000Z-8e9e05c52164694d/name               the name of the directory, for copies with another
+//! 20261225T080000.000Z-8e9e05c52164694d/00000007.base      a checkpoint and the raft log after it
+//! 20261225T080000.000Z-8e9e05c52164694d/00000007.events    the events that followed
+//! 20261225T080000.000Z-8e9e05c52164694d/name               the directory's name, in case a copy is renamed
 //! ```
 //!
-//! A process keeps its last two segments, and what the process before it has left.
+//! A process keeps its last two segments, as well as the recording of the previous process.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -30,15 +30,18 @@ pub(super) type SegmentWriter = PacedFile<'static, RealFiles>;
 
 /// The directory of one process.
 #[derive(Clone)]
-pub(crate) struct Recording {
-    pub(crate) path: PathBuf,
-    /// The zero of the member's time.
-    pub(crate) origin: DateTime<Utc>,
-    pub(crate) member_id: u64,
+pub struct Recording {
+    /// The path of the directory.
+    pub path: PathBuf,
+    /// The wall-clock time at which the member's own clock was zero.
+    pub origin: DateTime<Utc>,
+    /// The member that was recorded.
+    pub member_id: u64,
 }
 
 impl Recording {
-    /// Makes its directory in `ring`. It removes those of this member that have no base: a crash loop leaves many.
+    /// Creates the directory in `ring`. It removes this member's recordings that have no base, because a crash loop
+    /// leaves many of them.
     pub(crate) fn create(ring: &Path, origin: DateTime<Utc>, member_id: u64) -> io::Result<Self> {
         let name = format!("{}-{member_id:x}", origin.format(TIME_FORMAT));
         let recording = Self {
@@ -56,8 +59,8 @@ impl Recording {
         Ok(recording)
     }
 
-    /// The recording in this directory, whatever it is called now.
-    pub(crate) fn at(path: &Path) -> Option<Self> {
+    /// Opens the recording in this directory, even if the directory was renamed.
+    pub fn at(path: &Path) -> Option<Self> {
         Self::named(&fs::read_to_string(path.join(NAME)).ok()?, path.into())
     }
 
@@ -72,8 +75,8 @@ impl Recording {
         })
     }
 
-    /// Those in `ring`, the oldest first.
-    pub(crate) fn list(ring: &Path) -> io::Result<Vec<Self>> {
+    /// Lists the recordings in `ring`, oldest first.
+    pub fn list(ring: &Path) -> io::Result<Vec<Self>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(ring)? {
             let entry = entry?;
@@ -87,7 +90,7 @@ impl Recording {
     }
 
     /// The numbers of the segments that have a base, ascending.
-    pub(crate) fn bases(&self) -> io::Result<Vec<u64>> {
+    pub fn bases(&self) -> io::Result<Vec<u64>> {
         let mut numbers = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let name = entry?.file_name();
@@ -99,8 +102,9 @@ impl Recording {
         Ok(numbers)
     }
 
-    /// Opens the segments from the first with a base on. A running member cannot take them away after that.
-    pub(crate) fn open(&self) -> io::Result<Vec<Segment>> {
+    /// Opens all segments, starting at the first that has a base. Once they are open, a running member can no longer
+    /// take them away.
+    pub fn open(&self) -> io::Result<Vec<Segment>> {
         let (bases, mut segments) = (self.bases()?, Vec::new());
         for number in bases.first().into_iter().flat_map(|first| *first..) {
             let path = self.events_path(number);
@@ -129,7 +133,7 @@ impl Recording {
         Ok(PacedFile::new(&RealFiles, file, Pace::Slices))
     }
 
-    /// Writes a base durably. Then it removes what that makes too old.
+    /// Durably writes a base, then removes the files that it makes obsolete.
     pub(super) fn write_base(&self, segment: u64, base: Base) -> io::Result<()> {
         let path = self.base_path(segment);
         let unfinished = path.with_extension("tmp");
@@ -180,19 +184,22 @@ fn unless_missing(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// The open files of a segment.
-pub(crate) struct Segment {
-    /// `None` if it was not finished.
-    pub(crate) base: Option<FrameFile>,
-    pub(crate) events: FrameFile,
+pub struct Segment {
+    /// The base, or `None` if it was never completed.
+    pub base: Option<FrameFile>,
+    /// The events that follow the base.
+    pub events: FrameFile,
 }
 
-pub(crate) struct FrameFile {
-    pub(crate) path: PathBuf,
+/// An open file of a recording.
+pub struct FrameFile {
+    /// Its path, for messages.
+    pub path: PathBuf,
     file: File,
 }
 
 impl FrameFile {
-    /// `None` if it is missing.
+    /// Opens the file, or returns `None` if it does not exist.
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
         let path = path.to_owned();
         match File::open(&path) {
@@ -201,8 +208,8 @@ impl FrameFile {
         }
     }
 
-    /// The frames that it has now. The last one may be cut short.
-    pub(crate) fn frames(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
+    /// Reads the frames that the file contains now. The last one may be truncated.
+    pub fn frames(&self) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
         let mut file = BufReader::new(&self.file).take(self.file.metadata()?.len());
         let mut next = move || {
             let mut frame = Vec::new();

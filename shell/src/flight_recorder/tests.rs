@@ -33,11 +33,12 @@ fn config() -> MemberConfig {
         request_timeout: second,
         snapshot_entries: 100,
         catch_up_entries: 50,
-        checkpoint_log_bytes: 1 << 20,
+        checkpoint_wal_bytes: 1 << 20,
         checkpoint_entries: None,
         lease_record_interval: None,
         auto_compaction: Default::default(),
         learners_max: 1,
+        auto_promote_learners: false,
         strict_reconfiguration: true,
         comparison_interval: None,
         limits: Default::default(),
@@ -108,7 +109,7 @@ fn after_an_error_nothing_is_buffered() {
     recorder.begin_segment(base());
     wait_until(|| recorder.link.shared.has_failed.load(Ordering::Relaxed));
     recorder.input(Duration::ZERO, &Input::Tick);
-    assert!(recorder.link.shared.pending().events.is_empty());
+    assert!(recorder.link.shared.pending.lock().events.is_empty());
 }
 
 #[test]

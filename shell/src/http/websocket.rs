@@ -2,7 +2,7 @@
 //! the server is one line of JSON.
 
 use std::pin::pin;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use base64::Engine;
 use futures_util::{SinkExt, StreamExt, stream};
@@ -92,10 +92,7 @@ pub(super) fn accept(
         method,
         metadata,
     );
-    *client
-        .upgraded
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner) = Some(Box::pin(session));
+    *client.upgraded.lock() = Some(Box::pin(session));
     response.body(Body::empty()).expect("valid headers")
 }
 

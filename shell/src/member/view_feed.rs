@@ -1,18 +1,18 @@
-//! Published views on their way to the watchers of one connection thread.
+//! Delivers published views to the watchers of one connection thread.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use metastore_core::state::published::Published;
 use metastore_core::watch::ViewQueue;
 use tokio::sync::Notify;
 
+use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, Ordering};
-use crate::sync::{Mutex, MutexGuard};
 
 #[cfg(test)]
 mod interleavings;
 
-/// Carries views from the member thread to one connection thread; cloning gives another handle.
+/// Carries views from the member thread to one connection thread. Clones share the same feed.
 #[derive(Clone, Default)]
 pub(crate) struct ViewFeed(Arc<FeedState>);
 
@@ -32,7 +32,7 @@ impl ViewFeed {
         if !self.0.subscribed.load(Ordering::SeqCst) {
             return;
         }
-        let mut views = self.lock();
+        let mut views = self.0.views.lock();
         // The thread may have unsubscribed and cleared the queue meanwhile. Nobody would take the view then.
         if self.0.subscribed.load(Ordering::SeqCst) {
             views.put(published);
@@ -52,11 +52,11 @@ impl ViewFeed {
         self.0.wakeup.notify_one();
     }
 
-    /// Subscribes the thread to views, or ends that. Every view that is published after the subscription arrives.
+    /// Subscribes or unsubscribes the thread. A subscriber receives every view that is published after it subscribed.
     pub(crate) fn subscribe(&self, subscribed: bool) {
         self.0.subscribed.store(subscribed, Ordering::SeqCst);
         if !subscribed {
-            *self.lock() = ViewQueue::default();
+            *self.0.views.lock() = ViewQueue::default();
             self.0.has_views.store(false, Ordering::SeqCst);
         }
     }
@@ -66,18 +66,14 @@ impl ViewFeed {
         if !self.0.has_views.load(Ordering::SeqCst) {
             return Vec::new();
         }
-        let mut views = self.lock();
+        let mut views = self.0.views.lock();
         self.0.has_views.store(false, Ordering::SeqCst);
         views.take()
     }
 
-    /// Returns when the thread was woken since the last call.
+    /// Waits until the thread is woken. Returns immediately if it was woken since the last call.
     pub(crate) async fn woken(&self) {
         self.0.wakeup.notified().await;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ViewQueue> {
-        self.0.views.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

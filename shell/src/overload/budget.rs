@@ -10,9 +10,10 @@
 //! nothing from users. Logins and probes are among those calls, so each connection is guaranteed a minimum there, which
 //! costs about as much memory as the connection itself.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::logging::rate_limit::LogRateLimit;
@@ -153,7 +154,7 @@ impl Budget {
     fn log_rejection(&self) {
         let may_log =
             |mut limit: MutexGuard<'_, LogRateLimit>| limit.allows("full", Instant::now());
-        if !self.log_limit.try_lock().is_ok_and(may_log) {
+        if !self.log_limit.try_lock().is_some_and(may_log) {
             return;
         }
         let (limit, in_use) = (self.total, self.used.load(Relaxed));

@@ -6,10 +6,11 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metastore_core::api::error::AuthError;
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -125,7 +126,7 @@ impl Call {
     /// # Errors
     /// If those budgets have no capacity for it. The call then stays where it was.
     pub(crate) fn move_to(&self, pool: Pool, denial: Option<AuthError>) -> Result<(), Overloaded> {
-        let mut held = self.held();
+        let mut held = self.held.lock();
         held.denial = denial;
         if pool == self.pool() {
             return Ok(());
@@ -150,7 +151,7 @@ impl Call {
 
     /// Why the caller is not a user, if it has been identified and auth is enabled.
     pub(crate) fn denial(&self) -> Option<AuthError> {
-        self.held().denial
+        self.held.lock().denial
     }
 
     /// The time at which the call's headers arrived.
@@ -179,7 +180,7 @@ impl Call {
     /// Reserves memory for a request message. A stream is charged for its largest message, because its buffer never
     /// shrinks.
     pub(crate) fn reserve_request(&self, bytes: usize) -> Result<(), Overloaded> {
-        let (bytes, held) = (self.metadata_bytes + bytes, &mut *self.held());
+        let (bytes, held) = (self.metadata_bytes + bytes, &mut *self.held.lock());
         match self.kind {
             CallKind::Unary => raise(
                 &self.shares().request_bytes,
@@ -197,7 +198,7 @@ impl Call {
     /// Replaces the reservation for the message by the size of the decoded request.
     pub(crate) fn request_decoded(&self, bytes: usize) -> Result<(), Overloaded> {
         self.reserve_request(bytes)?;
-        let mut held = self.held();
+        let mut held = self.held.lock();
         let surplus = held
             .request_bytes
             .saturating_sub(self.metadata_bytes + bytes);
@@ -214,7 +215,7 @@ impl Call {
             .saturating_sub(FREE_BYTES);
         raise(
             &self.shares().response_bytes,
-            &mut self.held().response_bytes,
+            &mut self.held.lock().response_bytes,
             bytes,
         )
     }
@@ -226,7 +227,7 @@ impl Call {
 
     /// Reserves memory to encode the response at once, unless too many encoded ones wait already.
     pub(crate) fn reserve_encoding(&self, bytes: usize) -> bool {
-        self.shares().response_bytes.held() + bytes <= ENCODED_BYTES_MAX
+        self.shares().response_bytes.held.lock() + bytes <= ENCODED_BYTES_MAX
             && self.reserve_response(bytes).is_ok()
     }
 
@@ -234,8 +235,8 @@ impl Call {
     /// it frees that memory only by doing so.
     pub(crate) fn may_produce(&self) -> bool {
         self.shares().response_bytes.has_capacity()
-            || self.held().is_producing
-            || self.kind == CallKind::KeepAlive && self.held().chunks == 0
+            || self.held.lock().is_producing
+            || self.kind == CallKind::KeepAlive && self.held.lock().chunks == 0
     }
 
     /// The time after which a write is no longer started. It would probably time out, and its client would not know
@@ -247,7 +248,7 @@ impl Call {
 
     /// Takes a write permit for `cost` bytes if one is available now, and returns whether the call holds one.
     pub(crate) fn try_write_permit(&self, cost: usize) -> bool {
-        let (permit, cost) = (&mut self.held().write_permit, permit_bytes(cost));
+        let (permit, cost) = (&mut self.held.lock().write_permit, permit_bytes(cost));
         // A cost that has grown a little is no reason to queue again.
         if permit
             .as_ref()
@@ -268,7 +269,7 @@ impl Call {
             .connection
             .wait_for_write_permit(permit_bytes(cost))
             .await;
-        self.held().write_permit = Some(permit);
+        self.held.lock().write_permit = Some(permit);
     }
 
     /// Waits for a permit to run an expensive read of this class. The call holds it until its response is sent.
@@ -276,27 +277,23 @@ impl Call {
         self.release_read_permit();
         let reads = Arc::clone(&self.connection.read_permits[class]);
         let permit = reads.acquire_owned().await.expect("it is never closed");
-        self.held().read_permit = Some(permit);
+        self.held.lock().read_permit = Some(permit);
     }
 
     /// Releases the read permit before the call ends, so that the next expensive read can start.
     pub(crate) fn release_read_permit(&self) {
-        self.held().read_permit = None;
+        self.held.lock().read_permit = None;
     }
 
     fn shares(&self) -> &Resources<Share> {
         self.connection.shares(self.pool())
-    }
-
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
         let shares = self.connection.shares(self.pool());
-        let held = self.held.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let held = self.held.get_mut();
         count(shares, self.kind).release(1 + held.extra_streams);
         shares.request_bytes.release(held.request_bytes);
         shares.response_bytes.release(held.response_bytes);
@@ -316,7 +313,7 @@ pub(crate) struct Unsent {
 impl Unsent {
     /// Charges a chunk that takes `bytes` bytes of memory.
     pub(crate) fn new(call: Arc<Call>, bytes: usize) -> Self {
-        let (connection, mut held) = (&call.connection, call.held());
+        let (connection, mut held) = (&call.connection, call.held.lock());
         let bytes = bytes
             .min(call.response_bytes_max())
             .saturating_sub(held.response_bytes);
@@ -355,7 +352,7 @@ impl Unsent {
             }
             tokio::time::sleep(CAPACITY_PAUSE).await;
         }
-        let mut held = call.held();
+        let mut held = call.held.lock();
         held.chunks += 1;
         held.is_producing = true;
         Ok(Self {
@@ -381,7 +378,7 @@ impl Drop for Unsent {
         if let Some(period) = self.period {
             self.call.connection.leave_period(period);
         }
-        let mut held = self.call.held();
+        let mut held = self.call.held.lock();
         held.chunks -= 1;
         held.is_producing &= !self.is_reservation;
         self.call.shares().response_bytes.release(self.bytes);
@@ -489,7 +486,7 @@ mod tests {
         assert!(poll!(&mut waiting).is_pending());
         drop(held);
         assert!(waiting.await.is_ok());
-        assert_eq!(call.shares().response_bytes.held(), 0);
+        assert_eq!(call.shares().response_bytes.held.lock(), 0);
     }
 
     #[tokio::test]
@@ -522,8 +519,8 @@ mod tests {
         assert_eq!(watch.reserve_request(1 << 20), Ok(()));
         assert_eq!(
             (
-                watch.shares().streams.held(),
-                watch.shares().request_bytes.held()
+                watch.shares().streams.held.lock(),
+                watch.shares().request_bytes.held.lock()
             ),
             (66, 0)
         );

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// The connection that logins come from.
@@ -90,16 +91,12 @@ impl LoginQueues {
         places.enter(QueueId::Network(network)).await;
         places
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<QueueId, (Queue, usize)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Places {
     async fn enter(&mut self, id: QueueId) {
         let queue = {
-            let mut all = self.queues.lock();
+            let mut all = self.queues.0.lock();
             let (queue, logins) = all.entry(id.clone()).or_default();
             *logins += 1;
             Arc::clone(queue)
@@ -111,7 +108,7 @@ impl Places {
 
 impl Drop for Places {
     fn drop(&mut self) {
-        let mut all = self.queues.lock();
+        let mut all = self.queues.0.lock();
         for id in &self.entered {
             match all.get_mut(id) {
                 Some((_, logins @ 2..)) => *logins -= 1,
@@ -146,7 +143,7 @@ mod tests {
             waiting.retain_mut(|it| it.now_or_never().map(|head| heads.push(head)).is_none());
             if heads.remove(0).0 == others.len() {
                 drop((waiting, heads));
-                assert!(queues.lock().is_empty());
+                assert!(queues.0.lock().is_empty());
                 return turns;
             }
         }

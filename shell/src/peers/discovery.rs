@@ -1,9 +1,10 @@
-//! Cluster discovery: asks the processes at given peer URLs who the members are. A process does so before it joins a
-//! cluster, or founds one.
+//! Asks the processes at given peer URLs for the member list. A member does this before it joins or bootstraps a
+//! cluster.
 
 use std::io;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use metastore_core::api::response::MemberInfo;
 use metastore_proto::peer::{ListMembersRequest, ListMembersResponse};
 use tokio::sync::mpsc;
@@ -18,15 +19,16 @@ use crate::tls::Tls;
 /// The path of the method that lists the members.
 pub(super) const LIST_MEMBERS: &str = "/metastore.peer.v1.Peer/ListMembers";
 
-/// The error of a member that has just started and has not read its log yet. Other versions compare the text.
+/// The error of a member that has just started and has not read its raft log yet. Other releases compare this text, so
+/// it must not change.
 pub(super) const MEMBERS_UNKNOWN: &str = "this member does not know yet who the members are";
 
 /// How long discovery waits for responses.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiscoveryTimeout {
-    /// In all; longer if a member responds that does not know the members yet.
+    /// The overall timeout. It is extended if a member responds that it does not know the member list yet.
     pub(crate) total: Duration,
-    /// From the first response on. The others may know something newer.
+    /// How long to keep waiting after the first response, because other members may have a newer list.
     pub(crate) after_first: Duration,
 }
 
@@ -34,15 +36,15 @@ pub(crate) struct DiscoveryTimeout {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DiscoveredCluster {
     pub(crate) cluster_id: u64,
-    /// By id.
+    /// The members, ordered by id.
     pub(crate) members: Vec<MemberInfo>,
 }
 
 /// Why a URL has not responded with its members.
 #[derive(Debug)]
 enum DiscoveryError {
-    /// A member is there that does not know the members yet.
-    Starting(String),
+    /// A member responded, but does not know the member list yet.
+    Starting,
     /// Anything else.
     Failed(String),
 }
@@ -53,15 +55,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// How long a member may take from its first response until it knows the members. It replays its log in between.
 const STARTING_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks all URLs at once, and repeatedly until the timeout. Returns the response or the last error of each.
+/// Asks all URLs concurrently, retrying until the timeout. Returns the response or the last error for each URL.
 ///
 /// # Errors
-/// The outer error means that the system refused a runtime.
+/// The outer result is an error if no runtime can be created.
 pub(crate) fn discover(
     urls: &[Url],
     tls: Option<&Tls>,
     timeout: DiscoveryTimeout,
-) -> io::Result<Vec<Result<DiscoveredCluster, String>>> {
+) -> io::Result<Vec<anyhow::Result<DiscoveredCluster>>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -75,8 +77,8 @@ async fn ask_all(
     urls: &[Url],
     tls: Option<&Tls>,
     timeout: DiscoveryTimeout,
-) -> Vec<Result<DiscoveredCluster, String>> {
-    let no_response = |url| Err(format!("{url}: no answer within {:?}", timeout.total));
+) -> Vec<anyhow::Result<DiscoveredCluster>> {
+    let no_response = |url| Err(anyhow!("{url}: no answer within {:?}", timeout.total));
     let mut results: Vec<_> = urls.iter().map(no_response).collect();
     let (sender, mut responses) = mpsc::unbounded_channel();
     let requests = urls.iter().cloned().enumerate();
@@ -98,13 +100,13 @@ async fn ask_all(
                 deadline = deadline.min(Instant::now() + timeout.after_first);
                 Ok(cluster)
             }
-            Err(DiscoveryError::Starting(reason)) => {
+            Err(DiscoveryError::Starting) => {
                 if !has_response {
                     deadline = deadline.max(began + STARTING_TIMEOUT);
                 }
-                Err(format!("{}: {reason}", urls[index]))
+                Err(anyhow!("{}: {MEMBERS_UNKNOWN}", urls[index]))
             }
-            Err(DiscoveryError::Failed(reason)) => Err(format!("{}: {reason}", urls[index])),
+            Err(DiscoveryError::Failed(reason)) => Err(anyhow!("{}: {reason}", urls[index])),
         };
     }
     results
@@ -128,10 +130,10 @@ async fn ask_repeatedly(
 }
 
 async fn list_members(url: &Url, tls: Option<&Tls>) -> Result<DiscoveredCluster, DiscoveryError> {
-    let response = unary::call(url, tls, None, LIST_MEMBERS, &ListMembersRequest {}).await;
+    let response = unary::call(url, tls, LIST_MEMBERS, &ListMembersRequest {}).await;
     // A proxy in front of a dead member has the same code, but not this text.
     let response: ListMembersResponse = response.map_err(|status| match status.message() {
-        MEMBERS_UNKNOWN => DiscoveryError::Starting(MEMBERS_UNKNOWN.into()),
+        MEMBERS_UNKNOWN => DiscoveryError::Starting,
         reason => DiscoveryError::Failed(reason.into()),
     })?;
     let members = response.members.into_iter().map(|member| MemberInfo {

@@ -3,7 +3,9 @@
 //! The stream puts the message here and returns `Pending`. tonic then hands over all earlier messages and returns
 //! `Pending` too. The response body, or the JSON gateway, sends the pieces uncompressed before it polls tonic again.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) type Pieces = Box<dyn Iterator<Item = Vec<u8>> + Send>;
 
@@ -13,6 +15,6 @@ pub(crate) struct LargeMessage(Arc<Mutex<Option<(usize, Pieces)>>>);
 
 impl LargeMessage {
     pub(crate) fn slot(&self) -> MutexGuard<'_, Option<(usize, Pieces)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

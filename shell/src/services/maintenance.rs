@@ -9,7 +9,7 @@ use metastore_core::api::alarm::{Alarm, AlarmChange};
 use metastore_core::api::command::Request as ReplicatedRequest;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::auth::Access;
-use metastore_core::backend::LeaseTime;
+use metastore_core::etcd_snapshot::LeaseTime;
 use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::downgrade_request::DowngradeAction;

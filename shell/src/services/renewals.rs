@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_core::api::auth::Caller;
 use metastore_proto::metastorepb::Renewal;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::access_log::describe_client;
@@ -42,7 +43,7 @@ impl Renewals {
         if !self.is_enabled {
             return;
         }
-        let mut leases = self.lock();
+        let mut leases = self.leases.lock();
         if leases.len() < LEASES_MAX || leases.contains_key(&lease) {
             let last = LastRenewal {
                 address: request.call.connection.address,
@@ -55,7 +56,7 @@ impl Renewals {
 
     /// The last renewals of those of the given leases that have one.
     pub(crate) fn get<'a>(&self, ids: impl Iterator<Item = &'a i64>) -> Vec<Renewal> {
-        let leases = self.lock();
+        let leases = self.leases.lock();
         let describe = |(lease, last): (&i64, &LastRenewal)| Renewal {
             lease: *lease,
             client: Some(describe_client(last.address, &last.caller)),
@@ -70,21 +71,17 @@ impl Renewals {
     pub(crate) async fn forget_ended(self: Arc<Self>, member: MemberHandle) {
         loop {
             tokio::time::sleep(FORGET_INTERVAL).await;
-            let ids: Vec<i64> = self.lock().keys().copied().collect();
+            let ids: Vec<i64> = self.leases.lock().keys().copied().collect();
             if !ids.is_empty()
                 && let Ok(state) = member.state_view().await
             {
                 let this = Arc::clone(&self);
                 drop(tokio::task::spawn_blocking(move || {
                     for id in ids.into_iter().filter(|it| !state.leases.contains(*it)) {
-                        this.lock().remove(&id);
+                        this.leases.lock().remove(&id);
                     }
                 }));
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, LastRenewal>> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,24 +1,25 @@
-//! What a single certificate says: its names, dates and purposes.
+//! Reads and checks the names, validity period and purposes of a single certificate.
 
 use std::net::IpAddr;
 
+use anyhow::{Result, anyhow, bail};
 use rustls::pki_types::UnixTime;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
 
-/// A command that makes a certificate which is good for every use here.
+/// Advice with a command that issues a certificate suitable for every use in MetaStore.
 pub(super) const REISSUE: &str = "issue a new one: openssl req -x509 -newkey rsa:2048 -nodes -days 365 -CA ca.crt -CAkey ca.key \
     -subj /CN=NAME -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST,IP:ADDRESS -keyout NAME.key -out NAME.crt";
 
 /// The names in a certificate.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
-    /// The last one, as in etcd. Empty if there is none.
+    /// The common name, or an empty string if there is none. If there are several, the last one is used, as in etcd.
     pub(crate) common_name: String,
     pub(crate) hosts: Vec<String>,
     pub(crate) addresses: Vec<IpAddr>,
 }
 
-/// The end of a connection that shows a certificate.
+/// The role of the side that presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Server,
@@ -57,13 +58,14 @@ impl Names {
     }
 }
 
-pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, String> {
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
     let parsed = X509Certificate::from_der(der)
-        .map_err(|error| format!("a certificate cannot be read: {error}"))?;
+        .map_err(|error| anyhow!("a certificate cannot be read: {error}"))?;
     Ok(parsed.1)
 }
 
-/// Whether it may sign others. Version 1 has no way to say that it may not, so there it counts if it is self-signed.
+/// Whether the certificate may sign others. X.509 version 1 cannot express that, so such a certificate counts as a CA
+/// if it is self-issued.
 pub(super) fn is_ca(certificate: &X509Certificate<'_>) -> bool {
     let may_sign = certificate
         .key_usage()
@@ -76,44 +78,39 @@ pub(super) fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
     certificate.subject().as_raw() == certificate.issuer().as_raw()
 }
 
-pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), String> {
+pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<()> {
     let (from, to) = (
         certificate.validity().not_before,
         certificate.validity().not_after,
     );
     match (from.timestamp()..=to.timestamp()).contains(&now.as_secs().cast_signed()) {
         true => Ok(()),
-        false => Err(format!(
-            "the certificate of {} is valid only from {from} to {to}; renew it, or set the clock",
+        false => bail!(
+            "the certificate of {} is valid only from {from} to {to}; renew it, or check the system clock",
             certificate.subject()
-        )),
+        ),
     }
 }
 
-pub(super) fn check_purpose(
-    certificate: &X509Certificate<'_>,
-    purpose: Purpose,
-) -> Result<(), String> {
-    let usage = certificate
-        .extended_key_usage()
-        .map_err(|error| error.to_string())?;
+pub(super) fn check_purpose(certificate: &X509Certificate<'_>, purpose: Purpose) -> Result<()> {
+    let usage = certificate.extended_key_usage()?;
     let missing = match (usage.map(|it| it.value).filter(|it| !it.any), purpose) {
         (Some(usage), Purpose::Server) if !usage.server_auth => "serverAuth",
         (Some(usage), Purpose::Client) if !usage.client_auth => "clientAuth",
         _ => return Ok(()),
     };
-    Err(format!(
+    bail!(
         "the certificate of {} lacks the extended key usage {missing}; {REISSUE}",
         certificate.subject()
-    ))
+    )
 }
 
-pub(super) fn check_version(certificate: &X509Certificate<'_>) -> Result<(), String> {
+pub(super) fn check_version(certificate: &X509Certificate<'_>) -> Result<()> {
     match certificate.version() {
         X509Version::V3 => Ok(()),
-        _ => Err(format!(
+        _ => bail!(
             "the certificate of {} is not of X.509 version 3; {REISSUE}",
             certificate.subject()
-        )),
+        ),
     }
 }

@@ -1,12 +1,14 @@
-//! Decides whether the certificate of the other side is trusted.
+//! Decides whether to trust the other side's certificate.
 //!
-//! webpki builds the chain. Around it are the rules of Go, by which the certificates of etcd's users were made: a
-//! certificate that is itself in the CA file is trusted, and a CA counts only while it is valid, and only if it is one.
+//! webpki builds the chain. This module adds the rules of Go's verifier, because the certificates of etcd users were
+//! made to pass them: a certificate that is itself in the CA file is trusted, and a CA is accepted only if it is marked
+//! as a CA and is currently valid.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use anyhow::{Result, anyhow, bail, ensure};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -25,9 +27,11 @@ pub(super) type Revoked = BTreeSet<(String, Vec<u8>)>;
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) side: Side,
+    /// The flag that names the CA file, for error messages.
+    pub(super) ca_flag: String,
     pub(super) settings: TlsConfig,
     pub(super) trusted: Vec<CertificateDer<'static>>,
-    /// Their subjects. A client with several certificates chooses by them.
+    /// The subjects of the trusted CAs. A client with several certificates uses them to pick one.
     pub(super) hints: Vec<DistinguishedName>,
     pub(super) revoked: Revoked,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
@@ -40,7 +44,7 @@ impl Verifier {
         others: &[CertificateDer<'_>],
         purpose: Purpose,
         now: UnixTime,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let leaf = certificate::parse(der)?;
         certificate::check_version(&leaf)?;
         certificate::check_dates(&leaf, now)?;
@@ -51,12 +55,12 @@ impl Verifier {
         if self.trusted.contains(der) {
             return Ok(());
         }
-        let flag = self.side.flag("trusted-ca-file");
+        let flag = &self.ca_flag;
         self.verify_chain(der, others, purpose, now)
             .map_err(|error| {
                 let reason = match error {
                     webpki::Error::UnknownIssuer => format!(
-                        "is issued by {}, which is no valid CA in {flag}; add that CA",
+                        "is issued by {}, which is not a valid CA in {flag}; add that CA",
                         leaf.issuer()
                     ),
                     webpki::Error::CaUsedAsEndEntity => {
@@ -64,7 +68,7 @@ impl Verifier {
                     }
                     other => format!("is rejected ({other}); {REISSUE}"),
                 };
-                format!("the certificate of {} {reason}", leaf.subject())
+                anyhow!("the certificate of {} {reason}", leaf.subject())
             })
     }
 
@@ -106,42 +110,39 @@ impl Verifier {
         .map(drop)
     }
 
-    fn check_revocation(&self, der: &[u8]) -> Result<(), String> {
+    fn check_revocation(&self, der: &[u8]) -> Result<()> {
         if self.revoked.is_empty() {
             return Ok(());
         }
         let parsed = certificate::parse(der)?;
-        match self
-            .revoked
-            .contains(&(parsed.issuer().to_string(), parsed.serial.to_bytes_be()))
-        {
-            true => Err(format!(
-                "the certificate of {} with serial {:x} is revoked",
-                parsed.subject(),
-                parsed.serial
-            )),
-            false => Ok(()),
-        }
+        let id = (parsed.issuer().to_string(), parsed.serial.to_bytes_be());
+        ensure!(
+            !self.revoked.contains(&id),
+            "the certificate of {} with serial {:x} is revoked",
+            parsed.subject(),
+            parsed.serial
+        );
+        Ok(())
     }
 
-    pub(super) fn check_allowed(&self, der: &CertificateDer<'_>) -> Result<(), String> {
+    pub(super) fn check_allowed(&self, der: &CertificateDer<'_>) -> Result<()> {
         let (cns, hosts) = (&self.settings.allowed_cns, &self.settings.allowed_hostnames);
         let (side, names) = (self.side, Names::of(der));
         if !cns.is_empty() && !cns.contains(&names.common_name) {
-            return Err(format!(
+            bail!(
                 "the common name {:?} is not in --{side}-cert-allowed-cn",
                 names.common_name
-            ));
+            );
         }
         let is_named = |host: &String| {
             names.hosts.contains(host)
                 || ServerName::try_from(host.as_str()).is_ok_and(|it| is_for(der, &it))
         };
         if !hosts.is_empty() && !hosts.iter().any(is_named) {
-            return Err(format!(
-                "the certificate of {:?} has no name of --{side}-cert-allowed-hostname",
+            bail!(
+                "the certificate of {:?} has none of the names in --{side}-cert-allowed-hostname",
                 names.common_name
-            ));
+            );
         }
         Ok(())
     }
@@ -151,8 +152,8 @@ fn is_for(der: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     EndEntityCert::try_from(der).is_ok_and(|it| it.verify_is_valid_for_subject_name(name).is_ok())
 }
 
-fn rejection(reason: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(io::Error::other(reason)))).into()
+fn rejection(reason: anyhow::Error) -> Error {
+    CertificateError::Other(OtherError(Arc::new(io::Error::other(reason.to_string())))).into()
 }
 
 /// The proof that the other side has the key of its certificate. Both traits of rustls ask for the same methods.
@@ -226,7 +227,7 @@ impl ServerCertVerifier for Verifier {
             .map_err(rejection)?;
         match is_for(der, name) {
             true => Ok(ServerCertVerified::assertion()),
-            false => Err(rejection(format!(
+            false => Err(rejection(anyhow!(
                 "its certificate does not name {}; {REISSUE}",
                 name.to_str()
             ))),

@@ -1,5 +1,6 @@
-//! An administrator who gives a new user the right to one key, and takes it away while the user writes, reads and
-//! watches. Some users are named by a certificate, the others by a token. All other clients act as the server itself, so auth does not concern them.
+//! An administrator who grants a new user permission for one key, and revokes it while the user writes, reads and
+//! watches. Some users authenticate with a certificate, and the others with a token. All other clients act as the
+//! server itself, so auth does not affect them.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -24,7 +25,7 @@ use metastore_proto::etcdserverpb::{
 };
 
 use crate::clients::client::Client;
-use crate::clients::rights::Rights;
+use crate::clients::permissions::Permissions;
 use crate::cluster::Process;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
@@ -42,13 +43,13 @@ pub(crate) async fn run(mut admin: Client, mut user: Client) {
     if let Err(failure) = enable(&mut admin).await {
         return admin.cluster.fail(failure);
     }
-    let mut rights = None;
+    let mut permissions = None;
     while admin.is_active() {
-        if rights.is_none() {
+        if permissions.is_none() {
             let name = new_name(&mut admin);
-            rights = Rights::grant(&mut admin, &name).await;
+            permissions = Permissions::grant(&mut admin, &name).await;
         }
-        if let Some(Err(failure)) = rights.as_ref().map(|it| it.check(&mut admin)) {
+        if let Some(Err(failure)) = permissions.as_ref().map(|it| it.check(&mut admin)) {
             return admin.cluster.fail(failure);
         }
         let name = new_name(&mut admin);
@@ -66,7 +67,7 @@ fn new_name(admin: &mut Client) -> String {
     String::from_utf8_lossy(&admin.unique_word()).into_owned()
 }
 
-/// Auth can be enabled as soon as root has its role. Otherwise nothing else here would ever be checked.
+/// Enables auth, which must succeed once root has its role. A silent failure here would disable all other auth checks.
 async fn enable(admin: &mut Client) -> Result<(), Failure> {
     let mut has_root = false;
     while admin.is_active() {
@@ -86,7 +87,7 @@ async fn enable(admin: &mut Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adds a user with a role of the same name. Returns the auth revision after that.
+/// Adds a user and a role of the same name. Returns the resulting auth revision.
 pub(super) async fn add_user(admin: &mut Client, name: &str) -> Option<u64> {
     let mut user = password(name);
     user.hash.take_if(|_| name.ends_with(WITHOUT_PASSWORD));
@@ -95,7 +96,7 @@ pub(super) async fn add_user(admin: &mut Client, name: &str) -> Option<u64> {
     Some(change(admin, grant_role(name)).await?.0)
 }
 
-/// Returns the auth revision at which the user has the right.
+/// Returns the auth revision from which the user has the permission.
 async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
     add_user(admin, name).await?;
     let mut auth_revision = None;
@@ -106,7 +107,7 @@ async fn grant(admin: &mut Client, name: &str) -> Option<u64> {
     auth_revision
 }
 
-/// Gives a role a right to a range. Returns the auth revision after that.
+/// Grants a role a permission for a range. Returns the resulting auth revision.
 pub(super) async fn grant_permission(
     admin: &mut Client,
     role: &str,
@@ -165,7 +166,7 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
         }),
     };
     // A certificate does not depend on the password.
-    let keeps_right =
+    let keeps_permission =
         name.ends_with(WITH_CERTIFICATE) && matches!(revoke, AuthChange::UserChangePassword(_));
     let (begun, revoked, ended) = (now(), change(admin, revoke).await, now());
     if admin.is_active() {
@@ -176,7 +177,7 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
     is_over.set(true);
     let (user, mut attempts) = using.await.expect("no panic");
     attempts.extend(watching.await.expect("no panic"));
-    let revocation = revoked.map(|(_, revision)| match keeps_right {
+    let revocation = revoked.map(|(_, revision)| match keeps_permission {
         true => Revocation::NEVER,
         false => Revocation {
             begun,
@@ -184,7 +185,7 @@ async fn revoke_while_used(admin: &mut Client, user: Client, name: &str) -> Clie
             revision,
         },
     });
-    let is_kept = keeps_right && revoked.is_some();
+    let is_kept = keeps_permission && revoked.is_some();
     let some = &admin.cluster.sometimes;
     some.saw_if(is_kept, Situation::CertificateOutlivedPassword);
     if let Some(Err(failure)) = revocation.map(|it| auth::check(it, &attempts)) {
@@ -263,7 +264,7 @@ async fn change(admin: &mut Client, change: AuthChange) -> Option<(u64, i64)> {
     try_change(admin, change).await?.ok()
 }
 
-/// The same with the error. None without a response.
+/// Like [`change`], but also returns the error of a rejected change. Returns `None` if there was no response.
 async fn try_change(
     admin: &mut Client,
     change: AuthChange,

@@ -1,5 +1,5 @@
-//! A client that backs up any member in etcd's format, as a snapshot or as the changes since its last backup, and restores
-//! each backup at once. Sometimes it rehearses the loss of the cluster, or a fork of its history.
+//! A client that backs up random members in etcd's format, either in full or incrementally, and restores each backup
+//! immediately. It sometimes also rehearses the loss of the cluster or a fork of its history.
 
 mod continuity;
 mod forks;
@@ -12,11 +12,11 @@ use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_checkers::backups::{self, Restored};
 use metastore_checkers::revision_history::RevisionHistory;
-use metastore_core::backend::{Export, FileChain, Import, LeaseTime, Metadata};
+use metastore_core::etcd_snapshot::{Export, FileChain, Import, LeaseTime, Metadata};
 use metastore_core::mvcc::Record;
 use metastore_core::raft::{self, RecoveredLog};
 use metastore_core::state::StateView;
-use metastore_core::storage::snapshot;
+use metastore_core::storage::checkpoint;
 
 use self::continuity::Continuity;
 use crate::clients::client::Client;
@@ -99,9 +99,10 @@ fn bytes_of(export: Export<'_>) -> Vec<u8> {
     bytes
 }
 
-/// Restores the files and compares the result with the state. Then does one of three more restores, in turn: of a
-/// snapshot of the same state, with another compact revision, and without the leases, as a snapshot of etcd may be.
-/// Returns the checkpoint of the first restore.
+/// Restores the files, compares the result with `state`, and returns the checkpoint of that restore.
+///
+/// It then runs one of three further restores, in rotation: of a full snapshot of the same state, with a different
+/// compact revision, or without the leases, which a snapshot from etcd may lack.
 fn check(
     files: &[Vec<u8>],
     state: &StateView,
@@ -129,7 +130,7 @@ fn check(
     Ok(checkpoint)
 }
 
-/// What a member starts with after a restore of these files, whose newest metadata are changed first, and its
+/// Restores these files after applying `change` to their newest metadata. Returns the restored state and its
 /// checkpoint.
 fn restore(
     files: &[Vec<u8>],
@@ -152,7 +153,7 @@ fn restore(
         .try_for_each(|record| import.push(record))?;
     let fingerprint = import.fingerprint()?;
     let imported = import.finish(&BTreeMap::from([(1, Vec::new())]))?;
-    let decoded = snapshot::decode(checkpoint.get_ref()).map_err(io::Error::other)?;
+    let decoded = checkpoint::decode(checkpoint.get_ref()).map_err(io::Error::other)?;
     let state = raft::replay(Some(decoded), RecoveredLog::default()).map_err(io::Error::other)?;
     state.validate();
     let restored = Restored {

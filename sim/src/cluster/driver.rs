@@ -1,4 +1,5 @@
-//! The loop around a member: wait, pass on inputs, perform outputs, sleep until the next timeout.
+//! The event loop that drives a member. It passes in inputs, performs outputs, and sleeps until the next input or
+//! timeout.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::command::Request;
 use metastore_core::api::error::{RequestError, SpaceError};
 use metastore_core::api::lease::LeaseResponse;
+use metastore_core::api::lock::LockCallEnd;
 use metastore_core::api::response::{ClientResponse, CommandResponse};
 use metastore_core::member::Input;
 use metastore_core::member::Member;
@@ -36,12 +38,15 @@ use metastore_checkers::history::Ending;
 use metastore_checkers::memberships::{Configuration, Observation};
 use metastore_checkers::model::Op;
 
-/// What reaches a member from outside.
+/// An item in a member's inbox.
 pub(crate) enum Call {
     /// A client's request, and where its response goes.
     Client(Op, Caller, Channel<Ending>),
-    /// A command that is not in the client history: about users, roles or alarms, or one that must be rejected.
+    /// A command that is not recorded in the client history. It concerns users, roles or alarms, or is one that must be
+    /// rejected.
     Command(Request, Channel<Result<ClientResponse, RequestError>>),
+    /// The campaign with this id has ended.
+    LockCallEnded(u64, LockCallEnd),
     /// Requests the state, for a backup.
     State(Channel<StateView>),
     Peer {
@@ -64,13 +69,13 @@ pub(crate) enum Call {
     Nothing,
 }
 
-/// The state of a member in short.
+/// A summary of a member's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StateSummary {
     pub(crate) applied: u64,
     pub(crate) revision: i64,
     pub(crate) state_hash: u64,
-    /// The size of the store, with what background compaction has not removed.
+    /// The size of the store in bytes, including records that background compaction has not yet removed.
     pub(crate) bytes_in_use: u64,
     pub(crate) leader: Option<u64>,
 }
@@ -189,6 +194,8 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             }
             Output::Corrupt { by_majority, .. } => cluster.declared_corrupt(process, by_majority),
             Output::CorruptionCleared => cluster.declared_sound(process),
+            Output::LearnerPromoted(_) => cluster.sometimes.saw(Situation::AutoPromoted),
+            Output::LockKeyCleanupFailed(_) => cluster.sometimes.saw(Situation::LockCleanupFailed),
         }
     }
     process
@@ -341,6 +348,7 @@ fn ending(process: &Process, pending: &PendingRequest, response: ClientResponse)
         },
         ClientResponse::Members(members) => Ending::Changed(members),
         ClientResponse::LeaderTransferred => Ending::Transferred,
+        ClientResponse::Lock(response) => Ending::Wrote(response.created),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The two tasks that write a member's disk, and the crashes in the middle of their writes.
+//! The two tasks that write a member's WAL and checkpoints, and the crashes that interrupt their writes.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -7,9 +7,9 @@ use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_core::raft::types::Vote;
 use metastore_core::state::checkpoint::Checkpoint;
+use metastore_core::storage::checkpoint::Encoder;
 use metastore_core::storage::codec;
 use metastore_core::storage::directories::Directories;
-use metastore_core::storage::snapshot::Encoder;
 use metastore_core::storage::wal::Record;
 
 use crate::cluster::driver::Call;
@@ -31,7 +31,7 @@ pub(crate) enum LogOp {
     DropCovered {
         index: u64,
     },
-    /// Finish the log and end the process, which is restarted after `down`.
+    /// Flushes the WAL and terminates the process, which is restarted after `down`.
     Stop {
         down: Duration,
     },
@@ -47,10 +47,10 @@ enum CrashPoint {
     After,
 }
 
-/// Writes the log of one process, as the server's thread does.
+/// Writes the WAL of one process, as the server's WAL thread does.
 pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) -> Option<()> {
     let disk = cluster.disk(process.id);
-    // Those in the batch.
+    // The votes in the current batch.
     let mut votes = Vec::new();
     while process.alive.get() {
         let (deadline, is_full) = {
@@ -110,7 +110,7 @@ fn drop_covered(cluster: &Rc<Cluster>, process: &Process, index: u64) {
     cluster
         .trace
         .detail(format_args!("m{id} drops {dropped} segments up to {index}"));
-    // The check does the removal at once. Mostly it has to wait, so that a crash can interrupt it.
+    // The check performs the removal immediately. It usually does not run, so that a crash can interrupt the removal.
     if cluster.fault_rng.borrow_mut().permille(200) {
         let checked = disk.borrow_mut().check_dropped(index, dropped > 0);
         report_space(cluster, id, checked);
@@ -132,7 +132,7 @@ async fn commit(cluster: &Rc<Cluster>, process: &Rc<Process>, votes: &mut Vec<Vo
     }
     disk.borrow_mut().begin_commit();
     let up_to = disk.borrow().writer().last_ticket();
-    // That votes are not durable is a fault of its own.
+    // Votes that are not durable are a separate injected fault.
     let early =
         cluster.world.injected_fault == Some(InjectedFault::AckBeforeSync) && votes.is_empty();
     if early {

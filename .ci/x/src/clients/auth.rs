@@ -1,4 +1,4 @@
-//! Runs scenarios of authentication over TLS, once with simple tokens and once with JWT.
+//! Runs authentication scenarios over TLS, once with simple tokens and once with JWTs.
 
 use super::Place;
 use super::results::Ended;
@@ -9,7 +9,7 @@ use crate::command::{Child, Failure};
 pub(super) struct Servers<'a> {
     tls: &'a Tls,
     lasting: Cluster,
-    /// Its tokens expire after three seconds without use at the latest.
+    /// A cluster whose tokens expire after at most three seconds without use.
     expiring: Cluster,
 }
 
@@ -26,7 +26,7 @@ impl Servers<'_> {
     }
 }
 
-/// The names of the tests get the kind of token in front: `jwt/NAME`.
+/// Runs the scenarios with each kind of token. Test names are prefixed with the kind, as in `jwt/NAME`.
 pub(super) fn with_each_token(
     place: &Place,
     run: impl Fn(&Servers<'_>) -> Result<Vec<Ended>, Failure>,
@@ -59,7 +59,7 @@ pub(super) fn with_each_token(
     Ok(ended)
 }
 
-/// The kind, its flags, and what is appended to them to make tokens expire soon.
+/// Each kind of token, its flags, and the suffix for those flags that makes tokens expire quickly.
 const TOKENS: [(&str, &str, &str); 2] = [
     ("simple", "--auth-token=simple", " --auth-token-ttl=2"),
     (

@@ -49,12 +49,8 @@ const BANS: &[Ban] = &[
         why: "one module knows bincode: core/src/storage/codec.rs",
     },
     Ban {
-        inside: &["shell/src/"],
-        except: &[
-            "shell/src/server/http2_response.rs",
-            "shell/src/logging.rs",
-            "shell/src/logging/",
-        ],
+        inside: &["shell/src/", "shell/cli/", "shell/client/"],
+        except: &["shell/src/server/http2_response.rs"],
         paths: &["std::time::SystemTime"],
         why: "a clock that is set must change nothing",
     },
@@ -63,6 +59,12 @@ const BANS: &[Ban] = &[
         except: &["sim/"],
         paths: &["madsim", "madsim_tokio"],
         why: "the simulator does not leak into the product",
+    },
+    Ban {
+        inside: &["shell/cli/src/commands", "shell/cli/src/snapshot"],
+        except: &[],
+        paths: &["metastore_server::server"],
+        why: "only shell/cli/src/main.rs runs a member",
     },
     Ban {
         inside: &[
@@ -112,11 +114,7 @@ const BANS: &[Ban] = &[
         why: SHELL_LAYERS,
     },
     Ban {
-        inside: &[
-            "shell/src/backup",
-            "shell/src/cluster",
-            "shell/src/commands",
-        ],
+        inside: &["shell/src/backup", "shell/src/cluster"],
         except: &[],
         paths: &["crate::grpc", "crate::http", "crate::server"],
         why: SHELL_LAYERS,
@@ -131,12 +129,13 @@ const BANS: &[Ban] = &[
         inside: &[
             "shell/src/member/",
             "shell/src/disk/checkpoint_thread.rs",
-            "shell/src/disk/log_thread.rs",
+            "shell/src/disk/wal_thread.rs",
             "shell/src/disk/segment_thread.rs",
         ],
         // Its locks are never held while its thread waits for another.
         except: &["shell/src/member/compaction_hashes.rs"],
         paths: &[
+            "parking_lot",
             "std::sync::Condvar",
             "std::sync::Mutex",
             "std::sync::RwLock",

@@ -1,17 +1,17 @@
-//! Reads a segment: finds the end of the log, and tells a torn tail from damage.
+//! Reads a segment: finds the end of its data, and distinguishes a torn tail from damage.
 
 use std::fmt;
 
 use super::batch::{ALIGNMENT, BatchAt, BatchView, batch_at, find_header};
 use super::record::{RecordError, RecordRef};
-use super::segment::{FORMAT_VERSION, LogIdentity, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::segment::{FORMAT_VERSION, SEGMENT_HEADER_BYTES, SegmentHeader, WalIdentity};
 use super::{MIXED_UP, REPLACE};
 
 /// What is known about a segment before reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expected {
     /// The log that the segment must belong to.
-    pub identity: LogIdentity,
+    pub identity: WalIdentity,
     /// The segment number.
     pub segment: u64,
     /// The sequence of its first batch. `None` if unknown.
@@ -31,7 +31,7 @@ pub struct SegmentContents<'a> {
     pub next_batch: u64,
     /// The length of the file when the last batch was written. The file may be longer now.
     pub file_bytes: u64,
-    /// The nonce of the next segment. `None` if this segment has no end.
+    /// The nonce of the next segment. `None` if this segment has no end marker.
     pub next_nonce: Option<u64>,
     /// The torn tail to cut off. Only the last segment may have one, see [`Chain`](super::Chain).
     pub torn: Option<TornTail>,
@@ -75,13 +75,13 @@ pub enum CorruptionKind {
         /// The member id in the header.
         found: u64,
     },
-    /// The segment belongs to another log of this member. The data of the member was created again before or since.
-    WrongLog,
-    /// The previous segment names another one as the next. So this segment is from a diverged copy of the log.
+    /// The segment belongs to another WAL of this member, from before or after its data was recreated.
+    WrongWal,
+    /// The previous segment identifies a different successor, so this segment comes from a diverged copy of the WAL.
     WrongBranch,
-    /// The file is shorter than it was.
+    /// The file has been truncated.
     Shortened {
-        /// The minimum length that it had.
+        /// The length that the file is known to have had, in bytes.
         file_bytes: u64,
     },
     /// The segment number in the header is not the expected one.
@@ -122,7 +122,7 @@ pub enum Proof {
     },
     /// There is a later segment in use.
     LaterSegment,
-    /// It is the first batch of its segment. That one is durable before the segment gets its name.
+    /// The batch is the first of its segment, which is always durable before the segment gets its name.
     FirstOfSegment,
 }
 
@@ -210,8 +210,8 @@ fn checked_header(bytes: &[u8], expected: Expected) -> Result<SegmentHeader, Cor
             found: header.identity.member_id,
         });
     }
-    if header.identity.log_id != expected.identity.log_id {
-        return Err(CorruptionKind::WrongLog);
+    if header.identity.wal_id != expected.identity.wal_id {
+        return Err(CorruptionKind::WrongWal);
     }
     if header.segment != expected.segment {
         return Err(CorruptionKind::WrongSegment {
@@ -294,7 +294,7 @@ impl fmt::Display for CorruptionKind {
             CorruptionKind::OtherVersion { version } => {
                 write!(
                     f,
-                    "log format {version} is not format {FORMAT_VERSION}, which this version reads; {UPGRADE}"
+                    "the WAL has format {version}, but this release reads only format {FORMAT_VERSION}; {UPGRADE}"
                 )
             }
             CorruptionKind::WrongCluster { found } => {
@@ -303,28 +303,28 @@ impl fmt::Display for CorruptionKind {
             CorruptionKind::WrongMember { found } => {
                 write!(f, "the segment belongs to member {found:x}; {MIXED_UP}")
             }
-            CorruptionKind::WrongLog => {
+            CorruptionKind::WrongWal => {
                 write!(
                     f,
-                    "the segment belongs to another log of this member, whose data was made anew before or since; {MIXED_UP}"
+                    "the segment belongs to another log of this member, from before or after its data directory was recreated; {MIXED_UP}"
                 )
             }
             CorruptionKind::WrongBranch => {
                 write!(
                     f,
-                    "the segment before this one was followed by another, so this one is from another copy of the log; {MIXED_UP}"
+                    "the previous segment has a different successor, so this one is from another copy of the log; {MIXED_UP}"
                 )
             }
             CorruptionKind::Shortened { file_bytes } => {
                 write!(
                     f,
-                    "the file ends here but had at least {file_bytes} bytes, and what is missing may have been acknowledged; {REPLACE}"
+                    "the file ends here but had at least {file_bytes} bytes, so acknowledged writes may be lost; {REPLACE}"
                 )
             }
             CorruptionKind::WrongSegment { found } => {
                 write!(
                     f,
-                    "the file holds segment {found} under the name of another; {MIXED_UP}"
+                    "the file contains segment {found}, which does not match its name; {MIXED_UP}"
                 )
             }
             CorruptionKind::BatchDamaged { sequence, proof } => {
@@ -336,16 +336,16 @@ impl fmt::Display for CorruptionKind {
             CorruptionKind::SequenceGap { expected, found } => {
                 write!(
                     f,
-                    "batch {expected} should come next but batch {found} does, so part of the log is missing; {REPLACE}"
+                    "expected batch {expected} but found batch {found}, so part of the log is missing; {REPLACE}"
                 )
             }
             CorruptionKind::UnknownRecord { tag } => {
-                write!(f, "record of the unknown kind {tag}; {UPGRADE}")
+                write!(f, "unknown record type {tag}; {UPGRADE}")
             }
             CorruptionKind::MalformedRecord => {
                 write!(
                     f,
-                    "a batch with a good checksum holds a malformed record, which is a fault of the writer; {REPLACE}"
+                    "a batch has a valid checksum but contains a malformed record, which indicates a bug in the writer; {REPLACE}"
                 )
             }
         }
@@ -355,11 +355,11 @@ impl fmt::Display for CorruptionKind {
 impl fmt::Display for Proof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Proof::LaterBatch { offset } => write!(f, "a later batch stands at offset {offset}"),
+            Proof::LaterBatch { offset } => write!(f, "a later batch exists at offset {offset}"),
             Proof::LaterSegment => f.write_str("a later segment is in use"),
             Proof::FirstOfSegment => f.write_str("it is the first of its segment"),
         }
     }
 }
 
-const UPGRADE: &str = "start the version that wrote it";
+const UPGRADE: &str = "start the release that wrote this file";

@@ -6,7 +6,7 @@ use std::fmt;
 use super::REPLACE;
 use super::record::RecordRef;
 
-/// Call `apply` with every record of every segment in order, then `finish`.
+/// Rebuilds the raft log from WAL records. Call `apply` with every record of every segment in order, then `finish`.
 ///
 /// Entries that the checkpoint covers are checked but not copied.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ pub enum ReplayError {
         /// The lower index.
         found: u64,
     },
-    /// Purged entries are deleted from the end of the log, although they were committed.
+    /// A truncation would delete entries that were already purged, and therefore committed.
     TruncatesPurged {
         /// The last purged index.
         purged: u64,
@@ -85,8 +85,8 @@ pub enum ReplayError {
 }
 
 impl Replay {
-    /// `checkpoint` is the last index that the newest usable checkpoint covers. Only entries after it are kept. Without
-    /// a checkpoint the log must begin at index 0, the first raft index.
+    /// Starts a replay. `checkpoint` is the last index that the newest usable checkpoint covers; only later entries are
+    /// kept. Without a checkpoint, the log must begin at index 0, the first raft index.
     pub fn new(checkpoint: Option<u64>) -> Replay {
         Replay {
             checkpoint,
@@ -220,7 +220,7 @@ impl fmt::Display for ReplayError {
             ReplayError::EntryOutOfOrder { expected, found } => {
                 write!(
                     f,
-                    "entry {found} stands where entry {expected} should; {REPLACE}"
+                    "expected entry {expected} but found entry {found}; {REPLACE}"
                 )
             }
             ReplayError::EntriesMissing { expected, found } => {
@@ -232,18 +232,21 @@ impl fmt::Display for ReplayError {
             ReplayError::BeginningMissing { last, checkpoint } => {
                 write!(
                     f,
-                    "the segments before this one had entries up to {last} and are gone, but "
+                    "the earlier segments, with entries up to {last}, are missing, and "
                 )?;
                 write_checkpoint(f, *checkpoint)?;
                 write!(
                     f,
-                    "; put the missing segments or the checkpoint file back, or {REPLACE}"
+                    "; put the missing segments or the checkpoint file back; otherwise {REPLACE}"
                 )
             }
             ReplayError::CheckpointMissing { purged, checkpoint } => {
                 write!(f, "the log was purged up to entry {purged} but ")?;
                 write_checkpoint(f, *checkpoint)?;
-                write!(f, "; put the missing checkpoint file back, or {REPLACE}")
+                write!(
+                    f,
+                    "; put the missing checkpoint file back; otherwise {REPLACE}"
+                )
             }
             ReplayError::PurgeWentBack { purged, found } => {
                 write!(
@@ -254,7 +257,7 @@ impl fmt::Display for ReplayError {
             ReplayError::TruncatesPurged { purged, found } => {
                 write!(
                     f,
-                    "entries after {found} are declared void although those up to {purged} are committed; {REPLACE}"
+                    "the log is truncated from entry {found}, although entries up to {purged} are committed; {REPLACE}"
                 )
             }
             ReplayError::IndexOutOfRange => {

@@ -12,10 +12,10 @@ use super::*;
 use crate::files::RealFiles;
 use crate::wal_file::{Wal, WalOptions};
 
-const IDENTITY: LogIdentity = LogIdentity {
+const IDENTITY: WalIdentity = WalIdentity {
     cluster_id: 7,
     member_id: 9,
-    log_id: 11,
+    wal_id: 11,
 };
 const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 2048,
@@ -33,7 +33,7 @@ fn write(wal: &mut Wal<RealFiles>, entries: std::ops::Range<u64>) {
 }
 
 /// A log of five segments with 24 entries.
-fn log(identity: LogIdentity) -> TempDir {
+fn log(identity: WalIdentity) -> TempDir {
     let dir = TempDir::new().unwrap();
     let mut wal = Wal::create(Arc::new(RealFiles), dir.path(), identity, OPTIONS).unwrap();
     write(&mut wal, 0..24);
@@ -115,8 +115,8 @@ fn branch_of(whole: &Path) -> TempDir {
 #[test]
 fn a_missing_or_renamed_file_is_an_error() {
     let whole = log(IDENTITY);
-    let anew = log(LogIdentity {
-        log_id: 12,
+    let anew = log(WalIdentity {
+        wal_id: 12,
         ..IDENTITY
     });
     let branch = branch_of(whole.path());
@@ -124,28 +124,24 @@ fn a_missing_or_renamed_file_is_an_error() {
     type Befall<'a> = &'a dyn Fn(&Path);
     let at = segment_path;
     let cases: &[(u64, &str, Befall<'_>)] = &[
-        (
-            2,
-            "the segments before this one had entries up to",
-            &|dir| {
-                fs::remove_file(at(dir, 1)).unwrap();
-            },
-        ),
-        (3, "this segment of the log is missing", &|dir| {
+        (2, "the earlier segments, with entries up to", &|dir| {
+            fs::remove_file(at(dir, 1)).unwrap();
+        }),
+        (3, "this WAL segment is missing", &|dir| {
             fs::remove_file(at(dir, 3)).unwrap();
         }),
-        (5, "this segment of the log is missing", &|dir| {
+        (5, "this WAL segment is missing", &|dir| {
             fs::remove_file(at(dir, 5)).unwrap();
         }),
-        (2, "this segment of the log is missing", &|dir| {
+        (2, "this WAL segment is missing", &|dir| {
             (2..=5).for_each(|segment| fs::remove_file(at(dir, segment)).unwrap());
         }),
-        (2, "offset 0: the file holds segment 4", &|dir| {
+        (2, "offset 0: the file contains segment 4", &|dir| {
             fs::rename(at(dir, 2), dir.join("aside")).unwrap();
             fs::rename(at(dir, 4), at(dir, 2)).unwrap();
             fs::rename(dir.join("aside"), at(dir, 4)).unwrap();
         }),
-        (5, "this segment of the log is missing", &|dir| {
+        (5, "this WAL segment is missing", &|dir| {
             fs::rename(at(dir, 5), at(dir, 6)).unwrap();
         }),
         (
@@ -166,7 +162,7 @@ fn a_missing_or_renamed_file_is_an_error() {
         ),
         (
             5,
-            "offset 0: the segment before this one was followed by another",
+            "offset 0: the previous segment has a different successor",
             &|dir| {
                 fs::copy(at(branch.path(), 5), at(dir, 5)).unwrap();
             },

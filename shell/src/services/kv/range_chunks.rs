@@ -1,11 +1,12 @@
 //! The responses of a `RangeStream` call. Each chunk is read when the client takes it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use metastore_core::api::error::KvError;
 use metastore_core::mvcc::RangeStream;
 use metastore_proto::etcdserverpb::RangeStreamResponse;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::admission::Context;
@@ -47,7 +48,7 @@ impl Iterator for RangeChunks {
     type Item = Result<RangeStreamResponse, Status>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.end_if_compacted(&self.context);
         match &mut *state {
             ChunkState::Open(chunks) => {
@@ -96,16 +97,12 @@ async fn end_when_compacted(state: Weak<Mutex<ChunkState>>, context: Arc<Context
         let Some(state) = state.upgrade() else {
             return;
         };
-        let mut state = lock(&state);
+        let mut state = state.lock();
         state.end_if_compacted(&context);
         if !matches!(*state, ChunkState::Open(_)) {
             return;
         }
     }
-}
-
-fn lock(state: &Mutex<ChunkState>) -> MutexGuard<'_, ChunkState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -155,7 +152,7 @@ mod tests {
     }
 
     fn is_open(chunks: &RangeChunks) -> bool {
-        matches!(*lock(&chunks.state), ChunkState::Open(_))
+        matches!(*chunks.state.lock(), ChunkState::Open(_))
     }
 
     fn test(test: impl AsyncFnOnce(&mut Store, &ArcSwap<Published>, Context)) {

@@ -1,4 +1,4 @@
-//! The disk of one member hangs. A preloaded library holds up its writes and syncs, as a frozen file system does.
+//! The disk of one member hangs. A preloaded library blocks its writes and fsyncs, as a frozen file system would.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -117,7 +117,7 @@ fn a_leader_whose_disk_hangs_hands_over_and_keeps_no_client_waiting() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert!(stall_seconds(hung).await >= 4.0);
-        assert!(hung.stderr().contains("the disk does not sync the log"));
+        assert!(hung.stderr().contains("an fsync of the WAL is stalled"));
 
         disk.resume();
         let found = eventually("a read", async || get(hung, "k", false).await).await;

@@ -16,7 +16,7 @@ use metastore_core::member::Input;
 use metastore_core::member::Output;
 use metastore_core::member::{Member, Recovered};
 use metastore_core::raft::disk_op::DiskOp;
-use metastore_core::storage::snapshot::Encoder;
+use metastore_core::storage::checkpoint::Encoder;
 use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RequestOp, TxnRequest,
@@ -158,10 +158,11 @@ fn settings(seed: u64) -> MemberConfig {
         request_timeout: Duration::from_secs(7),
         snapshot_entries: 100,
         catch_up_entries: 50,
-        checkpoint_log_bytes: 20_000,
+        checkpoint_wal_bytes: 20_000,
         checkpoint_entries: None,
         auto_compaction: AutoCompaction::Off,
         learners_max: 1,
+        auto_promote_learners: false,
         strict_reconfiguration: true,
         comparison_interval: None,
         limits: MemberLimits::default(),
@@ -210,6 +211,8 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
             Output::Diverged { index, .. } => writeln!(text, "diverged {index}"),
             Output::AttributesPublished => writeln!(text, "attributes published"),
             Output::CorruptionCleared => writeln!(text, "corruption cleared"),
+            Output::LearnerPromoted(id) => writeln!(text, "promoted {id}"),
+            Output::LockKeyCleanupFailed(error) => writeln!(text, "no cleanup: {error}"),
             Output::Disputed { index, .. } => writeln!(text, "disputed {index}"),
             Output::LostDirectory { known, .. } => writeln!(text, "lost directory {known}"),
             Output::Directories(check) => writeln!(text, "{check:?}"),

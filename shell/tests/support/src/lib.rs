@@ -1,4 +1,5 @@
-//! Servers as real processes, and clients that talk to them over real sockets: what the integration tests share.
+//! Shared helpers for the integration tests: servers that run as real processes, and clients that talk to them over
+//! real sockets.
 
 #![expect(
     missing_docs,
@@ -15,8 +16,6 @@ pub mod http_client;
 pub mod json_client;
 pub mod membership;
 pub mod operation;
-#[path = "../../../../benches/src/ports.rs"]
-mod ports;
 pub mod random;
 pub mod raw_client;
 pub mod server_process;

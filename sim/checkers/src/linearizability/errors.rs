@@ -1,4 +1,4 @@
-//! Errors of the state machine: each needs a reason in the history.
+//! Checks that the history explains every error that the state machine returned.
 
 use metastore_core::api::error::KvError;
 
@@ -8,7 +8,7 @@ use crate::history::{Moment, Record};
 use crate::model::Op;
 use crate::revision_history::RevisionHistory;
 
-/// Looks for the reason of an error. `floor` is the revision that was known when the request began.
+/// Looks for the cause of an error. `floor` is the newest revision that was known when the request started.
 pub(super) fn check_error(
     compactions: &Compactions<'_>,
     record: &Record,
@@ -32,7 +32,7 @@ pub(super) fn check_error(
         // The newest revision can always be read, and a request without a revision cannot name a missing one.
         _ if at == 0 => false,
         KvError::Compacted if matches!(record.op, Op::Compact { .. }) => {
-            // Not by this request itself: then it would have been applied twice.
+            // The request itself must not be the cause, because it would then have been applied twice.
             compact_revision(at + 1)
                 || revision_history.compacted_before(at, record.begun.time)
                 || compact_revision(at) && compactions.other_may_have(record, at)

@@ -1,0 +1,176 @@
+//! The `metastore` binary. It runs a command if the first argument names one, and a member otherwise.
+
+#![forbid(unsafe_code)]
+
+/// Prints a line on standard output. Unlike `println!`, it does not panic if the reader has closed the pipe.
+macro_rules! say {
+    ($($text:tt)*) => {
+        drop(std::io::Write::write_all(&mut std::io::stdout(), (format!($($text)*) + "\n").as_bytes()))
+    };
+}
+
+mod commands;
+mod help;
+mod snapshot;
+
+use std::env;
+use std::fs;
+use std::io::{self, Write};
+use std::process::{self, ExitCode};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::{Context, Result, bail};
+use metastore_server::config::{
+    self, Action, Config, ConfigError, LogConfig, LogFormat, LogLevel, LogOutput, Startup,
+};
+use metastore_server::server::{Server, Stopped};
+use metastore_server::{logging, notify, signals};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    let Err(error) = run() else {
+        return ExitCode::SUCCESS;
+    };
+    print_error(&format!("{error:#}"));
+    ExitCode::FAILURE
+}
+
+fn run() -> Result<()> {
+    ignore_file_size_signal().context("cannot handle signals")?;
+    if env::args_os()
+        .nth(1)
+        .is_some_and(|it| commands::is_command(&it))
+    {
+        return commands::run();
+    }
+    let Startup { action, warnings } = read_config().unwrap_or_else(|error| {
+        print_error(&error.to_string());
+        process::exit(error.exit_code().into())
+    });
+    let text = match action {
+        Action::Run(config) => return serve(&config, &warnings),
+        Action::Check(config) => return check(&config, &warnings),
+        Action::Help(group) => help::usage(group.as_deref()),
+        Action::Generate(kind) => help::generate(&kind),
+        Action::Version(text) => text,
+    };
+    say!("{}", text.trim_end());
+    Ok(())
+}
+
+fn read_config() -> Result<Startup, ConfigError> {
+    config::parse(env::args_os().skip(1), config::variables(), |path| {
+        fs::read_to_string(path)
+    })
+}
+
+fn check(config: &Config, warnings: &[String]) -> Result<()> {
+    let log = LogConfig {
+        level: LogLevel::Warn,
+        format: LogFormat::Console,
+        outputs: vec![LogOutput::Stderr],
+    };
+    drop(logging::init(&log));
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    Server::check(config).map_err(without_sources)?;
+    say!("the configuration is valid");
+    Ok(())
+}
+
+/// Sets up logging, and a thread that reloads the log level on SIGHUP. TLS files need no signal, because they are read
+/// again for every handshake.
+fn start_log(config: &Config) -> Result<()> {
+    let mut signals = signal_hook::iterator::Signals::new([signal_hook::consts::SIGHUP])?;
+    let (set_level, mut running) = (
+        logging::init(&config.log).map_err(without_sources)?,
+        config.clone(),
+    );
+    std::thread::Builder::new().name("reload".into()).spawn(move || {
+        for _ in signals.forever() {
+            match read_config().map(|it| it.action) {
+                Ok(Action::Run(new)) => {
+                    running.log.level = new.log.level;
+                    set_level(new.log.level);
+                    tracing::info!("reloaded the log level");
+                    if *new != running {
+                        tracing::warn!("the other configuration changes take effect only after a restart");
+                    }
+                }
+                Ok(_) => unreachable!("the command line has not changed"),
+                Err(error) => tracing::error!(%error, "cannot reload the configuration; keeping the previous one"),
+            }
+        }
+    })?;
+    Ok(())
+}
+
+fn serve(config: &Config, warnings: &[String]) -> Result<()> {
+    start_log(config)?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    tracing::info!(name = config.name, data_dir = %config.data_dir.display(), "starting an etcd server");
+    let server = Server::start(config).map_err(without_sources)?;
+    report_ready(config);
+    match server.run() {
+        Stopped::Signal(signal) => {
+            if let Err(error) = signals::end_by(signal) {
+                print_error(&format!("cannot re-raise signal {signal}: {error}"));
+            }
+            Ok(())
+        }
+        // As in etcd, a member that was removed from its cluster exits with 0.
+        Stopped::Removed => Ok(()),
+        Stopped::DiskFailed(reason) => bail!("the disk failed: {reason}"),
+        Stopped::Diverged(reason) => bail!("{reason}"),
+        Stopped::Panicked => {
+            bail!("the member thread panicked, for the reason above; please report it")
+        }
+    }
+}
+
+/// The messages of the server's errors include their causes, which anyhow would print a second time.
+fn without_sources(error: impl std::fmt::Display) -> anyhow::Error {
+    anyhow::anyhow!("{error}")
+}
+
+/// Logs etcd's readiness lines for each listener, because scripts wait for them, and notifies the service manager.
+fn report_ready(config: &Config) {
+    let split = !config.listen_client_http_urls.is_empty();
+    let grpc = if split { "grpc" } else { "grpc+http" };
+    let clients = config.listen_client_urls.iter().map(|url| (grpc, url));
+    let http = config.listen_client_http_urls.iter();
+    for (traffic, url) in clients.chain(http.map(|url| ("http", url))) {
+        tracing::info!("ready to serve client requests");
+        let how = match url.scheme.is_tls() {
+            true => "securely",
+            false => "insecurely; this is strongly discouraged!",
+        };
+        tracing::info!(traffic, address = %url, "serving client traffic {how}");
+    }
+    match notify::ready() {
+        None => {}
+        Some(Ok(())) => tracing::info!("successfully notified init daemon"),
+        Some(Err(error)) => {
+            tracing::error!(%error, "failed to notify init daemon; check the socket that NOTIFY_SOCKET names");
+        }
+    }
+}
+
+/// A write beyond `ulimit -f` raises SIGXFSZ, which would kill the process without a message. With a handler installed,
+/// the write returns an error instead and is treated like a full disk.
+fn ignore_file_size_signal() -> io::Result<()> {
+    let unused = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(signal_hook::consts::SIGXFSZ, unused)?;
+    Ok(())
+}
+
+/// Prints one line on standard error, regardless of `--log-outputs`.
+fn print_error(line: &str) {
+    let _ = writeln!(io::stderr(), "metastore: {line}");
+}
