@@ -58,7 +58,7 @@ impl Tree {
             let kind = entry.file_type().expect("a file has a kind");
             if kind.is_dir() && !SKIPPED.contains(&name.as_str()) && !name.ends_with(".etcd") {
                 self.read_folder(&entry.path(), &format!("{path}/"));
-            } else if kind.is_file() {
+            } else if kind.is_file() && name != ".git" {
                 let bytes = std::fs::read(entry.path()).expect("a file can be read");
                 // A picture has no text, but documents name it.
                 match String::from_utf8(bytes) {
