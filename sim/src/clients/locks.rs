@@ -69,7 +69,7 @@ async fn abandoned_key_is_deleted(client: &mut Client) -> Result<(), Failure> {
         return Ok(());
     };
     let mut verdict = Ok(());
-    let call = LockCall::begin(client, &name(0), session.lease, TIMEOUT).await;
+    let call = LockCall::begin(client, &name(0), session.lease, TIMEOUT, Duration::ZERO).await;
     if let Some((call, claim)) = call.filter(|(call, _)| client.cluster.is_member(call.process.id))
     {
         let (process, give_up_at) = (Rc::clone(&call.process), now() + CLEANUP_TIMEOUT);
@@ -171,7 +171,8 @@ impl Session {
                 true => Duration::from_millis(self.impatience.between(1, 40)),
                 false => TIMEOUT,
             };
-            let call = LockCall::begin(client, name, self.lease, patience).await;
+            let delay = Duration::from_millis([0, 20, 100, 500][self.impatience.index(4)]);
+            let call = LockCall::begin(client, name, self.lease, patience, delay).await;
             let Some((mut call, claim)) = call else {
                 sleep(Duration::from_millis(self.impatience.between(1, 20))).await;
                 continue;

@@ -165,7 +165,7 @@ pub(super) fn histories<'a>(
 ) -> BTreeMap<i64, LeaseHistory<'a>> {
     let mut histories: BTreeMap<i64, LeaseHistory<'_>> = BTreeMap::new();
     for record in history {
-        add_grant_or_end(&mut histories, record, revision_history, rate_ppm);
+        add_grant_or_end(&mut histories, record, history, revision_history, rate_ppm);
     }
     for end in ends {
         if let Some(lease) = histories.get_mut(&end.id) {
@@ -185,6 +185,7 @@ pub(super) fn histories<'a>(
 fn add_grant_or_end<'a>(
     histories: &mut BTreeMap<i64, LeaseHistory<'a>>,
     record: &'a Record,
+    history: &[Record],
     revision_history: &RevisionHistory,
     rate_ppm: u64,
 ) {
@@ -197,7 +198,8 @@ fn add_grant_or_end<'a>(
         }
         Op::Revoke { id } if happened => {
             let revision = ended.and_then(|(_, ending)| ending.revision());
-            let deleted_keys = revision.is_some_and(|at| deleted_keys(revision_history, *id, at));
+            let deleted_keys =
+                revision.is_some_and(|at| deleted_keys(history, revision_history, *id, at));
             let lease = histories.entry(*id).or_default();
             if let (Some(revision), Some((heard, _)), true) = (revision, ended, deleted_keys) {
                 let at = heard.time;
@@ -263,10 +265,25 @@ fn granted<'a>(
     }
 }
 
-fn deleted_keys(revision_history: &RevisionHistory, id: i64, revision: i64) -> bool {
+/// Whether the revocation that was acknowledged at this revision has made it. If a delete with an unknown outcome does the
+/// same, such as the cleanup of a lock key, the revocation may have come later and found no keys.
+fn deleted_keys(
+    history: &[Record],
+    revision_history: &RevisionHistory,
+    id: i64,
+    revision: i64,
+) -> bool {
     let before = revision_history.keys(revision - 1).unwrap_or_default();
-    let changes = revision_history.revision(revision).map(|it| &it.changes);
-    changes.is_some_and(|changes| lease_ended_by(changes, &before) == Some(id))
+    let Some(changes) = revision_history.revision(revision).map(|it| &it.changes) else {
+        return false;
+    };
+    let does_the_same = |record: &Record| {
+        matches!(
+            (&record.op, &record.ended),
+            (Op::Delete { .. }, Some((_, Ending::Lost)))
+        ) && record.op.effect(&before, revision).changes == *changes
+    };
+    lease_ended_by(changes, &before) == Some(id) && !history.iter().any(does_the_same)
 }
 
 /// The lease that is gone according to this record.

@@ -4,6 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::runtime::Handle;
+use madsim::task::spawn_local;
+use madsim::time::sleep;
 use metastore_checkers::history::{Ending, Record};
 use metastore_checkers::model::Op;
 use metastore_core::api::lock::LockCallEnd;
@@ -20,6 +22,8 @@ pub(super) struct LockCall {
     pub(super) process: Rc<Process>,
     /// What the member is told when the call is dropped.
     pub(super) end: LockCallEnd,
+    /// How late the member notices that the client has left. The client may have begun its next call by then.
+    notice_delay: Duration,
     cluster: Rc<Cluster>,
     client: u64,
     id: u64,
@@ -33,6 +37,7 @@ impl LockCall {
         name: &[u8],
         lease: i64,
         patience: Duration,
+        notice_delay: Duration,
     ) -> Option<(Self, LockKey)> {
         let cluster = Rc::clone(&client.cluster);
         // The request is the next event, so no other call gets this number.
@@ -40,6 +45,7 @@ impl LockCall {
         let call = cluster.process(client.member).map(|process| Self {
             process,
             end: LockCallEnd::Abandoned,
+            notice_delay,
             cluster: Rc::clone(&cluster),
             client: client.number,
             id,
@@ -74,10 +80,18 @@ impl Drop for LockCall {
             "client {client} ends its call for {} on m{member}: {end:?}",
             self.key.escape_ascii()
         ));
-        self.process.inbox.push(Call::LockCallEnded(self.id, end));
+        let (inbox, ended) = (
+            self.process.inbox.clone(),
+            Call::LockCallEnded(self.id, end),
+        );
         if end == LockCallEnd::Acquired {
-            return;
+            return inbox.push(ended);
         }
+        let delay = self.notice_delay;
+        spawn_local(async move {
+            sleep(delay).await;
+            inbox.push(ended);
+        });
         // From now on the member may delete the key once. For the checkers that is a write with an unknown outcome.
         let moment = self.cluster.moment(ordinal);
         self.cluster.history.borrow_mut().push(Record {
