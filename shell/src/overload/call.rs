@@ -227,7 +227,7 @@ impl Call {
 
     /// Reserves memory to encode the response at once, unless too many encoded ones wait already.
     pub(crate) fn reserve_encoding(&self, bytes: usize) -> bool {
-        self.shares().response_bytes.held.lock() + bytes <= ENCODED_BYTES_MAX
+        self.shares().response_bytes.held() + bytes <= ENCODED_BYTES_MAX
             && self.reserve_response(bytes).is_ok()
     }
 
@@ -486,7 +486,7 @@ mod tests {
         assert!(poll!(&mut waiting).is_pending());
         drop(held);
         assert!(waiting.await.is_ok());
-        assert_eq!(call.shares().response_bytes.held.lock(), 0);
+        assert_eq!(call.shares().response_bytes.held(), 0);
     }
 
     #[tokio::test]
@@ -519,8 +519,8 @@ mod tests {
         assert_eq!(watch.reserve_request(1 << 20), Ok(()));
         assert_eq!(
             (
-                watch.shares().streams.held.lock(),
-                watch.shares().request_bytes.held.lock()
+                watch.shares().streams.held(),
+                watch.shares().request_bytes.held()
             ),
             (66, 0)
         );

@@ -6,6 +6,7 @@ use std::{env, io};
 
 use anyhow::{Context, Result};
 use metastore_core::backup::RecoveryPoint;
+use metastore_core::etcd_snapshot::{Contents, Database, Imported};
 use metastore_server::tooling::backup_names as names;
 use serde_json::json;
 
