@@ -5,6 +5,7 @@
 
 #![forbid(unsafe_code)]
 
+mod channel;
 mod connector;
 mod error;
 mod methods;
@@ -30,10 +31,11 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status, Streaming};
 use tower_service::Service;
 
+use self::channel::Channel;
 use self::connector::Connector;
 pub use self::error::{CallError, ErrorKind};
 pub use self::methods::{Method, Unary};
@@ -103,7 +105,7 @@ impl Client {
                 // A watch that nobody reads must not use up the window of the whole connection.
                 .initial_connection_window_size(4 * WINDOW_BYTES)
                 .connect_with_connector_lazy(Connector(url.clone(), Arc::clone(&options.tls)));
-            (url, channel)
+            (url, Channel(channel))
         });
         Self {
             endpoints: endpoints.collect(),

@@ -8,8 +8,9 @@ use metastore_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use metastore_proto::etcdserverpb::*;
 use metastore_proto::metastorepb::admin_client::AdminClient;
 use metastore_proto::metastorepb::*;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
+
+use crate::channel::Channel;
 
 /// A method as error messages describe it. The name plays no part in sending a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -91,7 +91,7 @@ async fn a_client_without_a_good_certificate_is_rejected_and_the_log_says_why() 
         (ca.client("web"), "lacks the extended key usage clientAuth"),
         (
             ca.client("nameless"),
-            "no name of --client-cert-allowed-hostname",
+            "none of the names in --client-cert-allowed-hostname",
         ),
         (foreign.client("server"), "must trust the CA of this member"),
     ] {
