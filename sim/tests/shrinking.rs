@@ -86,7 +86,7 @@ fn a_story_shows_the_cause_of_the_failure_that_the_run_has_without_it() {
         ("1", "renews-anywhere", "(renew lease "),
         ("2", "loses-watch-responses", "receives from m"),
         ("1", "vote-not-durable", " votes for m"),
-        ("12", "checkpoint-without-leases", "wrote a checkpoint"),
+        ("8", "checkpoint-without-leases", "wrote a checkpoint"),
         ("1", "drops-responses", " asks m"),
     ] {
         let run = |how| text(&sim(&[seed, "--inject", fault, how]));
