@@ -5,8 +5,8 @@
 //!
 //! A snapshot is sent as soon as a majority of the voters agree with the leader's hash at the snapshot's index or a
 //! later one. Without such a majority, it is withheld if any voter disagrees, or while a voter that could answer has
-//! not done so. If all voters that have the entries are down, nobody can verify the state, and the cluster needs the
-//! receiver for its quorum. In that case the snapshot is sent unchecked.
+//! not done so. If the voters that have the entries are down, or too few to commit under a new leader, nobody can verify
+//! the state, and the cluster needs the receiver for its quorum. In that case the snapshot is sent unchecked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -127,17 +127,26 @@ struct Voters {
 impl Voters {
     fn of(cx: &Context, request: &SnapshotRequest, since: Duration, heard: &BTreeSet<u64>) -> Self {
         let membership = cx.newest_membership();
-        let voters = membership.membership().get_joint_config().last();
-        let mut others = voters.cloned().unwrap_or_default();
+        let configs = membership.membership().get_joint_config();
+        let mut others = configs.last().cloned().unwrap_or_default();
         let (count, includes_leader) = (others.len(), others.remove(&cx.id));
         let followers = cx.followers();
         // The other voters have not been asked for long enough to be taken for down.
         let is_early =
             cx.now < since + cx.config.election_timeout || !heard.contains(&request.target);
-        let can_answer = |id: &u64| {
+        let has_entries = |id: &u64| {
             (heard.contains(id) || followers.active.contains(id))
                 && followers.matched.get(id) >= Some(&request.index)
         };
+        // A follower applies the entries only after this leader has committed one of its own, which takes a quorum.
+        let (term, committed) = metrics::term_and_committed(&cx.raft);
+        let is_quorum = |voters: &BTreeSet<u64>| {
+            let ready = voters.iter().filter(|id| **id == cx.id || has_entries(id));
+            2 * ready.count() > voters.len()
+        };
+        let can_commit = committed.is_some_and(|id| id.committed_leader_id().term == term)
+            || configs.iter().all(is_quorum);
+        let can_answer = |id: &u64| can_commit && has_entries(id);
         let awaited = others.iter().copied();
         let awaited = awaited.filter(|id| *id != request.target && (is_early || can_answer(id)));
         Self {

@@ -361,3 +361,38 @@ fn a_snapshot_is_sent_unchecked_if_the_quorum_needs_its_receiver() {
     assert!(matches!(cluster.answers.get(&9_000), Some(Ok(_))));
     assert_eq!(cluster.leader(), Some(leader));
 }
+
+#[test]
+fn a_snapshot_does_not_wait_for_a_voter_that_cannot_apply_without_the_receiver() {
+    let mut cluster = Cluster::new(5);
+    for id in 1..=5 {
+        cluster.start_with(MemberConfig {
+            checkpoint_entries: Some(500),
+            ..settings(id, 5, 1)
+        });
+    }
+    cluster.pass(Duration::from_secs(5));
+    let leader = cluster.leader().expect("a leader");
+    let followers = Vec::from_iter((1..=5).filter(|id| *id != leader));
+    let [lagging, also_lagging, complete, lost] = followers[..] else {
+        unreachable!("there are four followers");
+    };
+    cluster.cut_off = vec![lagging, also_lagging];
+    cluster.write_in_batches(leader, 1_000..3_000);
+    cluster.pass(Duration::from_secs(20));
+    assert!(cluster.disks[&leader].checkpoint.is_some());
+    // After the restart one follower has all entries, but it applies none before the leader has committed a new one.
+    cluster.members.clear();
+    cluster.disks.get_mut(&complete).expect("it ran").checkpoint = None;
+    cluster.cut_off = vec![lost];
+    cluster.cut_links = vec![(complete, lagging), (complete, also_lagging)];
+    for id in [leader, lagging, also_lagging, complete] {
+        cluster.start(id, 5, 2);
+    }
+    cluster.pass(Duration::from_secs(30));
+    assert_eq!(cluster.leader(), Some(leader));
+    cluster.put(leader, 9_000, "k");
+    cluster.pass(Duration::from_secs(1));
+    assert!(matches!(cluster.answers.get(&9_000), Some(Ok(_))));
+    assert!(!cluster.snapshots.is_empty());
+}
