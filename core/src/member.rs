@@ -156,10 +156,8 @@ impl Member {
         let machine = StateMachine::new(&settings, Rc::clone(&state_machine), Rc::clone(&outbox));
         let network = Network::new(Rc::clone(&outbox), &settings, retention);
         let raft_config = Arc::new(openraft_config(&settings));
-        let raft = Raft::new(settings.id, raft_config, network, log.clone(), machine);
-        let raft = executor
-            .block_on(raft)
-            .expect("raft starts: its configuration is checked and its log has no gaps");
+        let starting = Raft::new(settings.id, raft_config, network, log.clone(), machine);
+        let raft = (executor.block_on(starting)).expect("the config is valid, the log has no gaps");
         state_machine.borrow_mut().is_started = true;
         let proposer = proposer::ProposalQueue::default();
         executor.enter(|| proposer.run(&executor, raft.clone(), Rc::clone(&outbox)));

@@ -1,11 +1,12 @@
 //! Tells the member how a Lock or Campaign call ends. The member decides what happens to the call's key.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::LazyLock;
 
 use metastore_core::api::lock::LockCallEnd;
 
 use super::handle::MemberCall;
 use super::queue::CallQueue;
+use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// A call that the member knows about. Dropping it ends the call.
 pub(crate) struct LockCall {
@@ -17,7 +18,7 @@ pub(crate) struct LockCall {
 
 /// Returns an id that no other call of this process has.
 pub(crate) fn next_id() -> u64 {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
+    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(0));
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 

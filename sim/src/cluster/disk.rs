@@ -14,11 +14,11 @@ use metastore_core::storage::wal::{Record, SegmentHeader};
 use metastore_disk::checkpoint_file::{Checkpoints, Pace};
 use metastore_disk::data_dir::{DataDir, MemberIdentity, SNAP_DIR, WAL_DIR};
 use metastore_disk::files::Files;
-use metastore_disk::wal_writer::{BatchLimits, WalWriter};
 use metastore_disk::recovery::{self, Loading, OpenedData};
 use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_file::WalOptions;
 use metastore_disk::wal_recovery::read_chain;
+use metastore_disk::wal_writer::{BatchLimits, WalWriter};
 
 use crate::faults::schedule::DiskError;
 use crate::runner::rng::Rng;

@@ -23,10 +23,6 @@ pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
         "shell/src/config/tests/flags.rs::malformed_command_lines_end_with_their_code",
         77,
     ),
-    (
-        "shell/src/config/tests/values.rs::the_defaults_are_those_users_know",
-        77,
-    ),
 ];
 
 /// Imports from outside a folder's world.
