@@ -46,7 +46,7 @@ groups:
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} syncs slowly. Give the log its own disk with --wal-dir."}
+        annotations: {summary: "{{ $labels.instance }} has slow fsyncs. Give the WAL its own disk with --wal-dir."}
       - alert: MetaStoreSlowNetwork
         expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])) > 0.1
         for: 10m

@@ -102,7 +102,7 @@ impl AccessLog {
             let slow = self
                 .slow
                 .as_ref()
-                .context("it runs with --console=disabled")?;
+                .context("the member was started with --console=disabled")?;
             let records = slow.records.lock().clone();
             let found = records.iter().rev().filter(|it| filter.passes(it));
             return Ok(found.take(limit).map(Record::to_access).collect());
@@ -110,7 +110,7 @@ impl AccessLog {
         let files = self
             .files
             .as_ref()
-            .context("it runs without --access-log")?;
+            .context("the member was started without --access-log")?;
         files.flush();
         let opened = files.writer.lock().rings[usize::from(kind == Kind::Reads)].open_all();
         let mut found = Vec::new();
@@ -174,7 +174,7 @@ impl Files {
             if let Err(error) = ring.append(batch) {
                 metrics::LOST_ACCESS_RECORDS.inc_by((batch.len() / RECORD_BYTES) as u64);
                 if log_limit.allows("write", tokio::time::Instant::now()) {
-                    tracing::warn!(%error, "cannot write the access log; its records are lost until that is mended");
+                    tracing::warn!(%error, "cannot write the access log; its records are lost until this is fixed");
                 }
             }
             // The buffer is used again, but does not keep the size of a burst.

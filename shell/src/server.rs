@@ -7,14 +7,15 @@
 //! | main | waits for a signal, or for a thread that cannot go on |
 //! | `recovery` | loads the checkpoint at a start, see `shell/disk/src/recovery.rs` |
 //! | `member` | runs the core, see `member/driver.rs` |
-//! | `wal` | writes the log, see `disk/wal_thread.rs` |
-//! | `wal-segments` | prepares and removes files of the log, see `disk/segment_thread.rs` |
+//! | `wal` | writes the WAL, see `disk/wal_thread.rs` |
+//! | `wal-segments` | prepares and removes WAL segments, see `disk/segment_thread.rs` |
 //! | `checkpoint` | writes checkpoints, see `disk/checkpoint_thread.rs` |
 //! | `backup` | writes and checks backups, see `backup.rs` |
 //! | `snapshot` | encodes one snapshot, see `snapshot/stream.rs` |
 //! | `drop` | frees replaced views |
 //! | `hashes` | hashes the history before each compaction, see `member/compaction_hashes.rs` |
 //! | `access-log` | writes the access log, see `access_log.rs` |
+//! | `flight-recorder` | writes the flight recording, see `flight_recorder.rs` |
 //! | `conn-N` | serve the connections of clients, see `server/connections.rs` |
 //! | tokio's own | run expensive reads, see `admission/blocking_read.rs`, and DNS lookups |
 //! | `peers` | has the connections from and to other members, see `peers.rs` |
@@ -293,7 +294,7 @@ impl Server {
         if self.calls.send(MemberCall::StepDown(done)).is_ok()
             && stepped_down.recv_timeout(STEP_DOWN_TIMEOUT).is_err()
         {
-            tracing::warn!(waited = ?STEP_DOWN_TIMEOUT, "nobody took over leadership; stopping nevertheless");
+            tracing::warn!(waited = ?STEP_DOWN_TIMEOUT, "no other member took over leadership; stopping anyway");
         }
     }
 }
@@ -370,7 +371,7 @@ fn wait_until_ready(
         Err(RecvTimeoutError::Timeout) => {
             tracing::warn!(
                 waited = ?READY_TIMEOUT,
-                "no leader has taken this member in yet; serving what needs none"
+                "this member has not joined a leader yet; serving only requests that need no leader"
             );
             Some(readiness)
         }

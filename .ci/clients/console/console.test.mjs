@@ -112,7 +112,7 @@ test('with TLS and auth only root sees anything, also where --cors names other p
   await follow(page, 'Keys');
   await shows(page, 'secret');
   await follow(page, 'Watchers');
-  await shows(page, 'No data from m2: with auth it tells only members with a certificate');
+  await shows(page, 'No data from m2: with auth enabled, it answers only peers that present a certificate');
   await other.kill();
   await follow(page, 'Overview');
   await shows(page, 'reaches 1 of 2 voters');
@@ -155,7 +155,7 @@ test('a keyboard is enough, and keys are only ever text', async (t) => {
   await page.getByRole('link', { name: 'b>', exact: true }).waitFor();
   while (await page.evaluate('document.activeElement.textContent') !== 'b>') await page.keyboard.press('Tab');
   await page.keyboard.press('Enter');
-  await shows(page, '<i>value</i>', '<b>café</b>', 'it runs without --access-log');
+  await shows(page, '<i>value</i>', '<b>café</b>', 'the member was started without --access-log');
   assert.equal(await page.locator('main b, main i').count(), 0);
 });
 
@@ -168,7 +168,7 @@ test('a console for changes asks first', async (t) => {
     page.once('dialog', (it) => it[answer]());
     return page.getByRole('button', { name }).click();
   };
-  await shows(page, 'Somebody has raised the alarm NOSPACE');
+  await shows(page, 'The alarm NOSPACE was raised by hand');
   await press('Disarm', 'accept');
   await shows(page, 'Nothing is wrong.');
   for (const name of ['Keys', 'key']) await follow(page, name);

@@ -20,7 +20,9 @@ pub(crate) fn usage(group: Option<&str>) -> String {
 pub(crate) fn overview() -> String {
     let lines = leaves(&commands::definition()).into_iter();
     let lines = lines.map(|(path, about)| format!("  {path:<18} {about}\n"));
-    usage(None) + &String::from_iter(lines)
+    let text = usage(None);
+    let (flags, _names) = text.rsplit_once("Commands:").unwrap_or((&text, ""));
+    format!("{flags}\nCommands:\n{}", String::from_iter(lines))
 }
 
 /// The output of `--generate=KIND`, where the kind is a shell or `man`.

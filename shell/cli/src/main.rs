@@ -48,6 +48,9 @@ fn run() -> Result<()> {
     }
     let Startup { action, warnings } = read_config().unwrap_or_else(|error| {
         print_error(&error.to_string());
+        if matches!(error, ConfigError::NotAFlag(_)) {
+            print_error("run `metastore help` for a list of commands and flags");
+        }
         process::exit(error.exit_code().into())
     });
     let text = match action {

@@ -39,7 +39,7 @@ pub(super) async fn search(
         found.await.unwrap_or_else(|error| Err(error.to_string()))
     };
     let found = tokio::time::timeout(SEARCH_TIMEOUT, search).await;
-    let found = found.unwrap_or_else(|_| Err("it takes too long to read its access log".into()));
+    let found = found.unwrap_or_else(|_| Err("reading the access log timed out".into()));
     found.map_err(Status::failed_precondition)
 }
 

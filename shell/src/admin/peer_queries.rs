@@ -44,7 +44,7 @@ async fn answer_peer(
         query @ Query::Status(_) => answer(admin, query).await,
         Query::Shed(_) => answer(admin, Query::Shed(drain::own_surplus(admin).await?)).await,
         _ => Err(Status::permission_denied(
-            "with auth it tells only members with a certificate; set --peer-client-cert-auth, or ask it directly",
+            "with auth enabled, it answers only peers that present a certificate; set --peer-trusted-ca-file, or connect to that member directly",
         )),
     }
 }

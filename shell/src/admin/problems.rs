@@ -68,13 +68,13 @@ fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
             format!(
                 "This member reaches {reached} of {count} voters, and a quorum needs {needed}. Its writes and linearizable reads fail."
             ),
-            "Start the others, or mend the network to them. If they are lost for good, restart one survivor with `--force-new-cluster`.",
+            "Start the other members, or check the network between the members. If they are lost permanently, restart one survivor with `--force-new-cluster`.",
         ));
     }
     members.iter().all(|it| it.leader == 0).then(|| {
         critical(
             "There is no leader. Writes and linearizable reads wait or fail.",
-            "An election takes a few seconds. If this stays, look for slow disks and lost connections in the logs of the members.",
+            "An election takes a few seconds. If this persists, look for slow disks and lost connections in the logs of the members.",
         )
     })
 }
@@ -89,22 +89,22 @@ fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
     let name = member.map_or_else(|| format!("{:x}", alarm.member_id), |it| it.name.clone());
     match alarm.kind.as_str() {
         kind if alarm.is_manual => critical(
-            format!("Somebody has raised the alarm {kind}, which stops writes."),
-            "The cut-over of `metastore migrate` does that. If it is not meant: `etcdctl alarm disarm`.",
+            format!("The alarm {kind} was raised by hand, and it blocks writes."),
+            "`metastore migrate` raises it at the cut-over. If it is not intended, run `etcdctl alarm disarm`.",
         ),
         "NOSPACE" => critical(
-            format!("The store is full (NOSPACE on {name}). What adds to it is rejected."),
+            format!("The store is full (NOSPACE on {name}). Writes that add data are rejected."),
             format!(
-                "See under Space what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies. The alarm ends by itself.",
+                "The Space page shows what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies. The alarm clears itself.",
                 compaction(overview)
             ),
         ),
         _ => critical(
             format!(
-                "The data of {name} differ from those of the others (CORRUPT). It serves none."
+                "The data of {name} differ from those of the others (CORRUPT), so it refuses to serve them."
             ),
             format!(
-                "`etcdctl member remove {:x}`, delete its data directory, and add it anew.",
+                "Run `etcdctl member remove {:x}`, delete its data directory, and add it again.",
                 alarm.member_id
             ),
         ),
@@ -124,7 +124,7 @@ fn of_member(member: &MemberStatus, all: &[MemberStatus]) -> Option<Problem> {
         warning(
             format!("{name} does not answer: {}.{risk}", member.error),
             format!(
-                "Start it, or mend the network to it. If it is lost for good: `etcdctl member remove {:x}`, and add a new one.",
+                "Start it, or check the network between the members. If it is lost permanently, run `etcdctl member remove {:x}` and add a new member.",
                 member.id
             ),
         )
@@ -133,12 +133,12 @@ fn of_member(member: &MemberStatus, all: &[MemberStatus]) -> Option<Problem> {
     } else if member.is_disk_stalled {
         critical(
             format!("The disk of {name} hangs."),
-            "Look at that disk and its host. The member goes on by itself when the disk answers.",
+            "Check that disk and its host. The member recovers by itself when the disk responds.",
         )
     } else if member.leader == 0 && all.iter().any(|it| it.leader != 0) {
         critical(
             format!("{name} knows no leader, though others do. Its clients wait or fail."),
-            "Look at the network between it and the leader.",
+            "Check the network between it and the leader.",
         )
     } else if member.lag > LAG_MAX {
         warning(
@@ -146,7 +146,7 @@ fn of_member(member: &MemberStatus, all: &[MemberStatus]) -> Option<Problem> {
                 "{name} is {} entries behind. Its reads wait, or are stale.",
                 member.lag
             ),
-            "After a start it catches up by itself. Otherwise look at its disk, its processors and the network to it.",
+            "After a restart it catches up by itself. Otherwise check its disk, its CPU usage and its network.",
         )
     } else if member.is_draining {
         warning(
@@ -172,8 +172,8 @@ fn of_space(overview: &OverviewResponse) -> Option<Problem> {
         BinaryBytes(full.quota_bytes),
     );
     let remedy = match overview.compact_revision {
-        ..0 => format!("It has all its history. Set `--auto-compaction-retention`, and {}.", compaction(overview)),
-        _ => "See under Space what has grown. Delete keys and compact, or raise `--quota-backend-bytes`.".into(),
+        ..0 => format!("The store has never been compacted. Set `--auto-compaction-retention`, and {}.", compaction(overview)),
+        _ => "The Space page shows what has grown. Delete keys and compact, or raise `--quota-backend-bytes`.".into(),
     };
     Some(warning(
         format!("The store is nearly full: {used} of {allowed}."),
@@ -202,10 +202,10 @@ fn of_last_minutes(member: &MemberStatus) -> Vec<Problem> {
         (
             member.sync_micros > SYNC_MICROS_MAX,
             format!(
-                "The disk of {name} is slow: a sync takes {} ms.",
+                "The disk of {name} is slow: an fsync takes {} ms.",
                 member.sync_micros / 1000
             ),
-            "Find what else uses that disk, or give the log one of its own with `--wal-dir`.",
+            "Find what else uses that disk, or give the WAL its own disk with `--wal-dir`.",
         ),
         (
             member.leader_changes > LEADER_CHANGES_MAX,
@@ -213,12 +213,12 @@ fn of_last_minutes(member: &MemberStatus) -> Vec<Problem> {
                 "{name} has seen {} leaders in five minutes.",
                 member.leader_changes
             ),
-            "Look for slow disks, starved processors and lost packets, or raise `--election-timeout`.",
+            "Look for slow disks, CPU starvation and lost packets, or raise `--election-timeout`.",
         ),
         (
             bad_requests > SLOW_REQUESTS_MAX,
             format!("{bad_requests} requests were slow or have failed on {name} in five minutes."),
-            "See under Requests who asks for what.",
+            "The Requests page shows which clients sent them.",
         ),
         (
             member.slow_watchers > 0,
@@ -226,7 +226,7 @@ fn of_last_minutes(member: &MemberStatus) -> Vec<Problem> {
                 "Watchers on {name} that are behind: {}.",
                 member.slow_watchers
             ),
-            "See under Watchers whose they are. They catch up if their clients read, and end at a compaction if not.",
+            "The Watchers page shows their clients. They catch up if those clients read, and are otherwise cancelled at a compaction.",
         ),
         (
             member.failed_backups > 0,
@@ -256,7 +256,7 @@ fn of_releases(members: &[MemberStatus]) -> Option<Problem> {
         .collect();
     (releases.len() > 1).then(|| {
         warning(
-            "The members have different releases.",
+            "The members run different releases.",
             "Finish the upgrade, one member at a time.",
         )
     })
@@ -343,7 +343,7 @@ mod tests {
             (|it| it.members[1].is_draining = true, "m1 is draining"),
             (
                 |it| it.members[1].sync_micros = 80_000,
-                "The disk of m1 is slow: a sync takes 80 ms.",
+                "The disk of m1 is slow: an fsync takes 80 ms.",
             ),
             (
                 |it| it.members[1].failed_backups = 1,
@@ -354,7 +354,7 @@ mod tests {
                     (it.members[1].error, it.members[1].version) =
                         (OLDER_RELEASE.into(), String::new())
                 },
-                "The members have different",
+                "The members run different",
             ),
             (
                 |it| it.alarms = alarm("NOSPACE", false),
@@ -366,7 +366,7 @@ mod tests {
             ),
             (
                 |it| it.alarms = alarm("CORRUPT", true),
-                "!Somebody has raised the alarm CORRUPT",
+                "!The alarm CORRUPT was raised by hand",
             ),
             (
                 |it| it.quotas = quota(9216),

@@ -88,6 +88,7 @@ Usage:
   metastore [flags] --check-config   check them, and start nothing
   metastore COMMAND [arguments]      run a command; `metastore help [COMMAND]` describes them
   metastore --help=GROUP|--version   list the flags of a group, or print the version
+  metastore --generate=KIND          print the man page, or completions for bash, zsh or fish
 ";
 
 /// Explains how flags, environment variables and the configuration file combine.

@@ -4,6 +4,8 @@
 //! of the response and any request that the member has not answered yet. So a client cannot free resources early by
 //! cancelling.
 
+mod timeouts;
+
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
@@ -31,9 +33,6 @@ const CHUNK_OVERHEAD_BYTES: usize = 512;
 
 /// Encoded responses that may wait for a connection, in bytes. Others are encoded while they are sent.
 const ENCODED_BYTES_MAX: usize = 1 << 20;
-
-/// A call that reaches the member so soon needs no timer: the member's own deadline is close enough.
-const DEADLINE_SLACK: Duration = Duration::from_millis(250);
 
 /// A stream that waits for memory looks again after this pause, for so many request timeouts.
 const CAPACITY_PAUSE: Duration = Duration::from_millis(20);
@@ -154,29 +153,6 @@ impl Call {
         self.held.lock().denial
     }
 
-    /// The time at which the call's headers arrived.
-    pub(crate) fn arrived(&self) -> Instant {
-        self.arrived
-    }
-
-    /// The time at which the client gives up, if it has set one.
-    pub(crate) fn client_deadline(&self) -> Option<Instant> {
-        self.arrived.checked_add(self.timeout?)
-    }
-
-    /// The deadline of any wait for the request body, a permit or the member: the request timeout, or the client's
-    /// deadline if that is earlier.
-    pub(crate) fn deadline(&self) -> Instant {
-        let own = self.connection.limits.request_timeout;
-        self.arrived + self.timeout.map_or(own, |timeout| timeout.min(own))
-    }
-
-    /// The end of the request timeout, if a unary call has used a noticeable part of it.
-    pub(crate) fn deadline_if_delayed(&self) -> Option<Instant> {
-        let is_delayed = self.kind == CallKind::Unary && self.arrived.elapsed() > DEADLINE_SLACK;
-        is_delayed.then(|| self.arrived + self.connection.limits.request_timeout)
-    }
-
     /// Reserves memory for a request message. A stream is charged for its largest message, because its buffer never
     /// shrinks.
     pub(crate) fn reserve_request(&self, bytes: usize) -> Result<(), Overloaded> {
@@ -237,13 +213,6 @@ impl Call {
         self.shares().response_bytes.has_capacity()
             || self.held.lock().is_producing
             || self.kind == CallKind::KeepAlive && self.held.lock().chunks == 0
-    }
-
-    /// The time after which a write is no longer started. It would probably time out, and its client would not know
-    /// whether it took effect.
-    pub(crate) fn start_deadline(&self) -> Instant {
-        self.deadline()
-            .min(self.arrived + self.connection.limits.request_timeout * 7 / 8)
     }
 
     /// Takes a write permit for `cost` bytes if one is available now, and returns whether the call holds one.

@@ -69,7 +69,7 @@ pub(super) async fn serve(
             },
             never = load.time_slice.renew() => match never {},
             () = load.stalled() => tracing::warn!("closing a connection whose client does not read its responses"),
-            () = preface_timed_out(&socket) => tracing::debug!("closing a connection on which nobody spoke"),
+            () = preface_timed_out(&socket) => tracing::debug!("closing a connection whose client sent nothing"),
         }
     };
     socket

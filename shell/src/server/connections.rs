@@ -238,7 +238,7 @@ async fn accept(
             if permits.available_permits() == 0 && log_limit.allows("full", Instant::now()) {
                 tracing::warn!(
                     traffic = ?protocols,
-                    "as many are connected as may be; others wait until one leaves"
+                    "reached the limit on client connections; new ones wait until one is closed"
                 );
             }
             let permit = Arc::clone(&permits).acquire_owned().await;

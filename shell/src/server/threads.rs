@@ -53,12 +53,12 @@ pub(super) const REMOVED: &str = "the member has been permanently removed from t
 
 /// Logged when the log cannot be written.
 const WAL_FAILED: &str =
-    "the log cannot be written; stopping before anything is acknowledged that is not durable";
+    "the WAL cannot be written; stopping before anything is acknowledged that is not durable";
 
 /// The choices of an operator whose cluster has lost writes that this member still has.
-const AFTER_LOST_WRITES: &str = "To go on without the lost writes, remove this member and add it anew with an empty data \
+const AFTER_LOST_WRITES: &str = "To go on without the lost writes, remove this member and add it again with an empty data \
                                  directory; to go on with them, stop all others, start this one with --force-new-cluster, \
-                                 and add the others anew";
+                                 and add the others again";
 
 /// Logged when this member has applied an entry that its leader does not have.
 fn diverged(leader: u64, index: u64) -> String {
