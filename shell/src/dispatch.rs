@@ -84,8 +84,8 @@ impl Dispatcher {
         message: Request<Messages>,
     ) -> Response<Body> {
         let (call, method) = (&request.call, request.method());
-        let message =
-            message.map(|body| RequestBody::new(body, Arc::clone(call), self.message_max()));
+        let counted = |body| RequestBody::new(body, Arc::clone(call), self.message_max());
+        let message = message.map(|body| request.authorize_at_end(counted(body)));
         let deadline = timeouts::deadline(method, call);
         let ends_without_leader = timeouts::ends_without_leader(method, message.headers());
         // Pinned here, so that the futures around it hold a pointer to it and not a copy.
@@ -99,11 +99,7 @@ impl Dispatcher {
         served.await.unwrap_or_else(Status::into_http)
     }
 
-    async fn route(
-        &self,
-        request: AdmittedRequest,
-        mut message: Request<RequestBody>,
-    ) -> Response<Body> {
+    async fn route(&self, request: AdmittedRequest, mut message: Request<Body>) -> Response<Body> {
         compress_like_request(message.headers_mut());
         // The generated servers have these methods, but no trait in common.
         macro_rules! call {

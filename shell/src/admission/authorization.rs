@@ -4,11 +4,14 @@
 //! the log index of a write and in the view that answers a read. A permission that it does not see yet is found because
 //! every denial is confirmed after a read index. So the first request after a change observes it, on any member.
 
+use http_body_util::BodyExt;
 use metastore_core::auth::Access;
 use tonic::Status;
+use tonic::body::Body;
 
 use super::request::AdmittedRequest;
 use crate::rpc::methods::{Method, Permission};
+use crate::rpc::request_body::RequestBody;
 use crate::rpc::status;
 
 /// The access that every call of a method needs, or `None` if that depends on the request or there is none.
@@ -37,6 +40,18 @@ pub(super) async fn check(request: &AdmittedRequest, access: Access<'_>) -> Resu
 }
 
 impl AdmittedRequest {
+    /// Wraps the body of this request so that the method's permission is checked again when the body ends. A client
+    /// could otherwise hold its message back, and have it served after the permission was revoked. The published view
+    /// is enough here, because a member that has not applied the revocation has no later data either.
+    pub(crate) fn authorize_at_end(&self, body: RequestBody) -> Body {
+        let Some(access) = required_access(self.method) else {
+            return Body::new(body);
+        };
+        let request = self.clone();
+        let denial = async move { request.authorize_locally(access).err().map(Err) };
+        Body::new(body.with_trailers(denial))
+    }
+
     /// Checks that the caller has an access. Access as root is always checked after a read index, because not
     /// everything that root does passes through the raft log.
     ///

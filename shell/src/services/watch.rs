@@ -26,7 +26,6 @@ use super::watch_streams::WatchStream;
 use crate::admission::AdmittedRequest;
 use crate::overload::Overloaded;
 use crate::rpc::large_message::LargeMessage;
-use crate::rpc::request_body::RequestBody;
 use crate::rpc::yielding_stream::YieldingStream;
 use crate::rpc::{reply, status};
 
@@ -39,7 +38,7 @@ impl WatchService {
     /// Serves the call. `message_max` is the size of the longest request that is read, in bytes.
     pub(crate) fn serve(
         self,
-        request: HttpRequest<RequestBody>,
+        request: HttpRequest<Body>,
         message_max: usize,
     ) -> BoxFuture<'static, Result<http::Response<Body>, Infallible>> {
         let mut gzip = EnabledCompressionEncodings::default();

@@ -206,7 +206,10 @@ fn without_record(versions: &[KeyVersion], accesses: &[Access], is_cut: bool) ->
     let (version, before) = (&versions[newest], versions.get(newest + 1));
     let cause = match before.map_or(0, |it| it.lease) {
         lease if lease != 0 && version.is_deleted => {
-            format!(" That revision deleted the key, whose lease {lease:x} has probably expired.")
+            format!(
+                " That revision deleted the key. Its lease {lease:x} has probably expired, unless the key belonged to \
+                 a Lock or Campaign call that its client abandoned."
+            )
         }
         _ => String::new(),
     };

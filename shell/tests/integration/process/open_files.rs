@@ -49,7 +49,9 @@ fn clients_that_use_all_sockets_do_not_stop_the_log() {
             .map(|_| TcpStream::connect(server.client_address()).expect("room in the backlog"))
             .collect();
         eventually("clients take all room", async || {
-            let full = server.stderr().contains("reached the limit on client connections");
+            let full = server
+                .stderr()
+                .contains("reached the limit on client connections");
             full.then_some(()).ok_or_else(|| server.stderr())
         })
         .await;

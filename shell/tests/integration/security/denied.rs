@@ -1,5 +1,8 @@
 //! A denied request has no effect, whichever path it arrives by.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use metastore_test_support::http_client::{post, reply};
 use metastore_test_support::json_client::{JsonClient, bytes, key};
 use serde_json::{Value, json};
@@ -78,4 +81,29 @@ async fn a_token_from_before_a_new_password_does_not_use_up_the_rate_of_its_user
         .await
         .ok("Status", json!({}))
         .await;
+}
+
+#[tokio::test]
+async fn a_request_that_arrives_after_its_permission_was_revoked_is_denied() {
+    let (server, anonymous) = start(&[]);
+    let root = anonymous.enable_auth().await;
+    root.add_user("alice").await;
+    root.ok("UserGrantRole", json!({"user": "alice", "role": "root"}))
+        .await;
+    let token = anonymous.log_in("alice").await.token.expect("a token");
+    let mut socket = TcpStream::connect(server.client_address()).expect("a listener");
+    let head = format!(
+        "POST /v3/admin/keys HTTP/1.1\r\nHost: localhost\r\nAuthorization: {token}\r\nContent-Length: 2\r\n\
+         Expect: 100-continue\r\nConnection: close\r\n\r\n"
+    );
+    socket.write_all(head.as_bytes()).expect("a connection");
+    // The server asks for the body only after it has admitted the call.
+    let mut line = [0; "HTTP/1.1 100 Continue\r\n\r\n".len()];
+    socket.read_exact(&mut line).expect("an interim response");
+    root.ok("UserRevokeRole", json!({"name": "alice", "role": "root"}))
+        .await;
+    socket.write_all(b"{}").expect("a connection");
+    let mut response = String::new();
+    socket.read_to_string(&mut response).expect("a response");
+    assert!(response.starts_with("HTTP/1.1 403"), "{response}");
 }
