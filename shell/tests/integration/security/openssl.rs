@@ -77,7 +77,7 @@ fn files_that_cannot_work_stop_the_start_with_the_remedy() {
         ),
         (
             "cat ca.crt server.crt >new; mv new server.crt",
-            "put its CAs after it",
+            "put CA certificates after it",
         ),
         (
             "openssl x509 -in ca.crt -outform der -out new; mv new ca.crt",
