@@ -41,7 +41,7 @@ test('the first screen says what is wrong, and follows the cluster as it fails',
   await members[1].kill();
   await shows(page, 'Clients are failing.', 'reaches 1 of 3 voters', '--force-new-cluster');
   await members[0].kill();
-  await shows(page, /does not answer.*What you see is old/);
+  await shows(page, /does not answer.*The data below is out of date/);
 });
 
 test('keys are a tree, with history, authors and who holds the lease', async (t) => {
