@@ -121,10 +121,7 @@ impl fmt::Display for CallError {
                 f,
                 "{cause}; check the address, and for TLS also https://, {flag}cacert, {flag}cert and {flag}key"
             ),
-            _ if self.needs_login() => write!(
-                f,
-                "{text}; use a {flag}user with enough permissions, such as root"
-            ),
+            _ if self.needs_login() => write!(f, "{text}; use a {flag}user with the role root"),
             (_, Method::Admin(_)) if self.status.code() == Code::Unimplemented => {
                 f.write_str("the server is etcd, or a MetaStore that is too old for this command")
             }
