@@ -11,15 +11,14 @@ use metastore_proto::peer::LeaseIds;
 use metastore_proto::peer::admin_request::Query;
 use tonic::Status;
 
+use super::local::{LISTED_MAX, QUEUE_MAX};
 use super::members;
 use super::state::AdminState;
 use crate::admission::{AdmittedRequest, blocking_read};
 use crate::rpc::status;
 use crate::services::watch_streams::listed_key;
 
-const LISTED_MAX: usize = 200;
 const LISTED_KEYS_MAX: usize = 5;
-const QUEUE_MAX: usize = 20;
 
 /// Lists the lease with this id, or all leases if `id` is 0.
 pub(super) async fn list(

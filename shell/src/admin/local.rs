@@ -16,8 +16,12 @@ use crate::services::watch_streams;
 
 const WATCHERS_MAX: usize = 500;
 
-/// More leases than a list of leases and locks can name.
-const RENEWALS_MAX: usize = 5000;
+/// The most leases, and the most locks, that `ListLeases` returns.
+pub(super) const LISTED_MAX: usize = 200;
+/// The most keys that it returns of each lock's queue.
+pub(super) const QUEUE_MAX: usize = 20;
+/// The most leases that such a response can name.
+const RENEWALS_MAX: usize = LISTED_MAX * (QUEUE_MAX + 1);
 
 pub(super) async fn answer(admin: &AdminState, query: Query) -> AdminResult {
     let mut response = AdminResponse::default();
