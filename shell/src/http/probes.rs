@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use http::{Request, Response, StatusCode};
+use metastore_core::member::admission::{Admission, Operation, admit};
 use metastore_proto::etcdserverpb::{AlarmType, RangeRequest};
 use tonic::body::Body;
 
@@ -153,7 +154,9 @@ async fn read_a_key(context: &Context, serializable: bool) -> Result<(), String>
     if let Some(error) = &context.published().rejection {
         return Err(status::from_request_error(error).message().into());
     }
-    if !serializable && !context.published().reads_need_no_quorum {
+    let (read, limits) = (Operation::Read { serializable }, &context.limits.admission);
+    let admission = admit(read, &context.published(), limits);
+    if matches!(admission, Ok(Admission::ReadIndex)) {
         let read_index = context.member.read_index(None).await;
         read_index.map_err(|error| status::from_request_error(&error).message().to_owned())?;
     }
