@@ -126,7 +126,7 @@ impl AdmittedRequest {
         self.propose_checked(command).await
     }
 
-    /// Checks and proposes a command that is too small to need a write permit.
+    /// Checks and proposes a command without a write permit. Only the KV and Batch services take those.
     pub(crate) async fn propose(&self, command: Command) -> Result<CommandResponse, Status> {
         self.check(Operation::Command(&command)).await?;
         self.propose_checked(command).await

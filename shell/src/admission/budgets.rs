@@ -1,4 +1,5 @@
-//! Charges calls to the budgets of `overload`, and keeps callers without credentials out of the budgets of users while auth is enabled.
+//! Charges calls to the budgets of `overload`, and keeps callers without credentials out of the budgets of users while
+//! auth is enabled.
 //!
 //! A call is counted when its headers arrive, but identifying its caller may take a signature check or a read index. So
 //! the call starts in the budgets of its likely caller, and moves when the caller is known, before its request is read.

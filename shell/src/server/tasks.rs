@@ -1,5 +1,4 @@
-//! Starts every background task of the connection threads. Each task runs until the server stops, and none of them
-//! decides about data.
+//! Starts the tasks that run on the connection threads for as long as the server does. None of them decides about data.
 
 use std::sync::Arc;
 use std::time::Duration;
