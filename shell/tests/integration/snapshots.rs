@@ -210,8 +210,13 @@ async fn fill(server: &ServerProcess, prefix: &str, keys: usize, bytes: usize, l
     }
 }
 
-/// Eight clients put, delete, grant and revoke during `work`. Returns the revision of the last acknowledged put, too.
-async fn under_load<T>(server: &ServerProcess, work: impl Future<Output = T>) -> (T, i64) {
+/// Eight clients put, delete, grant and revoke during `work`, whenever `may_write` allows it. Also returns the revision
+/// of the last acknowledged put.
+async fn under_load<T>(
+    server: &ServerProcess,
+    may_write: impl Fn() -> bool,
+    work: impl Future<Output = T>,
+) -> (T, i64) {
     let (to, last) = (server.connect().await, Cell::new(0));
     let round = async |n: usize| -> tonic::Result<()> {
         let id = to
@@ -234,8 +239,10 @@ async fn under_load<T>(server: &ServerProcess, work: impl Future<Output = T>) ->
     };
     let client = async |first| {
         for n in (first..).step_by(8) {
-            // A cut-over rejects them.
-            let _ = round(n).await;
+            if may_write() {
+                // A cut-over rejects them.
+                let _ = round(n).await;
+            }
             tokio::time::sleep(Duration::from_millis(150)).await;
         }
     };

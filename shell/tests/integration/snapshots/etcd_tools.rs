@@ -30,6 +30,7 @@ async fn a_store_goes_from_etcd_and_back_under_load() {
         compact(&source, hash(&source, 0).await.0 - 20).await;
         under_load(
             &source,
+            || true,
             folder.etcdctl(&source, "", "put a 1; snapshot save loaded"),
         )
         .await;

@@ -14,6 +14,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::etcd_tools::USERS;
 use super::*;
 
+/// The command reports its lag every two seconds.
+const PROGRESS_REPORTS_MAX: usize = 60;
+
 /// A running command.
 struct Move<'a>(&'a Folder, Child);
 
@@ -62,7 +65,17 @@ impl<'a> Move<'a> {
 
     async fn cut_over(&self) {
         self.signal(Signal::USR1);
-        self.says("cut over at").await;
+        // How long the backlog takes depends on the machine, so each report of progress restarts the timeout.
+        let log = || fs::read_to_string(self.0.path("log")).unwrap();
+        for _ in 0..PROGRESS_REPORTS_MAX {
+            let before = log();
+            if before.contains("cut over at") {
+                return;
+            }
+            let progress = async || (log() != before).then_some(()).ok_or_else(log);
+            eventually("progress of the cut-over", progress).await;
+        }
+        panic!("the cut-over does not end: {}", log());
     }
 
     async fn ends(mut self, code: i32, text: &str) {
@@ -72,6 +85,15 @@ impl<'a> Move<'a> {
             Some(code)
         );
     }
+}
+
+/// Whether the clients may write. On a busy machine the target can be slower than they are, and then the command waits
+/// "until clients write less". So they pause once it has fallen far behind, and resume for the cut-over itself.
+fn keeps_up(folder: &Folder) -> bool {
+    let log = fs::read_to_string(folder.path("log")).unwrap_or_default();
+    let lag = |text: &str| text.split(' ').next()?.parse::<u32>().ok();
+    let mut lags = log.split(", lag ").skip(1).filter_map(lag);
+    log.contains("preparing the cut-over") || lags.all(|it| it < 500)
 }
 
 async fn move_under_load(from: &Path, to: &Path) {
@@ -102,7 +124,7 @@ async fn move_under_load(from: &Path, to: &Path) {
         running.cut_over().await;
         (running, target)
     };
-    let ((running, target), acknowledged) = under_load(&source, work).await;
+    let ((running, target), acknowledged) = under_load(&source, || keeps_up(&folder), work).await;
     assert!(
         cluster::put(&source, "late", "1")
             .await
