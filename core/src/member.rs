@@ -214,7 +214,7 @@ impl Member {
     /// If `now` lies before the time of an earlier call.
     pub fn handle(&mut self, now: Duration, input: Input) {
         assert!(now >= self.cx.now, "time never goes backwards");
-        self.cx.now = now;
+        let before = std::mem::replace(&mut self.cx.now, now);
         let cx = &mut self.cx;
         match input {
             Input::Requests(requests) => {
@@ -224,6 +224,7 @@ impl Member {
             }
             _ if self.is_stopped => return,
             Input::Tick => {}
+            Input::StepEnded => self.wal_stall.handle_step_ended(before, now),
             Input::Peer {
                 from,
                 directory,

@@ -283,7 +283,7 @@ impl State {
         }
         Ok(self.auth.authorize(
             command.caller(),
-            Access::Execute(command.request()),
+            Access::Apply(command.request()),
             self.kv.leases(),
         )?)
     }

@@ -6,10 +6,11 @@
 mod bookmark;
 pub(crate) mod location;
 pub mod names;
+mod s3;
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -52,6 +53,8 @@ pub(crate) struct Backups {
     url: String,
     location: Location,
     bookmark: BookmarkFile,
+    /// The file that names an unfinished upload to S3.
+    upload_record: PathBuf,
     writer: Writer,
     /// Whether the writer has seen the folder of its series since the start or the last failure.
     is_listed: bool,
@@ -102,6 +105,7 @@ impl Backups {
             url,
             writer: Writer::new(policy, bookmark.load()?, Failpoints::default()),
             bookmark,
+            upload_record: wal_dir.join("unfinished-upload"),
             is_listed: false,
             changes_interval: config.changes_interval,
             member_id,
@@ -252,7 +256,12 @@ impl Backups {
         );
         let chunks = stream::spawn(state.clone(), selection, ())?;
         self.location
-            .write(&names::of_series(plan.series), &plan.file, chunks)
+            .write(
+                &names::of_series(plan.series),
+                &plan.file,
+                chunks,
+                &self.upload_record,
+            )
             .await?;
         self.writer.confirm(plan.file, planned, self.clocks());
         if plan.file.is_snapshot() {

@@ -3,4 +3,5 @@
 pub(crate) mod bootstrap;
 pub(crate) mod discovery;
 pub(crate) mod ids;
+pub(crate) mod peer_urls;
 mod srv;

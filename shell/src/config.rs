@@ -18,6 +18,7 @@ mod security;
 mod support;
 mod value;
 mod yaml_file;
+mod yaml_tree;
 
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
+use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -84,8 +86,10 @@ pub struct Config {
     pub initial_advertise_peer_urls: Vec<Url>,
     /// The URLs at which clients connect. At least one.
     pub advertise_client_urls: Vec<Url>,
+    /// The address from which this member connects to others, if the feature gate `SetMemberLocalAddr` is on.
+    pub peer_local_address: Option<IpAddr>,
 
-    /// The initial members with their peer URLs; by default only this member. See [`Config::check_bootstrap`].
+    /// The initial members with their peer URLs; by default only this member.
     pub initial_cluster: BTreeMap<String, Vec<Url>>,
     /// How to find the initial members at the first start, instead of `initial_cluster`.
     pub discovery: Option<Discovery>,
@@ -367,14 +371,24 @@ pub fn variables() -> impl Iterator<Item = (String, String)> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 
+/// The address of this machine on its default route, for [`parse`]. A member that listens on 0.0.0.0 advertises it by
+/// default, as in etcd. Connecting a UDP socket only chooses the route, and sends nothing.
+pub fn default_host() -> Option<IpAddr> {
+    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+    // An address for documentation (RFC 5737), to which no more specific route leads.
+    socket.connect("203.0.113.1:9").ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
 /// Parses the arguments (without the binary's name), the environment variables, and the configuration file if either
-/// names one.
+/// names one. `default_host` is the result of [`default_host`].
 ///
 /// # Errors
 /// Each error is displayed as one line and has an exit code; see [`ConfigError::exit_code`].
 pub fn parse(
     args: impl Iterator<Item = OsString>,
     env: impl Iterator<Item = (String, String)>,
+    default_host: Option<IpAddr>,
     read_file: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Startup, ConfigError> {
     let mut warnings = Vec::new();
@@ -403,7 +417,7 @@ pub fn parse(
     let config_file = flags
         .path("config-file")
         .or_else(|| environment.get("CONFIG_FILE").map(PathBuf::from));
-    let settings = match &config_file {
+    let mut settings = match &config_file {
         Some(path) => {
             let text = read_file(path).map_err(|error| ConfigError::FileUnreadable {
                 path: path.clone(),
@@ -429,7 +443,8 @@ pub fn parse(
             settings
         }
     };
-    let config = assemble::assemble(&settings, &mut warnings)?;
+    warnings.append(&mut settings.warnings);
+    let config = assemble::assemble(&settings, default_host, &mut warnings)?;
     Ok(Startup {
         action: action(Box::new(config)),
         warnings,
@@ -437,12 +452,11 @@ pub fn parse(
 }
 
 impl Config {
-    /// Checks that `initial_cluster` lists this member with the URLs that it advertises, and that no two members share
-    /// a URL. Call it only for a member without data, because `initial_cluster` is ignored otherwise.
+    /// The URLs of this member in `initial_cluster`.
     ///
     /// # Errors
-    /// [`ConfigError::NotInInitialCluster`], [`ConfigError::PeerUrlsDiffer`] or [`ConfigError::SharedPeerUrl`].
-    pub fn check_bootstrap(&self) -> Result<(), ConfigError> {
+    /// If it does not list this member, or two members share a URL.
+    pub fn listed_peer_urls(&self) -> Result<&[Url], ConfigError> {
         let mut owners: BTreeMap<&Url, &String> = BTreeMap::new();
         for (name, urls) in &self.initial_cluster {
             for url in urls {
@@ -455,35 +469,7 @@ impl Config {
                 }
             }
         }
-        let listed = self
-            .initial_cluster
-            .get(&self.name)
-            .ok_or_else(|| ConfigError::NotInInitialCluster(self.name.clone()))?;
-        // `localhost` and 127.0.0.1 are the same place.
-        let places = |urls: &[Url]| {
-            let mut places: Vec<String> = urls
-                .iter()
-                .map(|url| {
-                    url.socket_address()
-                        .map_or_else(|| url.to_string(), |address| address.to_string())
-                })
-                .collect();
-            places.sort();
-            places.dedup();
-            places
-        };
-        if places(listed) == places(&self.initial_advertise_peer_urls) {
-            return Ok(());
-        }
-        let joined = |urls: &[Url]| {
-            urls.iter()
-                .map(Url::to_string)
-                .collect::<Vec<_>>()
-                .join(",")
-        };
-        Err(ConfigError::PeerUrlsDiffer {
-            listed: joined(listed),
-            advertised: joined(&self.initial_advertise_peer_urls),
-        })
+        let listed = self.initial_cluster.get(&self.name).map(Vec::as_slice);
+        listed.ok_or_else(|| ConfigError::NotInInitialCluster(self.name.clone()))
     }
 }

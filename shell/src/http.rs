@@ -64,6 +64,7 @@ pub(crate) async fn serve(
         // Browsers send this before a call, and proxies to check that the server is there, on any path.
         (&Method::OPTIONS, _) => Response::new(Body::empty()),
         (_, "/version") => method_error(&request).unwrap_or_else(version),
+        (_, "/debug/vars") => method_error(&request).unwrap_or_else(variables),
         // A browser sends a simple POST, and opens a WebSocket, without asking first.
         _ if (is_console || is_gateway)
             && (client.access).is_foreign(&request, is_for_operators, client.is_tls) =>
@@ -113,6 +114,18 @@ fn version() -> Response<Body> {
         v = config::ETCD_VERSION
     );
     respond(StatusCode::OK, "application/json", body)
+}
+
+/// The one of etcd's variables that does not describe the Go runtime. The command line is left out, because it may have a
+/// password.
+fn variables() -> Response<Body> {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    let body = serde_json::json!({"file_descriptor_limit": limit});
+    respond(
+        StatusCode::OK,
+        "application/json; charset=utf-8",
+        body.to_string(),
+    )
 }
 
 fn not_found() -> Response<Body> {

@@ -14,6 +14,7 @@ pub(crate) mod admin;
 mod connection;
 mod connectivity;
 pub(crate) mod dial;
+mod dialer;
 pub(crate) mod discovery;
 mod dns;
 mod handshake;
@@ -43,11 +44,11 @@ use self::handshake::HandshakeError;
 use crate::member::handle::MemberCall;
 use crate::member::outbound_queue::{OutboundMessage, OutboundQueue};
 use crate::member::queue::CallQueue;
-use crate::tls::Tls;
 use crate::transport::connection_limits::PeerConnectionLimits;
 use crate::transport::listeners::{Encryption, Listener};
 
 pub(crate) use connectivity::PeerConnectivity;
+pub(crate) use dialer::Dialer;
 
 /// What this member tells its peers about itself, and the election timeout, from which all peer timeouts are derived.
 #[derive(Debug, Clone)]
@@ -60,7 +61,7 @@ pub(crate) struct LocalMember {
     pub(crate) peer_urls: Vec<String>,
     /// How long a leader may be silent before an election starts.
     pub(crate) election_timeout: Duration,
-    pub(crate) tls: Option<Tls>,
+    pub(crate) dialer: Dialer,
     /// Receives the peers' queries for the Admin service.
     pub(crate) admin: admin::AdminQueue,
 }
@@ -242,6 +243,11 @@ impl PeerTransport {
                 self.removed.insert(former.id);
             }
         }
+        // Another member answers at the URL of one that it has replaced, and both sides would log a mismatch.
+        let is_replaced = |id: &u64, peer: &PeerConnections| {
+            self.expiring.contains_key(id) && members.iter().any(|it| peer.has_url_of(it))
+        };
+        self.peers.retain(|id, peer| !is_replaced(id, peer));
         self.members = members;
     }
 

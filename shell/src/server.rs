@@ -58,7 +58,8 @@ use crate::backup::location::Location;
 use crate::backup::{Backups, PendingReadiness};
 use crate::cluster::bootstrap::{Bootstrap, bootstrap};
 use crate::cluster::discovery;
-use crate::config::{Config, Side, Url};
+use crate::cluster::peer_urls::check_advertised;
+use crate::config::{ClusterState, Config, Side, Url};
 use crate::disk::wal_thread::WalThread;
 use crate::dispatch::Dispatcher;
 use crate::flight_recorder::FlightRecorder;
@@ -71,7 +72,7 @@ use crate::member::queue::{self, CallQueue};
 use crate::memory::MemoryBudget;
 use crate::metrics;
 use crate::peers::admin::AdminQueue;
-use crate::peers::{PeerConnectivity, PeerThread};
+use crate::peers::{Dialer, PeerConnectivity, PeerThread};
 use crate::sync::Instant;
 use crate::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
 use crate::sync::thread::JoinHandle;
@@ -187,9 +188,11 @@ impl Server {
         if has_data || config.discovery.is_some() {
             return Ok(());
         }
-        config
-            .check_bootstrap()
-            .map_err(|error| StartError::Bootstrap(error.to_string()))
+        let checked = match config.initial_cluster_state {
+            ClusterState::New => check_advertised(&config, Duration::ZERO),
+            ClusterState::Existing => config.listed_peer_urls().map(drop),
+        };
+        checked.map_err(|error| StartError::Bootstrap(error.to_string()))
     }
 
     /// Starts a member and returns when it serves.
@@ -205,15 +208,15 @@ impl Server {
         let limits = connection_limits::raise_file_limit()?;
         let (memory, origin) = (MemoryBudget::find(), Instant::now());
         let mut data = DataDir::open(&config.data_dir)?;
-        let (auth, client_tls, peer_tls) = load_keys(config).map_err(StartError::Security)?;
-        let (bootstrap, opened) = open_data(config, &mut data, memory, peer_tls.as_ref())?;
+        let (auth, client_tls, dialer) = load_keys(config).map_err(StartError::Security)?;
+        let (bootstrap, opened) = open_data(config, &mut data, memory, &dialer)?;
         let identity = &bootstrap.identity;
         let backups =
             Backups::new(config, identity, &data.wal_dir()).map_err(StartError::Backup)?;
-        let shared = Shared::new(config, identity.member_id, auth, peer_tls.clone())?;
+        let shared = Shared::new(config, identity.member_id, auth, dialer.clone())?;
         let (calls, receiver) = queue::new();
         let peers = PeerThread::start(
-            options::local_member(config, identity, peer_tls, shared.queries.clone()),
+            options::local_member(config, identity, dialer, shared.queries.clone()),
             peer_listeners,
             limits.peers,
             calls.clone(),
@@ -302,7 +305,7 @@ impl Server {
 /// The parts of the context that are there before the member runs.
 struct Shared {
     auth: Authenticator,
-    peer_tls: Option<Tls>,
+    dialer: Dialer,
     queries: AdminQueue,
     compaction_hashes: CompactionHashes,
     compacted_views: Option<CompactedViews>,
@@ -314,7 +317,7 @@ impl Shared {
         config: &Config,
         member_id: u64,
         auth: Authenticator,
-        peer_tls: Option<Tls>,
+        dialer: Dialer,
     ) -> Result<Self, StartError> {
         let access_log = AccessLog::start(config, member_id).map_err(|error| {
             let dir = config.access_log.as_ref().map(|it| it.dir.clone());
@@ -322,7 +325,7 @@ impl Shared {
         })?;
         Ok(Self {
             auth,
-            peer_tls,
+            dialer,
             queries: AdminQueue::default(),
             compaction_hashes: CompactionHashes::default(),
             compacted_views: config.pages.retention.map(CompactedViews::new),
@@ -347,7 +350,7 @@ impl Shared {
             admin: Arc::new(AdminState::new(
                 context.clone(),
                 config.console,
-                self.peer_tls,
+                self.dialer,
                 self.queries,
             )),
             context: Arc::new(context),
@@ -410,11 +413,14 @@ fn start_recorder(
 }
 
 /// The keys of tokens, and the TLS of clients and of members.
-fn load_keys(config: &Config) -> anyhow::Result<(Authenticator, Option<Tls>, Option<Tls>)> {
+fn load_keys(config: &Config) -> anyhow::Result<(Authenticator, Option<Tls>, Dialer)> {
     Ok((
         Authenticator::new(&config.auth)?,
         Tls::start(config, Side::Client)?,
-        Tls::start(config, Side::Peer)?,
+        Dialer {
+            tls: Tls::start(config, Side::Peer)?,
+            local_address: config.peer_local_address,
+        },
     ))
 }
 
@@ -423,13 +429,13 @@ fn open_data(
     config: &Config,
     data: &mut DataDir,
     memory: MemoryBudget,
-    tls: Option<&Tls>,
+    dialer: &Dialer,
 ) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
     let fresh = data.identity().is_none();
     let discover =
         || discovery::resolve(config).map_err(|it| StartError::Bootstrap(format!("{it:#}")));
     let config = if fresh { &discover()? } else { config };
-    let mut bootstrap = bootstrap(config, data.identity(), tls)
+    let mut bootstrap = bootstrap(config, data.identity(), dialer)
         .map_err(|error| StartError::Bootstrap(error.to_string()))?;
     let identity = bootstrap.identity.clone();
     if let Some(path) = &config.wal_dir {
@@ -449,10 +455,10 @@ fn open_data(
         let urls = urls.map(Url::to_string).collect();
         opened.force_new_cluster(identity.member_id, urls)?;
     } else if opened.has_empty_log() {
-        bootstrap.repeat_first_start(&discover()?, tls);
+        bootstrap.repeat_first_start(&discover()?, dialer);
     } else if let Some(members) = opened.restored_members() {
         bootstrap
-            .check_restored(members, tls)
+            .check_restored(members, dialer)
             .map_err(|error| StartError::Bootstrap(error.to_string()))?;
     }
     Ok((bootstrap, opened))

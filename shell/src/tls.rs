@@ -6,11 +6,15 @@
 
 mod certificate;
 mod files;
+mod keys;
+mod name_constraints;
+mod path;
+mod profile;
 mod protocol;
 mod self_signed;
 mod verifier;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -19,17 +23,16 @@ use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::either::Either;
 
 pub(crate) use self::certificate::Names;
 use self::files::{Configs, DialFlags, Files};
 use crate::config::{Config, Endpoint, SecurityConfig, Side, TlsConfig, Url};
-use crate::logging::rate_limit::LogRateLimit;
+use crate::transport::rejection::log_rejection;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
-const ERROR_LETTERS_MAX: usize = 600;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The TLS state of one side. Clones share the same state.
@@ -48,8 +51,19 @@ impl Tls {
     /// Loads the TLS files of a side, or returns `None` if it has no TLS settings. The data directory must exist.
     ///
     /// # Errors
-    /// Fails with a one-line message for the operator if a file cannot be used.
+    /// Fails with a one-line message for the operator if a file cannot be used. As in etcd, that is only a warning if the
+    /// side has no listener with TLS.
     pub(crate) fn start(config: &Config, side: Side) -> Result<Option<Self>> {
+        Self::load(config, side).or_else(|error| match config.tls_listener(side) {
+            Some(_) => Err(error),
+            None => {
+                tracing::warn!(%error, "ignoring the {side} TLS settings, which no listener uses");
+                Ok(None)
+            }
+        })
+    }
+
+    fn load(config: &Config, side: Side) -> Result<Option<Self>> {
         let mut settings = config.security.tls(side).clone();
         settings.auto_tls &= settings.cert_file.is_none();
         if settings.auto_tls {
@@ -112,7 +126,7 @@ impl Tls {
                 None
             }
             Err(error) => {
-                log_rejection(self.0.side, remote, &explain(&error));
+                log_rejection(self.0.side, remote, explain(&error));
                 None
             }
         }
@@ -186,25 +200,17 @@ pub fn client_config(
         .client)
 }
 
-/// Logs why a connection was rejected, in etcd's wording. Most clients report only a timeout, so this line is the only
-/// clue that their users get.
-pub(crate) fn log_rejection(side: Side, remote: Option<std::net::SocketAddr>, error: &str) {
-    static LIMITS: LazyLock<[Mutex<LogRateLimit>; 2]> = LazyLock::new(Default::default);
-    // It has names from the certificate, which anybody can choose.
-    let error = &format!("{error:.ERROR_LETTERS_MAX$}");
-    let mut limit = LIMITS[side as usize].lock();
-    if limit.allows(
-        &format!("{:?} {error}", remote.map(|it| it.ip())),
-        Instant::now(),
-    ) {
-        let remote_addr = remote.map_or_else(|| "unix socket".to_owned(), |it| it.to_string());
-        tracing::warn!(
-            "remote-addr" = remote_addr,
-            error,
-            "rejected connection on {} endpoint",
-            side
-        );
-    }
+/// Like [`client_config`], for a client without a certificate. `ca_setting` names the CA file in errors.
+pub(crate) fn client_config_for(
+    settings: TlsConfig,
+    ca_setting: &str,
+) -> Result<Arc<rustls::ClientConfig>> {
+    let flags = DialFlags {
+        ca: ca_setting.to_owned(),
+        ..DialFlags::of(Side::Client)
+    };
+    let mut files = Files::load(Side::Client, flags, settings, protocol::Protocol::default())?;
+    Ok(files.reload().client)
 }
 
 /// The thread ends with the process.
@@ -217,7 +223,8 @@ fn spawn_thread(side: Side) -> io::Result<Handle> {
 }
 
 /// Why a handshake failed, and what to do.
-fn explain(error: &io::Error) -> String {
+pub(crate) fn explain(error: &io::Error) -> String {
+    use rustls::AlertDescription::{BadCertificate, CertificateUnknown};
     use rustls::{CertificateError, Error, InvalidMessage};
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
@@ -227,8 +234,13 @@ fn explain(error: &io::Error) -> String {
             "the client has no certificate; give it one that the trusted CA has issued (etcdctl --cert and --key)".into()
         }
         Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.to_string(),
+        // The first words are those of etcd, for which scripts search.
+        Some(Error::AlertReceived(alert @ (BadCertificate | CertificateUnknown))) => format!(
+            "remote error: tls: bad certificate (the TLS alert {alert:?}); the other side has refused the certificate of this \
+             member, and its log says why. It must trust the CA and allow the names of that certificate"
+        ),
         Some(Error::AlertReceived(alert)) => format!(
-            "the other side ended the handshake with {alert:?}; it must trust the CA of this member (--cacert, or --peer-trusted-ca-file), \
+            "the other side ended the handshake with the TLS alert {alert:?}; it must trust the CA of this member (--cacert, or --peer-trusted-ca-file), \
              and connect by a name in its certificate"
         ),
         Some(Error::PeerIncompatible(reason)) => {

@@ -2,6 +2,7 @@
 
 mod auth;
 mod crate_suite;
+mod etcd_suite;
 mod gateway_suite;
 mod go_suite;
 mod java_suite;
@@ -138,6 +139,10 @@ const SUITES: &[Suite] = &[
         run: python_suite::aetcd,
     },
     Suite {
+        name: "grpc-core",
+        run: python_suite::grpc_core,
+    },
+    Suite {
         name: "etcd3gw",
         run: gateway_suite::etcd3gw,
     },
@@ -160,6 +165,10 @@ const SUITES: &[Suite] = &[
     Suite {
         name: "console",
         run: node_suite::console,
+    },
+    Suite {
+        name: "etcd-e2e",
+        run: etcd_suite::run,
     },
 ];
 

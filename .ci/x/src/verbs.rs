@@ -49,6 +49,15 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
         .variable("METASTORE_TEST_CRASHES", "100")
         .variable("METASTORE_TEST_CHAOS_SECONDS", "600")
         .run()?;
+    let seed = std::process::id();
+    println!("the seed of the certificate chains is {seed}");
+    Child::cargo(
+        "test --workspace --exclude x --test integration -- --ignored --nocapture generated_chains",
+    )
+    .variable("METASTORE_TEST_SEED", seed.to_string())
+    .variable("METASTORE_TEST_CHAINS", "10000")
+    .run()?;
+    crate::clients::clients(&words("etcd-e2e"))?;
     Child::cargo("test --workspace --exclude x --lib interleavings")
         .variable("METASTORE_TEST_ROUNDS", "20")
         .run()?;
@@ -171,32 +180,34 @@ pub(crate) fn tools(arguments: &[String]) -> Outcome {
     Ok(())
 }
 
-/// Links the Prometheus on the `PATH` into `target/`, or installs it from conda-forge if there is none.
 pub(crate) fn prometheus(arguments: &[String]) -> Outcome {
     none(arguments)?;
-    let script = r#"to=$PWD/target/prometheus
-        if [ -x "$to/bin/prometheus" ]; then :
-        elif found=$(command -v prometheus); then mkdir -p "$to/bin" && ln -sf "$found" "$to/bin/"
-        else micromamba create --quiet --yes --prefix "$to" --channel conda-forge prometheus=2.34
-        fi"#;
-    Child::new("sh", "-ec").argument(script).run()
+    conda_tool("prometheus", "2.34")
 }
 
 pub(crate) fn s3(arguments: &[String]) -> Outcome {
     none(arguments)?;
-    go_tool("s3")
+    conda_tool("rclone", "1.73")
 }
 
+/// Links the tool on the `PATH` into `target/NAME/bin`, or installs it from conda-forge if there is none.
+fn conda_tool(name: &str, version: &str) -> Outcome {
+    let script = format!(
+        r#"to=$PWD/target/{name}
+        if [ -x "$to/bin/{name}" ]; then :
+        elif found=$(command -v {name}); then mkdir -p "$to/bin" && ln -sf "$found" "$to/bin/"
+        else micromamba create --quiet --yes --prefix "$to" --channel conda-forge {name}={version}
+        fi"#
+    );
+    Child::new("sh", "-ec").argument(script).run()
+}
+
+/// Builds the tool that the module in `.ci/h2spec` pins.
 pub(crate) fn h2spec(arguments: &[String]) -> Outcome {
     none(arguments)?;
-    go_tool("h2spec")
-}
-
-/// Builds the tool that the module in `.ci/NAME` pins, into `target/NAME`.
-fn go_tool(name: &str) -> Outcome {
     Child::new(
         "go",
-        &format!("build -C .ci/{name} -mod=readonly -o ../../target/{name}/ tool"),
+        "build -C .ci/h2spec -mod=readonly -o ../../target/h2spec/ tool",
     )
     .run()
 }

@@ -15,6 +15,9 @@ pub struct Alarm {
     /// which only an operator can disarm.
     #[prost(uint64, optional, tag = "3")]
     pub until_bytes: Option<u64>,
+    /// The bytes that the write needed whose refusal has raised the alarm. 0 for an alarm raised by an operator.
+    #[prost(uint64, tag = "4")]
+    pub refused_bytes: u64,
 }
 
 /// Raises or disarms an alarm.

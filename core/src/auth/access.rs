@@ -36,6 +36,9 @@ pub enum Access<'a> {
     WriteLease(i64),
     /// Executes a request. A transaction needs permission for both branches, including nested transactions.
     Execute(&'a Request),
+    /// Applies a request that was admitted with `Execute`. The check is the same, except that a range whose end lies below
+    /// its key needs only the permission for that key. It selects nothing, and older releases apply the same entry.
+    Apply(&'a Request),
 }
 
 impl AuthStore {
@@ -62,6 +65,7 @@ impl AuthStore {
             identity,
             leases,
             passed_leases: RefCell::default(),
+            is_applying: matches!(access, Access::Apply(_)),
         }
         .access(access)
     }
@@ -126,6 +130,7 @@ struct Check<'a> {
     leases: &'a Leases,
     /// The leases of earlier puts of a transaction. A batch may name one thousands of times.
     passed_leases: RefCell<BTreeSet<i64>>,
+    is_applying: bool,
 }
 
 type Checked = Result<(), AuthError>;
@@ -148,7 +153,7 @@ impl<'a> Check<'a> {
             Access::Read(range) => self.read(range),
             Access::ReadKeys(keys) => self.all_keys(Some(keys), |permissions| &permissions.read),
             Access::WriteLease(id) => self.write_lease(id),
-            Access::Execute(request) => self.request(request),
+            Access::Execute(request) | Access::Apply(request) => self.request(request),
         }
     }
 
@@ -212,16 +217,20 @@ impl<'a> Check<'a> {
 
     fn read(&self, range: KeyRange<'_>) -> Checked {
         let permissions = self.key_permissions()?;
-        allow_if(permissions.is_root || permissions.read.covers(range))
+        allow_if(permissions.is_root || self.covers(&permissions.read, range))
     }
 
     fn write(&self, range: KeyRange<'_>, reads_too: bool) -> Checked {
         let permissions = self.key_permissions()?;
         allow_if(
             permissions.is_root
-                || permissions.write.covers(range)
-                    && (!reads_too || permissions.read.covers(range)),
+                || self.covers(&permissions.write, range)
+                    && (!reads_too || self.covers(&permissions.read, range)),
         )
+    }
+
+    fn covers(&self, keys: &IntervalSet, range: KeyRange<'_>) -> bool {
+        keys.covers(range) && (self.is_applying || !keys.is_inverted_across_a_range(range))
     }
 
     fn write_lease(&self, id: i64) -> Checked {

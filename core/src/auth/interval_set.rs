@@ -14,6 +14,8 @@ pub(super) struct IntervalSet {
     heads: Vec<u128>,
     /// The same of each end. The largest number stands for an end after all keys with the prefix.
     end_heads: Vec<u128>,
+    /// The ranges before they were merged that contain no other one. Both their starts and their ends ascend.
+    innermost: Vec<(Box<[u8]>, Box<[u8]>)>,
 }
 
 struct Interval {
@@ -28,12 +30,17 @@ impl IntervalSet {
         let mut ranges: Vec<KeyRange> = ranges.collect();
         ranges.sort_by_key(KeyRange::start);
         let mut intervals: Vec<Interval> = Vec::new();
+        let mut innermost: Vec<(Box<[u8]>, Box<[u8]>)> = Vec::new();
         for range in ranges {
             let end: Option<Box<[u8]>> = match range {
                 KeyRange::One(key) => Some([key, &[0]].concat().into()),
                 KeyRange::Between(_, end) => Some(end.into()),
                 KeyRange::From(_) => None,
             };
+            if let Some(end) = &end {
+                while innermost.pop_if(|outer| outer.1 >= *end).is_some() {}
+                innermost.push((range.start().into(), end.clone()));
+            }
             match intervals.last_mut() {
                 Some(last) if last.end.as_deref().is_none_or(|it| range.start() <= it) => {
                     last.end = last.end.take().zip(end).map(|(one, other)| one.max(other));
@@ -66,6 +73,7 @@ impl IntervalSet {
                 .map(|it| head(&it.start[common..]))
                 .collect(),
             intervals,
+            innermost,
         }
     }
 
@@ -77,6 +85,20 @@ impl IntervalSet {
                 (KeyRange::Between(_, end), Some(own)) => end <= &**own,
                 (KeyRange::From(_), Some(_)) => false,
             })
+    }
+
+    /// Whether the end of `range` lies so far below its start that one of the original ranges is between the two. etcd may
+    /// deny such a range although its start is covered, depending on the shape of its interval tree.
+    pub(super) fn is_inverted_across_a_range(&self, range: KeyRange<'_>) -> bool {
+        let KeyRange::Between(start, end) = range else {
+            return false;
+        };
+        let first = || self.innermost.partition_point(|it| *it.0 < *end);
+        end < start
+            && self
+                .innermost
+                .get(first())
+                .is_some_and(|it| *it.1 <= *start)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -256,6 +256,21 @@ fn any_range() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     (any_key(), prop_oneof![Just(Vec::new()), any_key()])
 }
 
+/// Whether a whole permission lies between the end of a range and its start.
+fn is_inverted_across(all: &[Permission], wanted: i32, range: KeyRange<'_>) -> bool {
+    let KeyRange::Between(start, end) = range else {
+        return false;
+    };
+    let mut all = all
+        .iter()
+        .filter(|it| [wanted, BOTH].contains(&it.perm_type));
+    all.any(|it| match KeyRange::new(&it.key, &it.range_end) {
+        KeyRange::One(key) => end <= key && key < start,
+        KeyRange::Between(from, to) => end <= from && to <= start,
+        KeyRange::From(_) => false,
+    })
+}
+
 /// A gap in the permissions begins at the start of the range, or right after a permission.
 fn scan(all: &[Permission], wanted: i32, range: KeyRange<'_>) -> bool {
     let ends = all
@@ -291,8 +306,10 @@ proptest! {
         for store in [&AuthStore::decode(store.encode()).unwrap(), &store] {
             for (key, end) in &ranges {
                 let range = KeyRange::new(key, end);
-                prop_assert_eq!(may(store, Access::Read(range)), scan(&all, READ, range));
-                prop_assert_eq!(may(store, Access::Execute(&delete(key, end))), scan(&all, WRITE, range));
+                let admits = |kind| scan(&all, kind, range) && !is_inverted_across(&all, kind, range);
+                prop_assert_eq!(may(store, Access::Read(range)), admits(READ));
+                prop_assert_eq!(may(store, Access::Execute(&delete(key, end))), admits(WRITE));
+                prop_assert_eq!(may(store, Access::Apply(&delete(key, end))), scan(&all, WRITE, range));
             }
             for some in ranges.windows(3) {
                 let keys: Keys = some.iter().map(|it| &it.0[..]).collect();

@@ -174,6 +174,7 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             Ok(_) => write!(f, "the checkpoint at entry {index} is durable"),
             Err(error) => write!(f, "the checkpoint at entry {index} has failed: {error}"),
         },
+        Input::StepEnded => write!(f, "a long step has ended"),
         Input::LockCallEnded { call, end } => write!(f, "lock call {call} ends: {end:?}"),
     }
 }

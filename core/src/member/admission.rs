@@ -135,7 +135,7 @@ fn admit_write(
     let space = published.space();
     match space.check(command) {
         // Only its entry raises the alarm, so a caller without the permission cannot.
-        Err(error) if space.alarm_after(&error).is_some() => authorized?,
+        Err(error) if space.alarm_after(command, &error).is_some() => authorized?,
         // These tell something about a tenant. As in etcd, a full store is reported before a missing permission.
         Err(error @ (SpaceError::Prefix(_) | SpaceError::Leases)) => {
             return authorized.and(Err(AdmissionError::NoSpace(error)));

@@ -62,6 +62,9 @@ pub enum Input {
         /// How it ended.
         end: LockCallEnd,
     },
+    /// The previous step has taken until now, so its WAL writes have only just begun. The caller may omit this input after
+    /// a step that was short compared with the election timeout.
+    StepEnded,
 }
 
 /// The contents of the disk at the start of a member.

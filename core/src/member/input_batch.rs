@@ -36,10 +36,10 @@ impl InputBatch {
         self.shared_steps[step].push((token, request));
     }
 
-    /// Adds any input.
+    /// Adds any input but [`Input::StepEnded`], which must directly follow its step.
     pub fn push(&mut self, input: Input) {
         match input {
-            Input::Tick => {}
+            Input::Tick | Input::StepEnded => {}
             Input::Written { .. } | Input::Checkpointed { .. } => self.disk_results.push(input),
             Input::Peer { .. } | Input::Handshake { .. } | Input::PeerUnreachable { .. } => {
                 self.peer_messages.push(input)

@@ -79,6 +79,15 @@ impl WalStall {
         });
     }
 
+    /// Records that the writes of the step that began at `began` reach the disk only `now`. The time that this member
+    /// spent on that step says nothing about its disk.
+    pub(super) fn handle_step_ended(&mut self, began: Duration, now: Duration) {
+        let newest = self.writes.iter_mut().rev();
+        for write in newest.take_while(|it| it.began == began) {
+            write.began = now;
+        }
+    }
+
     /// Records that all writes up to ticket `up_to` are durable.
     pub(super) fn handle_synced(&mut self, up_to: u64) {
         while self.writes.pop_front_if(|it| it.ticket <= up_to).is_some() {
@@ -200,6 +209,18 @@ mod tests {
         stall.handle_handover(ms(0));
         assert_eq!(hands_over_after(stall, 50_000, Some(2)), Some(2000));
         assert_eq!(hands_over_after(stall, 60_000, Some(2)), Some(500));
+    }
+
+    #[test]
+    fn a_long_step_does_not_count_for_its_own_writes() {
+        let stall = &mut WalStall::new(&MemberConfig::usual(1));
+        write_entry(stall, 100, 1);
+        write_entry(stall, 200, 2);
+        stall.handle_step_ended(ms(200), ms(2200));
+        assert_eq!(stall.stalled_for(ms(2200)), Some(ms(2000)));
+        stall.handle_synced(1);
+        assert_eq!(stall.stalled_for(ms(2699)), None);
+        assert_eq!(stall.stalled_for(ms(2700)), Some(ms(500)));
     }
 
     #[test]

@@ -161,9 +161,9 @@ impl Space<'_> {
         }
     }
 
-    /// The alarm that apply raises when it rejects an entry with `error`, if any. An oversized request raises no alarm
-    /// unless the store is at least 90% full.
-    pub fn alarm_after(&self, error: &SpaceError) -> Option<Alarm> {
+    /// The alarm that apply raises when it rejects an entry with `error`, if any. As in etcd, every write that does not
+    /// fit into the store raises one. But the alarm blocks other writes only while the store is at least 90% full.
+    pub fn alarm_after(&self, command: &Command, error: &SpaceError) -> Option<Alarm> {
         let is_of_store = matches!(error, SpaceError::Backend | SpaceError::Memory);
         if !is_of_store
             || self.cluster.version < CHECKED_AT_APPLY_SINCE
@@ -173,18 +173,21 @@ impl Space<'_> {
         }
         let backend = self.limits.backend.map_or(u64::MAX, |it| it.bytes);
         let full = self.usage.bytes.min(backend);
+        let refused_bytes = charge::of(command.request(), self.view);
         Some(Alarm {
-            member_id: self.nearly_full()?.member,
+            member_id: self.nearly_full(refused_bytes)?.member,
+            refused_bytes,
             kind: AlarmType::Nospace.into(),
             until_bytes: Some(full - full / 20),
         })
     }
 
-    /// Whether an automatically raised alarm is over: usage has dropped by 5%, or no limit is 90% used any more.
+    /// Whether an automatically raised alarm is over: usage has dropped by 5%, or no limit is 90% used any more and
+    /// the refused write would fit.
     pub(super) fn has_ended(&self, alarm: &Alarm) -> bool {
-        alarm
-            .until_bytes
-            .is_some_and(|bytes| self.usage.bytes < bytes || self.nearly_full().is_none())
+        alarm.until_bytes.is_some_and(|bytes| {
+            self.usage.bytes < bytes || self.nearly_full(alarm.refused_bytes).is_none()
+        })
     }
 
     fn nospace_alarms(&self) -> impl Iterator<Item = &Alarm> {
@@ -192,10 +195,14 @@ impl Space<'_> {
         alarms.filter(|it| it.kind() == AlarmType::Nospace && !self.has_ended(it))
     }
 
-    /// The first limit that is at least 90% used.
-    fn nearly_full(&self) -> Option<Limit> {
+    /// The first limit that is at least 90% used, or has no space for a write of this size.
+    fn nearly_full(&self, write_bytes: u64) -> Option<Limit> {
         let mut measures = self.measures().into_iter();
-        measures.find_map(|(used, limit, _)| limit.filter(|it| is_near(used, it.bytes)))
+        measures.find_map(|(used, limit, _)| {
+            limit.filter(|it| {
+                is_near(used, it.bytes) || used.saturating_add(write_bytes) >= it.bytes
+            })
+        })
     }
 
     fn measures(&self) -> [(u64, Option<Limit>, SpaceError); 2] {

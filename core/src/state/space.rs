@@ -28,7 +28,7 @@ impl State {
         self.limits = Limits::smallest(members.filter(|it| !self.learners.contains(&it.member_id)));
     }
 
-    /// Rejects a command that does not fit, and raises the NOSPACE alarm if the store is nearly full.
+    /// Rejects a command that does not fit, and raises the NOSPACE alarm if the store has no space for it.
     pub(super) fn check_space(&mut self, command: &Command) -> Result<(), ApplyError> {
         let Some(space) = self.enforced_space() else {
             return Ok(());
@@ -36,7 +36,7 @@ impl State {
         let Err(error) = space.check(command) else {
             return Ok(());
         };
-        let alarm = space.alarm_after(&error);
+        let alarm = space.alarm_after(command, &error);
         self.cluster.alarms.extend(alarm);
         Err(ApplyError::NoSpace(error))
     }

@@ -40,7 +40,7 @@ impl Member {
             "--unsafe-no-fsync".into(),
         ];
         let flags = flags.into_iter().map(Into::into);
-        let startup = config::parse(flags, iter::empty(), |it| std::fs::read_to_string(it));
+        let startup = config::parse(flags, iter::empty(), None, |it| std::fs::read_to_string(it));
         let Action::Run(config) = startup.expect("valid flags").action else {
             panic!("the flags start a member");
         };

@@ -129,7 +129,7 @@ fn member_config(
 ) -> Result<Config> {
     let flags = flags.iter().map(OsString::from);
     let read = |path: &Path| std::fs::read_to_string(path);
-    match config::parse(flags, variables.into_iter(), read)?.action {
+    match config::parse(flags, variables.into_iter(), None, read)?.action {
         Action::Run(config) => Ok(*config),
         _ => bail!("these flags do not start a member"),
     }

@@ -35,7 +35,7 @@ pub(crate) fn generate(kind: &str) -> String {
         let arg = Arg::new(flag.name).long(flag.name).help(flag.help);
         match flag.kind {
             Kind::Bool => arg.action(ArgAction::SetTrue),
-            Kind::Choice(words) => arg.value_parser(words.to_vec()),
+            Kind::Choice(words) | Kind::Lenient(words) => arg.value_parser(words.to_vec()),
             _ => arg.value_hint(ValueHint::AnyPath),
         }
     });

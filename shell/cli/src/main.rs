@@ -65,9 +65,12 @@ fn run() -> Result<()> {
 }
 
 fn read_config() -> Result<Startup, ConfigError> {
-    config::parse(env::args_os().skip(1), config::variables(), |path| {
-        fs::read_to_string(path)
-    })
+    config::parse(
+        env::args_os().skip(1),
+        config::variables(),
+        config::default_host(),
+        |path| fs::read_to_string(path),
+    )
 }
 
 fn check(config: &Config, warnings: &[String]) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Reads snapshot files and converts them to checkpoints. `metastore_core::etcd_snapshot` knows their format.
 
+mod compression;
 pub(crate) mod conversion;
 pub(crate) mod file;
 pub(crate) mod progress;

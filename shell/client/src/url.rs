@@ -114,7 +114,13 @@ impl FromStr for Url {
     type Err = UrlError;
 
     fn from_str(text: &str) -> Result<Url, UrlError> {
-        let (scheme, rest) = text.split_once("://").ok_or(UrlError::Scheme)?;
+        let (scheme, rest) = text.split_once(':').ok_or(UrlError::Scheme)?;
+        // As in etcd, the path of a socket may also follow the colon directly.
+        let is_unix = scheme.to_ascii_lowercase().starts_with("unix");
+        let rest = rest
+            .strip_prefix("//")
+            .or(is_unix.then_some(rest))
+            .ok_or(UrlError::Scheme)?;
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
             "https" => Scheme::Https,

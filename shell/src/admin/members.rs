@@ -44,7 +44,7 @@ pub(super) async fn ask(
         };
         (member.peer_urls.clone(), request)
     });
-    let theirs = ask_all(requests.collect(), admin.peer_tls.clone(), timeout);
+    let theirs = ask_all(requests.collect(), admin.dialer.clone(), timeout);
     let ours = async {
         let (query, member) = own.into_iter().next()?;
         Some((member, answer(admin, query).await))

@@ -10,9 +10,9 @@ use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
 use crate::config::Console;
+use crate::peers::Dialer;
 use crate::peers::admin::AdminQueue;
 use crate::services::renewals::Renewals;
-use crate::tls::Tls;
 
 /// The state of the Admin service, which all connection threads share.
 pub(crate) struct AdminState {
@@ -21,7 +21,7 @@ pub(crate) struct AdminState {
     pub(crate) console: Console,
     pub(crate) renewals: Arc<Renewals>,
     pub(crate) counters: Arc<RecentCounters>,
-    pub(super) peer_tls: Option<Tls>,
+    pub(super) dialer: Dialer,
     /// The queries that other members have sent.
     pub(super) queries: AdminQueue,
     /// The runtimes of the connection threads, which own the watchers.
@@ -34,7 +34,7 @@ impl AdminState {
     pub(crate) fn new(
         context: Context,
         console: Console,
-        peer_tls: Option<Tls>,
+        dialer: Dialer,
         queries: AdminQueue,
     ) -> Self {
         Self {
@@ -43,7 +43,7 @@ impl AdminState {
             console,
             renewals: Arc::new(Renewals::new(console != Console::Off)),
             counters: Arc::default(),
-            peer_tls,
+            dialer,
             queries,
             threads: Mutex::default(),
             space: Mutex::default(),

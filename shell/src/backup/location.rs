@@ -1,35 +1,28 @@
 //! Stores backups in a local directory or under a prefix in an S3 bucket.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail};
 use chrono::{DateTime, Utc};
 use futures_util::TryStreamExt;
 use metastore_core::backup::{BackupFile, Catalog, Object};
 use metastore_core::failpoint::Failpoints;
 use metastore_disk::directories;
 use metastore_disk::files::{FILE_MODE, Files, RealFiles};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::buffered::BufWriter;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
-use tokio::io::AsyncWriteExt;
+use object_store::{GetResultPayload, ObjectStore, ObjectStoreExt, PutPayload};
 use tokio::sync::mpsc::Receiver;
 
 use super::names;
-use crate::config;
+use super::s3::{self, Bucket, Uploader, flatten};
 use crate::snapshot::stream::{Chunk, HashCheck};
 
-/// The least that S3 allows. Its 10,000 parts are then 48 GiB.
-const PART_BYTES: usize = 5 << 20;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+const READ_BYTES: usize = 1 << 20;
 
 /// Ends the name of a file in a directory while it is written. `object_store` never lists such a file.
 const UNFINISHED: &str = "#1";
@@ -37,44 +30,37 @@ const UNFINISHED: &str = "#1";
 /// A backup location. The `folder` arguments of its methods are either empty or end with a slash.
 pub struct Location {
     store: Arc<dyn ObjectStore>,
-    /// `None` for a bucket. `object_store` would create files and directories that all users can read, so it only reads
-    /// and deletes here.
-    directory: Option<PathBuf>,
+    storage: Storage,
+}
+
+/// Where files are written.
+enum Storage {
+    /// `object_store` would create files and directories that all users can read, so it only reads and deletes here.
+    Directory(PathBuf),
+    Bucket(Arc<Bucket>),
 }
 
 impl Location {
     /// Opens a location for reading. A local directory must already exist.
     pub fn open(url: &str) -> Result<Self> {
-        let store: Arc<dyn ObjectStore> = match url.split_once("://") {
+        let (store, storage): (Arc<dyn ObjectStore>, _) = match url.split_once("://") {
             None if !std::path::Path::new(url).is_dir() => bail!("there is no directory {url}"),
-            None => Arc::new(
-                LocalFileSystem::new_with_prefix(url)
-                    .map_err(flatten)?
-                    .with_fsync(true),
-            ),
-            Some(("s3", rest)) => {
-                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                check_s3(bucket, config::variables())?;
-                let retry = RetryConfig {
-                    retry_timeout: RETRY_TIMEOUT,
-                    ..RetryConfig::default()
-                };
-                // Only an endpoint that says http:// is plain text.
-                let bucket = AmazonS3Builder::from_env()
-                    .with_bucket_name(bucket)
-                    .with_retry(retry)
-                    .with_allow_http(true);
-                Arc::new(PrefixStore::new(
-                    bucket.build().map_err(flatten)?,
-                    Path::parse(prefix)?,
-                ))
+            None => {
+                let directory = LocalFileSystem::new_with_prefix(url).map_err(flatten)?;
+                (
+                    Arc::new(directory.with_fsync(true)),
+                    Storage::Directory(url.into()),
+                )
+            }
+            Some(("s3", path)) => {
+                let bucket = Arc::new(s3::open(path)?);
+                (Arc::<Bucket>::clone(&bucket), Storage::Bucket(bucket))
             }
             Some((scheme, _)) => {
                 bail!("{scheme}:// is unknown; give the path of a directory, or s3://BUCKET/PREFIX")
             }
         };
-        let directory = (!url.contains("://")).then(|| url.into());
-        Ok(Self { store, directory })
+        Ok(Self { store, storage })
     }
 
     /// Opens a location for writing, and creates a local directory if it is missing.
@@ -88,9 +74,10 @@ impl Location {
     /// In a local directory, creates a folder that only this user can access, and removes what interrupted writes left
     /// in it.
     pub(super) fn prepare(&self, folder: &str) -> Result<()> {
-        let Some(path) = self.directory.as_ref().map(|it| it.join(folder)) else {
+        let Storage::Directory(directory) = &self.storage else {
             return Ok(());
         };
+        let path = directory.join(folder);
         prepare_folder(&path).with_context(|| format!("cannot use {}", path.display()))
     }
 
@@ -134,14 +121,17 @@ impl Location {
     }
 
     /// Writes a backup and reads it back. If its hash is correct, writes the marker that says it was verified.
+    /// `upload_record` is a local file for the [`Uploader`].
     pub(super) async fn write(
         &self,
         folder: &str,
         file: &BackupFile,
         chunks: Receiver<Chunk>,
+        upload_record: &std::path::Path,
     ) -> Result<()> {
         let data = Object::Data(*file);
-        self.put(&path(folder, &data)?, Some(chunks)).await?;
+        self.put(&path(folder, &data)?, Some(chunks), upload_record)
+            .await?;
         let mut check = HashCheck::default();
         let read = self.read(folder, file, |piece| {
             check.push(piece);
@@ -152,34 +142,37 @@ impl Location {
             let _ = self.remove(folder, &data).await;
             return Err(error.context(format!("cannot read {} back", names::of_file(file))));
         }
-        self.put(&path(folder, &Object::Marker(*file))?, None).await
+        self.put(&path(folder, &Object::Marker(*file))?, None, upload_record)
+            .await
     }
 
     /// Writes a file, which appears whole or not at all. Without chunks it is empty.
-    async fn put(&self, path: &Path, chunks: Option<Receiver<Chunk>>) -> Result<()> {
-        if let Some(directory) = &self.directory {
-            let path = directory.join(path.as_ref());
-            let written = write_file(&path, chunks).await;
-            return written.with_context(|| format!("cannot write {}", path.display()));
-        }
-        let Some(mut chunks) = chunks else {
-            let put = self.store.put(path, PutPayload::new()).await;
-            return put.map(drop).map_err(flatten);
-        };
-        let mut upload =
-            BufWriter::with_capacity(Arc::clone(&self.store), path.clone(), PART_BYTES)
-                .with_max_concurrency(2);
-        while let Some(chunk) = chunks.recv().await {
-            if let Err(error) = upload.put(chunk.bytes.into()).await {
-                // The first error is the one to report.
-                let _ = upload.abort().await;
-                return Err(flatten(error));
+    async fn put(
+        &self,
+        path: &Path,
+        chunks: Option<Receiver<Chunk>>,
+        upload_record: &std::path::Path,
+    ) -> Result<()> {
+        match (&self.storage, chunks) {
+            (Storage::Directory(directory), chunks) => {
+                let path = directory.join(path.as_ref());
+                let written = write_file(&path, chunks).await;
+                written.with_context(|| format!("cannot write {}", path.display()))
             }
+            (Storage::Bucket(bucket), Some(chunks)) => {
+                let record = upload_record;
+                Uploader { bucket, record }.upload(path, chunks).await
+            }
+            (Storage::Bucket(bucket), None) => bucket
+                .put(path, PutPayload::new())
+                .await
+                .map(drop)
+                .map_err(flatten),
         }
-        upload.shutdown().await.map_err(flatten)
     }
 
-    /// Reads a file in byte ranges, because each request has a timeout.
+    /// Reads a file with a single request. Some servers answer a request for a range in ways that `object_store` refuses,
+    /// such as `rclone serve s3` 1.73 with status 200.
     pub async fn read(
         &self,
         folder: &str,
@@ -187,10 +180,18 @@ impl Location {
         mut visit: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<()> {
         let path = path(folder, &Object::Data(*file))?;
-        let size = self.store.head(&path).await.map_err(flatten)?.size;
-        for start in (0..size).step_by(PART_BYTES) {
-            let range = start..size.min(start + PART_BYTES as u64);
-            visit(&self.store.get_range(&path, range).await.map_err(flatten)?)?;
+        match self.store.get(&path).await.map_err(flatten)?.payload {
+            GetResultPayload::File(mut file, _) => {
+                let mut buffer = vec![0; READ_BYTES];
+                while let count @ 1.. = file.read(&mut buffer)? {
+                    visit(&buffer[..count])?;
+                }
+            }
+            GetResultPayload::Stream(mut pieces) => {
+                while let Some(piece) = pieces.try_next().await.map_err(flatten)? {
+                    visit(&piece)?;
+                }
+            }
         }
         Ok(())
     }
@@ -225,49 +226,6 @@ fn objects(listed: &[object_store::ObjectMeta]) -> Vec<Object> {
     names.filter_map(names::parse_object).collect()
 }
 
-/// `object_store` 0.14.2 panics at its first request if it cannot make a URL or a header of its settings. That would end
-/// the member. No error quotes a value, which may be a secret.
-fn check_s3(bucket: &str, variables: impl IntoIterator<Item = (String, String)>) -> Result<()> {
-    let is_name = |text: &str| {
-        !text.is_empty()
-            && text
-                .bytes()
-                .all(|it| it.is_ascii_alphanumeric() || b".-_".contains(&it))
-    };
-    let is_url = |text: &str| {
-        text.parse::<http::Uri>()
-            .is_ok_and(|it| matches!(it.scheme_str(), Some("http" | "https")))
-            && url::Url::parse(text).is_ok()
-    };
-    ensure!(
-        is_name(bucket),
-        "a bucket name may contain only letters, digits, dots and dashes"
-    );
-    for (name, value) in variables {
-        if name.starts_with("AWS_")
-            && name
-                .to_ascii_lowercase()
-                .parse::<AmazonS3ConfigKey>()
-                .is_ok()
-        {
-            let is_clean = value.trim() == value && !value.contains(char::is_control);
-            ensure!(
-                name.contains("CERTIFICATE") || (is_clean && value.is_ascii()),
-                "{name} contains a space, a line break or another invalid character; remove it"
-            );
-            ensure!(
-                !name.contains("ENDPOINT") || is_url(&value),
-                "{name} must be a URL such as https://s3.example.com:9000"
-            );
-            ensure!(
-                !name.contains("REGION") || is_name(&value),
-                "{name} must be a name such as us-east-1"
-            );
-        }
-    }
-    Ok(())
-}
-
 fn prepare_folder(folder: &std::path::Path) -> io::Result<()> {
     directories::make(folder)?;
     directories::sync_names_to(&RealFiles, folder)?;
@@ -291,35 +249,9 @@ fn path(folder: &str, object: &Object) -> Result<Path> {
     ))?)
 }
 
-/// An error of `object_store` repeats the texts of all its sources, except the last ones.
-fn flatten(error: impl Into<anyhow::Error>) -> anyhow::Error {
-    let error = error.into();
-    let (text, cause) = (error.to_string(), error.root_cause().to_string());
-    if text.contains("/latest/api/token") {
-        anyhow!(
-            "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give this machine a role ({cause})"
-        )
-    } else if text.contains(&cause) {
-        anyhow!(text)
-    } else {
-        anyhow!("{text}: {cause}")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn odd_settings_of_s3_are_refused_by_their_names() {
-        for (name, good, odd) in [
-            ("AWS_ENDPOINT", "http://s3:9000", "ftp://s3"),
-            ("AWS_SECRET_ACCESS_KEY", "secret", "secret "),
-        ] {
-            let check = |value: &str| check_s3("bucket", [(name.into(), value.into())]);
-            assert!(check(good).is_ok() && check(odd).unwrap_err().to_string().starts_with(name));
-        }
-    }
 
     #[tokio::test]
     async fn neither_an_interrupted_backup_nor_one_with_a_wrong_hash_stays() {
@@ -339,7 +271,12 @@ mod tests {
             .unwrap();
         drop(sender);
         let error = location
-            .write("", names::parse_object(name).unwrap().file(), chunks)
+            .write(
+                "",
+                names::parse_object(name).unwrap().file(),
+                chunks,
+                "unused".as_ref(),
+            )
             .await
             .unwrap_err();
         assert!(format!("{error:#}").contains("SHA-256"), "{error:#}");

@@ -10,9 +10,10 @@ use metastore_core::api::response::MemberInfo;
 use metastore_disk::data_dir::MemberIdentity;
 
 use super::ids::{self, ClusterIds};
+use super::peer_urls::{DNS_TIMEOUT, Resolver, check_advertised};
 use crate::config::{ClusterState, Config, ConfigError, Url};
+use crate::peers::Dialer;
 use crate::peers::discovery::{self, DiscoveredCluster, DiscoveryTimeout};
-use crate::tls::Tls;
 
 /// What a member knows before it has read its raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,12 +108,12 @@ const MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
 pub(crate) fn bootstrap(
     config: &Config,
     stored: Option<&MemberIdentity>,
-    tls: Option<&Tls>,
+    dialer: &Dialer,
 ) -> Result<Bootstrap, BootstrapError> {
     match (stored, config.initial_cluster_state) {
         (Some(stored), _) => from_data(config, stored),
-        (None, ClusterState::New) => bootstrap_new_cluster(config, tls),
-        (None, ClusterState::Existing) => join_cluster(config, tls),
+        (None, ClusterState::New) => bootstrap_new_cluster(config, dialer),
+        (None, ClusterState::Existing) => join_cluster(config, dialer),
     }
 }
 
@@ -154,7 +155,7 @@ impl Bootstrap {
     pub(crate) fn check_restored(
         &self,
         mut members: BTreeMap<u64, Vec<String>>,
-        tls: Option<&Tls>,
+        dialer: &Dialer,
     ) -> Result<(), BootstrapError> {
         members.remove(&self.identity.member_id);
         let others: Vec<Url> = members
@@ -162,7 +163,7 @@ impl Bootstrap {
             .flatten()
             .flat_map(|url| url.parse())
             .collect();
-        check_first_start(&others, self.identity.member_id, tls)
+        check_first_start(&others, self.identity.member_id, dialer)
             .map(drop)
             .map_err(|error| match error {
                 BootstrapError::AlreadyBootstrapped { .. } => BootstrapError::RestoredTwice,
@@ -173,10 +174,10 @@ impl Bootstrap {
     /// Repeats the first start of a member that has an identity but an empty raft log. The previous process exited in
     /// between, so the member has never voted or acknowledged anything. A joining member asks for the member list again
     /// and keeps waiting for its leader.
-    pub(crate) fn repeat_first_start(&mut self, config: &Config, tls: Option<&Tls>) {
+    pub(crate) fn repeat_first_start(&mut self, config: &Config, dialer: &Dialer) {
         if config.initial_cluster_state != ClusterState::New {
             let others = other_peer_urls(config);
-            let results = discovery::discover(&others, tls, MEMBERS_TIMEOUT).unwrap_or_default();
+            let results = discovery::discover(&others, dialer, MEMBERS_TIMEOUT).unwrap_or_default();
             let mut clusters = results.into_iter().flatten();
             let own = |it: &DiscoveredCluster| it.cluster_id == self.identity.cluster_id;
             self.known_members = clusters
@@ -202,16 +203,17 @@ impl Bootstrap {
 /// If nobody responds in time, the member starts. That is safe, because the others reject its new data directory (see
 /// `core/src/member/peer_directories.rs`). Asking first only refuses it before anything is written, and covers peers of
 /// older releases.
-fn bootstrap_new_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
+fn bootstrap_new_cluster(config: &Config, dialer: &Dialer) -> Result<Bootstrap, BootstrapError> {
     let bootstrap = from_flags(config)?;
     let MemberIdentity {
         cluster_id,
         member_id,
         ..
     } = bootstrap.identity;
-    let clusters = check_first_start(&other_peer_urls(config), member_id, tls)?;
+    let clusters = check_first_start(&other_peer_urls(config), member_id, dialer)?;
     let own_cluster = clusters.iter().filter(|it| it.cluster_id == cluster_id);
-    let mut listed = own_cluster.filter_map(|it| find_own_id(config, it).ok());
+    let mut resolver = Resolver::new(Duration::ZERO);
+    let mut listed = own_cluster.filter_map(|it| find_own_id(config, it, &mut resolver).ok());
     match listed.find(|id| *id != member_id) {
         Some(id) => Err(BootstrapError::AddedAnew { id }),
         None => Ok(bootstrap),
@@ -222,19 +224,19 @@ fn bootstrap_new_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap
 fn check_first_start(
     others: &[Url],
     id: u64,
-    tls: Option<&Tls>,
+    dialer: &Dialer,
 ) -> Result<Vec<DiscoveredCluster>, BootstrapError> {
     if others.is_empty() {
         return Ok(Vec::new());
     }
-    let results = discovery::discover(others, tls, INITIAL_MEMBERS_TIMEOUT)?;
+    let results = discovery::discover(others, dialer, INITIAL_MEMBERS_TIMEOUT)?;
     let clusters: Vec<_> = results.into_iter().flatten().collect();
     reject_if_started(&clusters, id)?;
     Ok(clusters)
 }
 
 fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {
-    config.check_bootstrap()?;
+    check_advertised(config, DNS_TIMEOUT)?;
     let ids = ids(config);
     let member_id = own_id(config, &ids)?;
     let initial_members: BTreeMap<u64, Vec<String>> = config
@@ -259,14 +261,15 @@ fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {
     })
 }
 
-fn join_cluster(config: &Config, tls: Option<&Tls>) -> Result<Bootstrap, BootstrapError> {
-    config.check_bootstrap()?;
+fn join_cluster(config: &Config, dialer: &Dialer) -> Result<Bootstrap, BootstrapError> {
+    // As in etcd, only the cluster's own list counts, and the advertised URLs are not compared.
+    config.listed_peer_urls()?;
     let others = other_peer_urls(config);
     if others.is_empty() {
         return Err(BootstrapError::NoOtherMember);
     }
     let (mut clusters, mut failed) = (Vec::new(), Vec::new());
-    for result in discovery::discover(&others, tls, MEMBERS_TIMEOUT)? {
+    for result in discovery::discover(&others, dialer, MEMBERS_TIMEOUT)? {
         match result {
             Ok(cluster) => clusters.push(cluster),
             Err(error) => failed.push(error.to_string()),
@@ -287,9 +290,9 @@ fn choose_cluster(
     clusters: Vec<DiscoveredCluster>,
     failed: Vec<String>,
 ) -> Result<(u64, DiscoveredCluster), BootstrapError> {
-    let mut first_error = None;
+    let (mut first_error, mut resolver) = (None, Resolver::new(DNS_TIMEOUT));
     for cluster in &clusters {
-        let found = find_own_id(config, cluster)
+        let found = find_own_id(config, cluster, &mut resolver)
             .and_then(|id| reject_if_started(&clusters, id).map(|()| (id, cluster.clone())));
         match found {
             Ok(found) => return Ok(found),
@@ -313,7 +316,11 @@ fn reject_if_started(clusters: &[DiscoveredCluster], id: u64) -> Result<(), Boot
 }
 
 /// The id of this member in the cluster. Every member of `--initial-cluster` must be there with the same peer URLs.
-fn find_own_id(config: &Config, cluster: &DiscoveredCluster) -> Result<u64, BootstrapError> {
+fn find_own_id(
+    config: &Config,
+    cluster: &DiscoveredCluster,
+    resolver: &mut Resolver,
+) -> Result<u64, BootstrapError> {
     let members = &cluster.members;
     if config.initial_cluster.len() != members.len() {
         return Err(BootstrapError::CountDiffers {
@@ -321,21 +328,34 @@ fn find_own_id(config: &Config, cluster: &DiscoveredCluster) -> Result<u64, Boot
             members: members.clone(),
         });
     }
+    let parsed = |it: &MemberInfo| {
+        (
+            it.id,
+            sorted(it.peer_urls.iter().flat_map(|url| url.parse()).collect()),
+        )
+    };
+    let mut unmatched: Vec<(u64, Vec<Url>)> = members.iter().map(parsed).collect();
+    let mut listed: Vec<_> = config.initial_cluster.iter().collect();
+    // Equal texts are matched first, so that only the remaining names have to be resolved.
+    listed.sort_by_key(|(_, urls)| unmatched.iter().all(|it| it.1 != **urls));
     let mut own = None;
-    for (name, urls) in &config.initial_cluster {
-        let listed = sorted(to_strings(urls));
-        let same = members
-            .iter()
-            .find(|member| sorted(member.peer_urls.clone()) == listed);
+    for (name, urls) in listed {
+        let same = unmatched.iter().position(|it| it.1 == *urls);
+        let same = same.or_else(|| {
+            unmatched
+                .iter()
+                .position(|it| resolver.are_same(&it.1, urls))
+        });
         let Some(same) = same else {
             return Err(BootstrapError::Unmatched {
                 name: name.clone(),
-                urls: listed.join(","),
+                urls: to_strings(urls).join(","),
                 members: members.clone(),
             });
         };
+        let (id, _) = unmatched.remove(same);
         if *name == config.name {
-            own = Some(same.id);
+            own = Some(id);
         }
     }
     own.ok_or_else(|| ConfigError::NotInInitialCluster(config.name.clone()).into())
@@ -360,7 +380,7 @@ fn to_strings(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }
 
-fn sorted(mut urls: Vec<String>) -> Vec<String> {
+fn sorted(mut urls: Vec<Url>) -> Vec<Url> {
     urls.sort_unstable();
     urls
 }
@@ -388,6 +408,7 @@ mod tests {
         let startup = config::parse(
             flags.split_whitespace().map(Into::into),
             std::iter::empty(),
+            None,
             |_| Err(io::ErrorKind::NotFound.into()),
         );
         let Action::Run(config) = startup.expect("flags").action else {

@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -10,7 +10,8 @@ use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
 use super::discovery::Members;
-use crate::config::{Endpoint, Url};
+use super::peer_urls::Resolver;
+use crate::config::Url;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -46,19 +47,8 @@ pub(super) fn peer_urls(servers: &[SocketAddr], domain: &str, suffix: &str) -> R
 
 /// Names the members: this member gets `name`, and every other member is named after its URL.
 pub(super) fn name_members(urls: Vec<Url>, name: &str, advertised: &[Url]) -> Result<Members> {
-    let addresses = |url: &Url| match &url.endpoint {
-        Endpoint::Tcp { host, port } => (host.as_str(), *port)
-            .to_socket_addrs()
-            .into_iter()
-            .flatten()
-            .map(|it| (url.scheme, it))
-            .collect(),
-        Endpoint::Unix(_) => Vec::new(),
-    };
-    let own: Vec<_> = advertised.iter().flat_map(addresses).collect();
-    let is_own = |at: &usize| {
-        advertised.contains(&urls[*at]) || addresses(&urls[*at]).iter().any(|it| own.contains(it))
-    };
+    let mut resolver = Resolver::new(Duration::ZERO);
+    let is_own = |at: &usize| advertised.iter().any(|it| resolver.is_same(it, &urls[*at]));
     // A second record would be a voter that never starts.
     let own: Vec<usize> = (0..urls.len()).filter(is_own).collect();
     let [own] = own[..] else {

@@ -1,29 +1,36 @@
 //! Builds the configuration from the flag values, and checks flags that depend on each other.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::error::ConfigError;
+use super::error::{ConfigError, SettingOrigin};
 use super::value::{FlagValues, Value};
 use super::{
-    AuthConfig, AuthToken, AutoCompaction, ClusterState, Config, KeepaliveConfig, LogConfig,
-    LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side, TlsConfig, TlsVersion,
-    Url, backup, discovery, duration, security, support,
+    AuthConfig, AuthToken, AutoCompaction, ClusterState, Config, Endpoint, KeepaliveConfig,
+    LogConfig, LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side, TlsConfig,
+    TlsVersion, Url, backup, discovery, duration, security, support,
 };
 
 /// Builds the configuration, or returns the first error in it.
 pub(super) fn assemble(
     settings: &FlagValues,
+    default_host: Option<IpAddr>,
     warnings: &mut Vec<String>,
 ) -> Result<Config, ConfigError> {
     check_bootstraps(settings)?;
     warnings.extend(support::check(settings)?);
-    if settings.is_given("listen-client-urls") && !settings.is_given("advertise-client-urls") {
-        return Err(ConfigError::AdvertiseRequired);
-    }
+    check_advertises(settings)?;
     let name = settings.text("name");
-    let initial_advertise_peer_urls = some_urls(settings, "initial-advertise-peer-urls")?;
+    // The peer URLs must match --initial-cluster, which etcd derives from them only for a member with a name.
+    let peer_host = default_host.filter(|_| name != "default" && !has_initial_cluster(settings));
+    let initial_advertise_peer_urls = advertised(
+        settings,
+        "initial-advertise-peer-urls",
+        "listen-peer-urls",
+        peer_host,
+    )?;
     let (heartbeat_interval, election_timeout) = election_timing(settings)?;
     let config = Config {
         data_dir: data_dir(settings, &name),
@@ -33,8 +40,14 @@ pub(super) fn assemble(
         listen_client_http_urls: settings.urls("listen-client-http-urls"),
         listen_metrics_urls: settings.urls("listen-metrics-urls"),
         initial_cluster: initial_cluster(settings, &name, &initial_advertise_peer_urls),
+        peer_local_address: local_address(settings, &initial_advertise_peer_urls, warnings),
         initial_advertise_peer_urls,
-        advertise_client_urls: some_urls(settings, "advertise-client-urls")?,
+        advertise_client_urls: advertised(
+            settings,
+            "advertise-client-urls",
+            "listen-client-urls",
+            default_host,
+        )?,
         name,
         initial_cluster_state: match settings.text("initial-cluster-state").as_str() {
             "existing" => ClusterState::Existing,
@@ -53,12 +66,12 @@ pub(super) fn assemble(
         snapshot_catchup_entries: settings.unsigned("snapshot-catchup-entries"),
         quota_backend_bytes: quota(settings.signed("quota-backend-bytes"), warnings),
         max_txn_ops: settings.unsigned_32("max-txn-ops"),
-        max_request_bytes: max_request_bytes(settings, warnings)?,
+        max_request_bytes: max_request_bytes(settings, warnings),
         overload: overload(settings),
         grpc_keepalive: keepalive(settings),
         unsafe_no_fsync: settings.bool("unsafe-no-fsync"),
         security: security(settings),
-        auth: auth(settings),
+        auth: auth(settings, warnings),
         log: log(settings),
         metrics: metrics(settings),
         warning_unary_request_duration: settings.duration("warning-unary-request-duration"),
@@ -67,7 +80,7 @@ pub(super) fn assemble(
         access_log: access_log(settings),
         console: console(settings),
         pages: pages(settings),
-        auto_compaction: auto_compaction(settings)?,
+        auto_compaction: auto_compaction(settings, warnings)?,
         watch_progress_notify_interval: progress_interval(settings, warnings),
         enable_grpc_gateway: settings.bool("enable-grpc-gateway"),
     };
@@ -111,11 +124,85 @@ fn data_dir(settings: &FlagValues, name: &str) -> PathBuf {
 }
 
 fn check_bootstraps(settings: &FlagValues) -> Result<(), ConfigError> {
-    let ways = ["initial-cluster", "discovery-srv", "discovery-endpoints"];
-    if ways.iter().filter(|name| settings.is_given(name)).count() > 1 {
+    let discoveries = ["discovery-srv", "discovery-endpoints"].map(|it| settings.is_given(it));
+    let ways = discoveries
+        .into_iter()
+        .chain([has_initial_cluster(settings)]);
+    if ways.filter(|is_given| *is_given).count() > 1 {
         return Err(ConfigError::SeveralBootstraps);
     }
     Ok(())
+}
+
+/// Whether `--initial-cluster` is given. etcd cannot tell its own default from no value, and replaces it.
+fn has_initial_cluster(settings: &FlagValues) -> bool {
+    let Value::Cluster(members) = settings.value("initial-cluster") else {
+        return false;
+    };
+    let is_default = |(name, urls): (&String, &Vec<Url>)| {
+        name == "default" && urls.iter().all(|it| it.to_string() == DEFAULT_PEER_URL)
+    };
+    !members.iter().all(is_default)
+}
+
+/// etcd makes this check only if there is no configuration file.
+fn check_advertises(settings: &FlagValues) -> Result<(), ConfigError> {
+    let is_in_file = matches!(
+        settings.setting("listen-client-urls").origin,
+        SettingOrigin::File(_)
+    );
+    match settings.is_given("listen-client-urls")
+        && !settings.is_given("advertise-client-urls")
+        && !is_in_file
+    {
+        true => Err(ConfigError::AdvertiseRequired),
+        false => Ok(()),
+    }
+}
+
+/// The URLs of the flag `name`. If it is not given and the member listens on 0.0.0.0, that listener at `default_host`.
+fn advertised(
+    settings: &FlagValues,
+    name: &'static str,
+    listen_flag: &str,
+    default_host: Option<IpAddr>,
+) -> Result<Vec<Url>, ConfigError> {
+    let on_default_host = settings.urls(listen_flag).into_iter().find_map(|url| {
+        let port = url
+            .socket_address()
+            .filter(|it| it.ip().is_unspecified() && it.is_ipv4())?
+            .port();
+        let host = default_host
+            .filter(|_| !settings.is_given(name))?
+            .to_string();
+        let endpoint = Endpoint::Tcp { host, port };
+        Some(vec![Url { endpoint, ..url }])
+    });
+    on_default_host.map_or_else(|| some_urls(settings, name), Ok)
+}
+
+/// The first advertised address, preferably not one of the loopback interface.
+fn local_address(
+    settings: &FlagValues,
+    advertised: &[Url],
+    warnings: &mut Vec<String>,
+) -> Option<IpAddr> {
+    let Value::FeatureGates(gates) = settings.value("feature-gates") else {
+        return None;
+    };
+    warnings.extend(gates.warning());
+    gates.sets_local_address().then_some(())?;
+    let addresses = advertised
+        .iter()
+        .filter_map(Url::socket_address)
+        .map(|it| it.ip());
+    let address = addresses
+        .filter(|it| !it.is_unspecified())
+        .min_by_key(IpAddr::is_loopback);
+    if address.is_none() {
+        warnings.push("SetMemberLocalAddr has no effect, because --initial-advertise-peer-urls has no IP address".to_owned());
+    }
+    address
 }
 
 fn check_listeners(config: &Config, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
@@ -183,7 +270,7 @@ fn initial_cluster(
     advertised: &[Url],
 ) -> BTreeMap<String, Vec<Url>> {
     match settings.value("initial-cluster") {
-        Value::Cluster(members) if !members.is_empty() => members,
+        Value::Cluster(members) if has_initial_cluster(settings) => members,
         _ => BTreeMap::from([(name.to_owned(), advertised.to_vec())]),
     }
 }
@@ -226,23 +313,14 @@ fn quota(bytes: i64, warnings: &mut Vec<String>) -> Option<u64> {
     Some(bytes)
 }
 
-fn max_request_bytes(
-    settings: &FlagValues,
-    warnings: &mut Vec<String>,
-) -> Result<u32, ConfigError> {
+fn max_request_bytes(settings: &FlagValues, warnings: &mut Vec<String>) -> u32 {
     let bytes = settings.unsigned_32("max-request-bytes");
-    if bytes > REQUEST_BYTES_MAX {
-        return Err(ConfigError::RequestsTooLarge {
-            bytes,
-            max: REQUEST_BYTES_MAX,
-        });
-    }
     if bytes > REQUEST_BYTES_ADVISED {
         warnings.push(format!(
             "--max-request-bytes={bytes} exceeds the recommended maximum of {REQUEST_BYTES_ADVISED} (10 MiB)"
         ));
     }
-    Ok(bytes)
+    bytes
 }
 
 fn progress_interval(settings: &FlagValues, warnings: &mut Vec<String>) -> Duration {
@@ -255,33 +333,32 @@ fn progress_interval(settings: &FlagValues, warnings: &mut Vec<String>) -> Durat
     interval.max(PROGRESS_INTERVAL_MIN)
 }
 
-pub(super) fn auto_compaction(settings: &FlagValues) -> Result<AutoCompaction, ConfigError> {
+pub(super) fn auto_compaction(
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<AutoCompaction, ConfigError> {
     const FLAG: &str = "auto-compaction-retention";
     let retention = settings.text(FLAG);
-    let number = retention.parse::<u64>().ok();
-    if number == Some(0) {
-        return Ok(AutoCompaction::Off);
-    }
-    if settings.text("auto-compaction-mode") == "revision" {
-        let reason = "expected a number of revisions, because --auto-compaction-mode is revision";
-        return number
-            .map(AutoCompaction::Revisions)
-            .ok_or_else(|| settings.invalid(FLAG, retention, reason.to_owned()));
-    }
-    let seconds_of_hours = number.map(|hours| hours.checked_mul(3_600));
-    let kept = match seconds_of_hours {
-        Some(seconds) => seconds.map(Duration::from_secs),
-        None => duration::parse_nanoseconds(&retention)
-            .ok()
-            .and_then(|n| u64::try_from(n).ok())
-            .map(Duration::from_nanos),
+    let nanoseconds = || {
+        let parsed = duration::parse_nanoseconds(&retention).map(i64::unsigned_abs);
+        parsed.map_err(|error| settings.invalid(FLAG, retention.clone(), error.to_string()))
     };
-    kept.map(AutoCompaction::Periodic).ok_or_else(|| {
-        settings.invalid(
-            FLAG,
-            retention,
-            "expected a duration, or a number of hours".to_owned(),
-        )
+    let counts_revisions = settings.text("auto-compaction-mode") == "revision";
+    Ok(match retention.parse::<u64>() {
+        Ok(0) => AutoCompaction::Off,
+        Ok(revisions) if counts_revisions => AutoCompaction::Revisions(revisions),
+        Ok(hours) => {
+            AutoCompaction::Periodic(Duration::from_secs(hours.min(RETENTION_HOURS_MAX) * 3_600))
+        }
+        Err(_) if counts_revisions => {
+            let revisions = nanoseconds()?;
+            warnings.push(format!(
+                "--{FLAG}={retention} keeps {revisions} revisions, as in etcd, because --auto-compaction-mode is revision; \
+                 give a number, or use the mode periodic"
+            ));
+            AutoCompaction::Revisions(revisions)
+        }
+        Err(_) => AutoCompaction::Periodic(Duration::from_nanos(nanoseconds()?)),
     })
 }
 
@@ -293,17 +370,27 @@ fn security(settings: &FlagValues) -> SecurityConfig {
         tls_min_version: tls_version(&settings.text("tls-min-version"))
             .unwrap_or(TlsVersion::Tls12),
         tls_max_version: tls_version(&settings.text("tls-max-version")),
-        self_signed_cert_validity_years: settings.unsigned_32("self-signed-cert-validity"),
+        self_signed_cert_validity_years: settings.unsigned_32("self-signed-cert-validity").max(1),
         cors: settings.list("cors"),
         host_whitelist: settings.list("host-whitelist"),
     }
 }
 
-fn auth(settings: &FlagValues) -> AuthConfig {
+fn auth(settings: &FlagValues, warnings: &mut Vec<String>) -> AuthConfig {
+    let mut bcrypt_cost = settings.unsigned_32("bcrypt-cost");
+    if !(4..=31).contains(&bcrypt_cost) {
+        warnings.push(format!(
+            "--bcrypt-cost={bcrypt_cost} is out of range; using {BCRYPT_COST}"
+        ));
+        bcrypt_cost = BCRYPT_COST;
+    }
     AuthConfig {
         token: auth_token(&settings.text("auth-token")),
-        token_ttl: Duration::from_secs(settings.unsigned("auth-token-ttl")),
-        bcrypt_cost: settings.unsigned_32("bcrypt-cost"),
+        token_ttl: Duration::from_secs(unless_zero(
+            settings.unsigned("auth-token-ttl"),
+            TOKEN_TTL_SECONDS,
+        )),
+        bcrypt_cost,
     }
 }
 
@@ -419,7 +506,10 @@ const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const QUOTA_BYTES: u64 = 2 << 30;
 const QUOTA_BYTES_ADVISED: u64 = 8 << 30;
 const REQUEST_BYTES_ADVISED: u32 = 10 << 20;
-/// A batch of the WAL and a message to another member may have 256 MiB, and a request is wrapped in them.
-const REQUEST_BYTES_MAX: u32 = 128 << 20;
+const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+const TOKEN_TTL_SECONDS: u64 = 300;
+/// The longest of Go's durations, which is 292 years.
+const RETENTION_HOURS_MAX: u64 = 2_562_047;
+const BCRYPT_COST: u32 = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -24,7 +24,10 @@ pub(super) fn read(args: impl Iterator<Item = OsString>) -> Result<CommandLine, 
     let mut settings = FlagValues::default();
     while let Some(arg) = args.next().transpose()? {
         let Some(undashed) = arg.strip_prefix('-').filter(|rest| !rest.is_empty()) else {
-            return Err(ConfigError::NotAFlag(arg));
+            return Err(match arg.as_str() {
+                "gateway" | "grpc-proxy" => ConfigError::Proxy(arg),
+                _ => ConfigError::NotAFlag(arg),
+            });
         };
         let body = undashed.strip_prefix('-').unwrap_or(undashed);
         if body.is_empty() {

@@ -31,6 +31,11 @@ pub enum ConfigError {
     /// An argument that is not a flag.
     #[error("{0:?} is not a valid flag")]
     NotAFlag(String),
+    /// One of etcd's commands that run a proxy instead of a member.
+    #[error(
+        "MetaStore has no {0} of its own; run `etcd {0}`, which works in front of a MetaStore cluster"
+    )]
+    Proxy(String),
     /// An argument that is not UTF-8.
     #[error("the argument {0:?} is not valid UTF-8; write it in UTF-8")]
     NotUtf8(String),
@@ -119,14 +124,6 @@ pub enum ConfigError {
         /// In milliseconds.
         max: u64,
     },
-    /// `--max-request-bytes` allows requests that would not fit into a WAL batch.
-    #[error("--max-request-bytes ({bytes}) must be at most {max} (128 MiB)")]
-    RequestsTooLarge {
-        /// What was given.
-        bytes: u32,
-        /// In bytes.
-        max: u32,
-    },
     /// No listener would be left for clients or members.
     #[error("--{0} is empty; give it at least one URL")]
     NoUrls(&'static str),
@@ -138,7 +135,7 @@ pub enum ConfigError {
     NotInInitialCluster(String),
     /// `--initial-cluster` has other URLs for this member.
     #[error(
-        "--initial-cluster gives {listed} for this member, but --initial-advertise-peer-urls is {advertised}; make them equal"
+        "--initial-cluster gives {listed} for this member, but --initial-advertise-peer-urls is {advertised}; make them equal, or let them resolve to the same addresses"
     )]
     PeerUrlsDiffer {
         /// From `--initial-cluster`, comma-separated.
@@ -166,7 +163,7 @@ pub enum ConfigError {
         /// From the system.
         error: std::io::Error,
     },
-    /// A key of the configuration file that is probably misspelt. It must not be ignored.
+    /// A key of the configuration file that is probably a misspelt security setting. It must not be ignored.
     #[error(
         "the configuration file {} has the unknown key {key:?}; did you mean {nearest:?}?",
         path.display()

@@ -1,5 +1,5 @@
 //! Parses `--feature-gates`, such as `InitialCorruptCheck=true,FastLeaseKeepAlive=false`. The gates are checked as etcd
-//! checks them, but have no effect.
+//! checks them, but only `SetMemberLocalAddr` has an effect.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,33 @@ impl FeatureGates {
     /// Whether a feature is on. `None` for a name that is not in `FEATURES`.
     fn is_on(&self, name: &str) -> Option<bool> {
         let (name, default) = FEATURES.iter().find(|(known, _)| *known == name)?;
-        Some(self.switched.get(name).copied().unwrap_or(*default))
+        // The features that are off by default are in alpha, and the others in beta.
+        let stage = if *default { "AllBeta" } else { "AllAlpha" };
+        let switched = self.switched.get(name).or(self.switched.get(stage));
+        Some(switched.copied().unwrap_or(*default))
+    }
+
+    /// Whether the member connects to its peers from the address that it advertises.
+    pub(super) fn sets_local_address(&self) -> bool {
+        self.is_on(LOCAL_ADDRESS) == Some(true)
+    }
+
+    /// A warning about the gates that were switched in vain.
+    pub(super) fn warning(&self) -> Option<String> {
+        let switched = FEATURES
+            .iter()
+            .filter(|(name, default)| self.is_on(name) != Some(*default));
+        let names: Vec<_> = switched
+            .map(|it| it.0)
+            .filter(|it| *it != LOCAL_ADDRESS)
+            .collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "--feature-gates has no effect for {}: hashes are always compared and leases always checkpointed; the \
+                 other gates tune etcd's own code",
+                names.join(", ")
+            )
+        })
     }
 
     /// Parses `Name=true,Other=false`; the error says what was expected.
@@ -29,7 +55,7 @@ impl FeatureGates {
             let (name, switch) = item
                 .split_once('=')
                 .with_context(|| format!("expected Name=true or Name=false (at {item:?})"))?;
-            let (name, default) = FEATURES
+            let (name, _) = FEATURES
                 .iter()
                 .find(|(known, _)| *known == name.trim())
                 .with_context(|| {
@@ -43,12 +69,7 @@ impl FeatureGates {
                 "false" | "f" | "0" => false,
                 _ => bail!("expected {name}=true or {name}=false"),
             };
-            // Only deviations are stored, so that giving a default equals leaving it out.
-            if on == *default {
-                gates.switched.remove(name);
-            } else {
-                gates.switched.insert(name, on);
-            }
+            gates.switched.insert(name, on);
         }
         if gates.is_on("LeaseCheckpointPersist") == Some(true)
             && gates.is_on("LeaseCheckpoint") != Some(true)
@@ -76,15 +97,19 @@ fn known_names() -> String {
         .join(", ")
 }
 
-/// Every feature and its default.
+const LOCAL_ADDRESS: &str = "SetMemberLocalAddr";
+
+/// Every feature and its default. The first two switch all features of their stage that are not mentioned.
 const FEATURES: &[(&str, bool)] = &[
+    ("AllAlpha", false),
+    ("AllBeta", true),
     ("StopGRPCServiceOnDefrag", false),
     ("InitialCorruptCheck", false),
     ("CompactHashCheck", false),
     ("TxnModeWriteWithSharedBuffer", true),
     ("LeaseCheckpoint", false),
     ("LeaseCheckpointPersist", false),
-    ("SetMemberLocalAddr", false),
+    (LOCAL_ADDRESS, false),
     ("FastLeaseKeepAlive", true),
     ("PriorityRequest", false),
 ];
@@ -102,9 +127,13 @@ mod tests {
         assert_eq!(gates.is_on("TxnModeWriteWithSharedBuffer"), Some(true));
         assert_eq!(gates.is_on("Nonsense"), None);
         assert_eq!(
-            FeatureGates::parse("PriorityRequest=false").unwrap(),
-            FeatureGates::default()
+            FeatureGates::parse("PriorityRequest=false")
+                .unwrap()
+                .warning(),
+            None
         );
+        let sets = |text| FeatureGates::parse(text).unwrap().sets_local_address();
+        assert!(sets("AllAlpha=true") && !sets("SetMemberLocalAddr=false,AllAlpha=true"));
     }
 
     #[test]

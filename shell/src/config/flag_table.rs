@@ -26,7 +26,11 @@ pub enum Kind {
     Bool,
     /// A whole number between the two bounds, both included.
     Integer(i64, i64),
-    /// A Go duration that is not negative; whole nanoseconds in the configuration file.
+    /// One of etcd's unsigned numbers. A value above this bound is reduced to it, with a warning.
+    Unsigned(i64),
+    /// One of etcd's signed numbers. A value outside these bounds is changed to the nearer one, with a warning.
+    Signed(i64, i64),
+    /// A Go duration, or whole nanoseconds in the configuration file. A negative one is changed to 0, with a warning.
     Duration,
     /// A comma-separated list of URLs to listen on: IP addresses or `localhost` only.
     ListenUrls,
@@ -38,6 +42,8 @@ pub enum Kind {
     List,
     /// One of these words.
     Choice(&'static [&'static str]),
+    /// One of these words. As in etcd, any other one means the first, with a warning.
+    Lenient(&'static [&'static str]),
     /// `simple`, or `jwt` with its options.
     AuthToken,
     /// A retention: a whole number or a duration, depending on the compaction mode.
@@ -66,6 +72,14 @@ impl Flag {
         self.name.to_ascii_uppercase().replace('-', "_")
     }
 
+    /// Whether its value is a whole number.
+    pub fn is_number(&self) -> bool {
+        matches!(
+            self.kind,
+            Kind::Integer(..) | Kind::Unsigned(_) | Kind::Signed(..)
+        )
+    }
+
     /// Whether the flag may be given without a value.
     pub fn is_boolean(&self) -> bool {
         matches!(self.kind, Kind::Bool | Kind::Ignored)
@@ -80,6 +94,14 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 /// All flags, in the order of the flag list.
 pub fn flags() -> impl Iterator<Item = &'static Flag> {
     SECTIONS.iter().flat_map(|(_, flags)| flags.iter())
+}
+
+/// Whether a flag protects the member or its data from clients or peers.
+pub(super) fn is_for_security(name: &str) -> bool {
+    let mut sections = SECTIONS
+        .iter()
+        .filter(|(title, _)| ["Security", "Auth"].contains(title));
+    sections.any(|(_, flags)| flags.iter().any(|flag| flag.name == name))
 }
 
 /// Suggests a flag for an unknown name. It knows that etcd's experimental flags have either dropped that prefix or
@@ -115,12 +137,16 @@ const fn flag(
 
 use Kind::{
     AdvertiseUrls, AuthToken, Bool, Choice, Cluster, Duration, FeatureGates, Ignored, Integer,
-    List, ListenUrls, LogOutputs, Retention, Text,
+    Lenient, List, ListenUrls, LogOutputs, Retention, Signed, Text, Unsigned,
 };
 use Support::{Inert, Supported};
 
-const COUNT: Kind = Integer(0, i64::MAX);
-const COUNT_32: Kind = Integer(0, u32::MAX as i64);
+const COUNT: Kind = Unsigned(i64::MAX);
+const COUNT_32: Kind = Unsigned(u32::MAX as i64);
+const SIGNED_COUNT: Kind = Signed(0, u32::MAX as i64);
+
+/// A batch of the WAL and a message to another member may have 256 MiB, and a request is wrapped in them.
+const REQUEST_BYTES: Kind = Unsigned(128 << 20);
 
 const TLS_VERSION: Kind = Choice(&["TLS1.2", "TLS1.3"]);
 
@@ -153,12 +179,12 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("election-timeout", COUNT, "1000", Supported, "Election timeout in milliseconds. It must be at least 5 times the heartbeat interval."),
         flag("initial-election-tick-advance", Bool, "true", Inert("the first election is not timed by ticks"), "Shorten the wait for the first election."),
         flag("pre-vote", Bool, "true", Supported, "Check that an election can be won before starting it (raft pre-vote)."),
-        flag("quota-backend-bytes", Integer(i64::MIN, i64::MAX), "0", Supported, "Space quota of the store, in bytes; 0 means 2 GiB, and a negative value means no quota."),
-        flag("backend-bbolt-freelist-type", Choice(&["array", "map"]), "map", BBOLT, "Free list of etcd's storage."),
+        flag("quota-backend-bytes", Signed(i64::MIN, i64::MAX), "0", Supported, "Space quota of the store, in bytes; 0 means 2 GiB, and a negative value means no quota."),
+        flag("backend-bbolt-freelist-type", Text, "map", BBOLT, "Free list of etcd's storage."),
         flag("backend-batch-interval", Duration, "0s", BBOLT, "Longest time before etcd's storage commits a batch."),
-        flag("backend-batch-limit", COUNT, "0", BBOLT, "Most operations before etcd's storage commits a batch."),
+        flag("backend-batch-limit", SIGNED_COUNT, "0", BBOLT, "Most operations before etcd's storage commits a batch."),
         flag("max-txn-ops", COUNT_32, "128", Supported, "Maximum number of operations in a transaction."),
-        flag("max-request-bytes", COUNT_32, "1572864", Supported, "Maximum size of a request, in bytes."),
+        flag("max-request-bytes", REQUEST_BYTES, "1572864", Supported, "Maximum size of a request, in bytes."),
         flag("max-concurrent-streams", COUNT_32, "10000", Supported, "Maximum number of HTTP/2 streams on one client connection; 0 means no limit."),
         flag("max-inflight-calls", COUNT_32, "0", Supported, "Maximum number of unary calls in flight across all clients; 0 means 8192, or fewer if memory is limited. Not in etcd."),
         flag("max-open-streams", COUNT_32, "0", Supported, "Maximum number of streams and lock waits across all clients; 0 means 32768, or fewer if memory is limited. Not in etcd."),
@@ -174,7 +200,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("raft-read-timeout", Duration, "5s", PEER_TIMEOUTS, "Read timeout of connections between members."),
         flag("raft-write-timeout", Duration, "5s", PEER_TIMEOUTS, "Write timeout of connections between members."),
         flag("memory-mlock", Bool, "false", Inert("memory is not locked; set MemorySwapMax=0 or run without swap"), "Lock the server's memory."),
-        flag("max-learners", COUNT_32, "1", Supported, "Maximum number of learners in the cluster."),
+        flag("max-learners", SIGNED_COUNT, "1", Supported, "Maximum number of learners in the cluster."),
         flag("auto-promote-learners", Bool, "false", Supported, "Promote learners to voters once they have caught up. Not in etcd."),
     ]),
     ("Cluster", &[
@@ -225,7 +251,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("peer-cert-allowed-cn", List, "", Supported, "Common names to accept in the certificates of other members."),
         flag("peer-cert-allowed-hostname", List, "", Supported, "Host names to accept in the certificates of other members."),
         flag("peer-skip-client-san-verification", Bool, "false", Supported, "Do not check that the certificate of a connecting member names its address."),
-        flag("self-signed-cert-validity", Integer(1, 1000), "1", Supported, "Validity period of generated certificates, in years."),
+        flag("self-signed-cert-validity", Unsigned(1000), "1", Supported, "Validity period of generated certificates, in years."),
         flag("cipher-suites", List, "", Supported, "Cipher suites to offer for TLS 1.2. By default the server chooses them."),
         flag("tls-min-version", TLS_VERSION, "TLS1.2", Supported, "Minimum TLS version."),
         flag("tls-max-version", TLS_VERSION, "", Supported, "Maximum TLS version. Defaults to TLS1.3."),
@@ -234,8 +260,8 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
     ]),
     ("Auth", &[
         flag("auth-token", AuthToken, "simple", Supported, "The type of auth tokens: simple, or jwt,sign-method=RS256,priv-key=FILE[,pub-key=FILE][,ttl=5m]."),
-        flag("bcrypt-cost", Integer(4, 31), "10", Supported, "The bcrypt cost for hashing passwords."),
-        flag("auth-token-ttl", Integer(1, u32::MAX as i64), "300", Supported, "Seconds after which an unused simple token expires."),
+        flag("bcrypt-cost", COUNT_32, "10", Supported, "The bcrypt cost for hashing passwords, from 4 to 31."),
+        flag("auth-token-ttl", COUNT_32, "300", Supported, "Seconds after which an unused simple token expires."),
     ]),
     ("Backup", &[
         flag("backup-url", Text, "", Supported, "Write backups to this directory, or to s3://BUCKET/PREFIX, which is configured by the AWS_* variables. Not in etcd."),
@@ -250,7 +276,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("log-format", Choice(&["json", "console"]), "json", Supported, "Format of log lines: json or console."),
         flag("enable-log-rotation", Bool, "false", NO_ROTATION, "Rotate the log file."),
         flag("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", NO_ROTATION, "How to rotate the log file."),
-        flag("metrics", Choice(&["basic", "extensive"]), "basic", Supported, "Level of detail of the metrics: basic, or extensive, which adds a latency histogram for each gRPC method."),
+        flag("metrics", Lenient(&["basic", "extensive"]), "basic", Supported, "Level of detail of the metrics: basic, or extensive, which adds a latency histogram for each gRPC method."),
         flag("flight-recorder", Text, "", Supported, "Record the member's recent inputs in this directory, for `metastore replay`. Recordings contain all keys and values. Not in etcd."),
         flag("flight-recorder-bytes", Integer(1 << 20, i64::MAX), "536870912", Supported, "Size of the recording in bytes, not counting its checkpoints. A large store needs and uses more. Not in etcd."),
         flag("access-log", Text, "", Supported, "Record who reads and changes each key in this directory, for `metastore who`. Values are not recorded. Not in etcd."),
@@ -263,7 +289,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("distributed-tracing-address", Text, "localhost:4317", NO_TRACES, "Where traces go."),
         flag("distributed-tracing-service-name", Text, "etcd", NO_TRACES, "Service name in traces."),
         flag("distributed-tracing-instance-id", Text, "", NO_TRACES, "Instance id in traces."),
-        flag("distributed-tracing-sampling-rate", Integer(0, 1_000_000), "0", NO_TRACES, "Traces kept of each million."),
+        flag("distributed-tracing-sampling-rate", Signed(0, 1_000_000), "0", NO_TRACES, "Traces kept of each million."),
     ]),
     ("Behaviour", &[
         flag("auto-compaction-mode", Choice(&["periodic", "revision"]), "periodic", Supported, "Whether automatic compaction keeps a period of time (periodic) or a number of revisions (revision)."),
@@ -271,13 +297,13 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("enable-grpc-gateway", Bool, "true", Supported, "Serve the JSON gateway under /v3/."),
         flag("corrupt-check-time", Duration, "0s", ALWAYS_CHECKED, "Compare members' hashes this often; 0 is never."),
         flag("compact-hash-check-time", Duration, "1m", ALWAYS_CHECKED, "Compare members' compaction hashes this often."),
-        flag("compaction-batch-limit", COUNT_32, "0", PACED, "Records compacted in one step; 0 is 1000."),
+        flag("compaction-batch-limit", SIGNED_COUNT, "0", PACED, "Records compacted in one step; 0 is 1000."),
         flag("compaction-sleep-interval", Duration, "0s", PACED, "Pause between two steps of compaction; 0 is 10ms."),
         flag("watch-progress-notify-interval", Duration, "0s", Supported, "Interval between watch progress notifications; 0 means 10m."),
         flag("downgrade-check-time", Duration, "5s", Inert("downgrades are not supported"), "Interval of the downgrade check."),
         flag("bootstrap-defrag-threshold-megabytes", COUNT, "0", BBOLT, "Defragment at start if that frees as much; 0 is off."),
         flag("unsafe-no-fsync", Bool, "false", Supported, "Do not call fsync. This is unsafe: a crash can lose acknowledged writes."),
-        flag("feature-gates", FeatureGates, "", Inert("hashes are always compared and leases always checkpointed; the other gates tune etcd's own code"), "Features to switch on or off: Name=true,Other=false."),
+        flag("feature-gates", FeatureGates, "", Supported, "Features to switch on or off: Name=true,Other=false. Only SetMemberLocalAddr has an effect: the member connects to its peers from the address that it advertises."),
         flag("config-file", Text, "", Supported, "A YAML configuration file. If set, all other flags and environment variables are ignored."),
         flag("check-config", Bool, "false", Supported, "Check the configuration and its certificates, then exit. Not in etcd."),
         flag("generate", Choice(&["man", "bash", "zsh", "fish"]), "", Supported, "Print the man page, or the completions for bash, zsh or fish. Not in etcd."),

@@ -1,5 +1,5 @@
-//! Checks the TLS flags against each other and against the URLs. A setting that promises protection but cannot provide
-//! it is an error.
+//! Checks the TLS flags against each other and against the URLs. As in etcd, a mistake in settings that no
+//! listener uses is only a warning.
 
 use std::fmt;
 
@@ -44,7 +44,25 @@ impl SecurityConfig {
     }
 }
 
+impl TlsConfig {
+    /// Whether a setting admits only some clients, which is impossible without a CA.
+    pub(crate) fn restricts_clients(&self) -> bool {
+        self.client_cert_auth || !self.allowed_cns.is_empty() || !self.allowed_hostnames.is_empty()
+    }
+}
+
 impl Config {
+    /// A listener that uses the TLS settings of a side, if there is one.
+    pub(crate) fn tls_listener(&self, side: Side) -> Option<&Url> {
+        let metrics = self
+            .listen_metrics_urls
+            .iter()
+            .filter(|_| side == Side::Client);
+        self.listen_urls(side)
+            .chain(metrics)
+            .find(|url| url.scheme.is_tls())
+    }
+
     /// The listeners of a side that give access to data.
     pub(crate) fn listen_urls(&self, side: Side) -> impl Iterator<Item = &Url> {
         let lists: [&[Url]; 2] = match side {
@@ -92,38 +110,41 @@ pub(super) fn check(
     let client_cert = ("client-cert-file", tls.client_cert_file.is_some());
     let client_key = ("client-key-file", tls.client_key_file.is_some());
     let ca = ("trusted-ca-file", tls.trusted_ca_file.is_some());
-    for ((setting, is_set), (needed, is_there)) in [
-        (cert, key),
-        (key, cert),
-        (client_cert, client_key),
-        (client_key, client_cert),
-        // etcd would trust every public CA.
-        (("client-cert-auth", tls.client_cert_auth), ca),
-        (("crl-file", tls.crl_file.is_some()), ca),
-        (("cert-allowed-cn", !tls.allowed_cns.is_empty()), ca),
+    let listener = config.tls_listener(side);
+    // etcd would admit clients with a certificate of any public CA. Members are all rejected instead, so that a single
+    // member can still run.
+    let is_open = side == Side::Client;
+    for ((setting, is_set), (needed, is_there), is_fatal) in [
+        (cert, key, true),
+        (key, cert, !tls.auto_tls),
+        (client_cert, client_key, true),
+        (client_key, client_cert, true),
+        (("client-cert-auth", tls.client_cert_auth), ca, is_open),
+        (("crl-file", tls.crl_file.is_some()), ca, false),
+        (
+            ("cert-allowed-cn", !tls.allowed_cns.is_empty()),
+            ca,
+            is_open,
+        ),
         (
             ("cert-allowed-hostname", !tls.allowed_hostnames.is_empty()),
             ca,
+            is_open,
         ),
     ] {
         if is_set && !is_there {
-            return Err(ConfigError::Needs {
+            let error = ConfigError::Needs {
                 setting: side.flag(setting),
                 needed: side.flag(needed),
-            });
+            };
+            if is_fatal && listener.is_some() {
+                return Err(error);
+            }
+            warnings.push(error.to_string());
         }
     }
     let has_certificate = cert.1 || tls.auto_tls;
-    let metrics = config
-        .listen_metrics_urls
-        .iter()
-        .filter(|_| side == Side::Client);
-    if !has_certificate
-        && let Some(url) = config
-            .listen_urls(side)
-            .chain(metrics)
-            .find(|url| url.scheme.is_tls())
-    {
+    if !has_certificate && let Some(url) = listener {
         let [cert, key, auto] = [cert.0, key.0, "auto-tls"].map(|it| side.flag(it));
         return Err(ConfigError::Needs {
             setting: format!("listening on {url}"),

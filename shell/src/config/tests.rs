@@ -17,7 +17,7 @@ fn run_with_file(args: &str, env: &[&str], file: Option<&str>) -> Result<Startup
         let (name, value) = variable.split_once('=').unwrap();
         (name.to_owned(), value.to_owned())
     });
-    parse(args, env, |path| match file {
+    parse(args, env, Some([192, 0, 2, 7].into()), |path| match file {
         Some(text) if path == Path::new("conf.yml") => Ok(text.to_owned()),
         _ => Err(io::ErrorKind::NotFound.into()),
     })
@@ -52,6 +52,10 @@ fn fault(startup: Result<Startup, ConfigError>) -> (String, u8) {
     let text = error.to_string();
     assert!(!text.contains('\n'), "an error is one line: {text:?}");
     (text, error.exit_code())
+}
+
+fn check_bootstrap(config: &Config) -> Result<(), ConfigError> {
+    crate::cluster::peer_urls::check_advertised(config, Duration::ZERO)
 }
 
 fn texts(urls: &[Url]) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! Parses and stores flag values according to the kind of each flag.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -26,15 +27,47 @@ pub(super) enum Value {
     LogOutputs(Vec<LogOutput>),
 }
 
-/// Parses a value of the command line or the environment. The error says what was expected.
-pub(super) fn parse(flag: &Flag, text: &str) -> Result<Value> {
+/// Parses a value of the command line or the environment. The error says what was expected. If etcd accepts a value that
+/// cannot be used, another one is returned, and `warnings` says so.
+fn parse(flag: &Flag, text: &str, warnings: &mut Vec<String>) -> Result<Value> {
+    let mut changed = |to: &dyn Display| {
+        warnings.push(format!(
+            "--{}={text} is out of range; using {to}",
+            flag.name
+        ))
+    };
+    let mut clamp = |number: i128, min: i64, max: i64| {
+        let clamped = number.clamp(min.into(), max.into());
+        if clamped != number {
+            changed(&clamped);
+        }
+        Value::Integer(clamped.try_into().expect("it is between two i64"))
+    };
     match flag.kind {
         Kind::Text | Kind::Ignored => Ok(Value::Text(text.to_owned())),
         Kind::Bool => parse_bool(text).map(Value::Bool),
         Kind::Integer(min, max) => parse_integer(text, min, max).map(Value::Integer),
+        Kind::Unsigned(max) => {
+            let number = whole_number(text).and_then(|it| u64::try_from(it).ok());
+            Ok(clamp(
+                number.ok_or_else(|| expected_number(0, i64::MAX))?.into(),
+                0,
+                max,
+            ))
+        }
+        Kind::Signed(min, max) => Ok(clamp(
+            parse_integer(text, i64::MIN, i64::MAX)?.into(),
+            min,
+            max,
+        )),
         Kind::Duration => {
-            let nanoseconds = duration::parse_nanoseconds(text)?;
-            from_nanoseconds(nanoseconds)
+            let nanoseconds = u64::try_from(duration::parse_nanoseconds(text)?);
+            let nanoseconds = nanoseconds.inspect_err(|_| changed(&0)).unwrap_or(0);
+            Ok(Value::Duration(Duration::from_nanos(nanoseconds)))
+        }
+        Kind::Lenient(words) => {
+            let word = parse_choice(text, words).inspect_err(|_| changed(&words[0]));
+            Ok(Value::Text(word.unwrap_or_else(|_| words[0].to_owned())))
         }
         Kind::ListenUrls | Kind::AdvertiseUrls => url::parse_list(text)
             .map(Value::Urls)
@@ -43,25 +76,13 @@ pub(super) fn parse(flag: &Flag, text: &str) -> Result<Value> {
         Kind::List => Ok(Value::List(split_list(text).map(str::to_owned).collect())),
         Kind::Choice(words) => parse_choice(text, words).map(Value::Text),
         Kind::AuthToken => parse_auth_token(text).map(Value::Text),
+        Kind::Retention if duration::parse_nanoseconds(text).is_ok_and(|it| it < 0) => {
+            changed(&0);
+            Ok(Value::Text("0".to_owned()))
+        }
         Kind::Retention => parse_retention(text).map(Value::Text),
         Kind::FeatureGates => FeatureGates::parse(text).map(Value::FeatureGates),
         Kind::LogOutputs => parse_log_outputs(split_list(text)).map(Value::LogOutputs),
-    }
-}
-
-/// Converts a duration from the configuration file, where durations are given in nanoseconds.
-pub(super) fn from_nanoseconds(nanoseconds: i64) -> Result<Value> {
-    u64::try_from(nanoseconds)
-        .map(|nanoseconds| Value::Duration(Duration::from_nanos(nanoseconds)))
-        .map_err(|_| anyhow!("a duration must not be negative here"))
-}
-
-/// Checks a number against the bounds of its flag.
-pub(super) fn check_bounds(number: i64, min: i64, max: i64) -> Result<i64> {
-    if (min..=max).contains(&number) {
-        Ok(number)
-    } else {
-        Err(expected_number(min, max))
     }
 }
 
@@ -69,6 +90,8 @@ pub(super) fn check_bounds(number: i64, min: i64, max: i64) -> Result<i64> {
 #[derive(Debug, Default)]
 pub(super) struct FlagValues {
     given: BTreeMap<&'static str, (Value, SettingOrigin)>,
+    /// Says which values have been changed.
+    pub(super) warnings: Vec<String>,
 }
 
 impl FlagValues {
@@ -79,14 +102,12 @@ impl FlagValues {
         text: &str,
         origin: SettingOrigin,
     ) -> Result<(), ConfigError> {
-        if text.is_empty()
-            && !flag.is_boolean()
-            && !matches!(flag.kind, Kind::Integer(..) | Kind::Duration)
+        if text.is_empty() && !flag.is_boolean() && !flag.is_number() && flag.kind != Kind::Duration
         {
             self.given.remove(flag.name);
             return Ok(());
         }
-        match parse(flag, text) {
+        match parse(flag, text, &mut self.warnings) {
             Ok(value) => {
                 self.keep(flag, value, origin);
                 Ok(())
@@ -207,7 +228,7 @@ pub(super) fn default_value(flag: &Flag) -> Value {
     if flag.default.is_empty() && matches!(flag.kind, Kind::Choice(_)) {
         return Value::Text(String::new());
     }
-    match parse(flag, flag.default) {
+    match parse(flag, flag.default, &mut Vec::new()) {
         Ok(value) => value,
         Err(reason) => panic!(
             "the flag table's default of --{} does not parse: {reason}",
@@ -283,12 +304,13 @@ fn parse_bool(text: &str) -> Result<bool> {
 }
 
 fn parse_integer(text: &str, min: i64, max: i64) -> Result<i64> {
-    let number = whole_number(text).ok_or_else(|| expected_number(min, max))?;
-    check_bounds(number, min, max)
+    let number = whole_number(text).and_then(|it| i64::try_from(it).ok());
+    let number = number.filter(|it| (min..=max).contains(it));
+    number.ok_or_else(|| expected_number(min, max))
 }
 
 /// A number as Go's flag package reads it. It may be `0x10` or `100_000`, and a leading 0 makes it octal.
-fn whole_number(text: &str) -> Option<i64> {
+pub(super) fn whole_number(text: &str) -> Option<i128> {
     let unsigned = text.trim_start_matches(['+', '-']);
     let sign = &text[..text.len() - unsigned.len()];
     let lower = unsigned.to_ascii_lowercase();
@@ -304,7 +326,7 @@ fn whole_number(text: &str) -> Option<i64> {
     if misplaced || radix == 10 && digits.starts_with('_') || sign.len() > 1 {
         return None;
     }
-    i64::from_str_radix(&format!("{sign}{}", digits.replace('_', "")), radix).ok()
+    i128::from_str_radix(&format!("{sign}{}", digits.replace('_', "")), radix).ok()
 }
 
 fn expected_number(min: i64, max: i64) -> anyhow::Error {
@@ -324,7 +346,8 @@ fn parse_choice(text: &str, words: &[&str]) -> Result<String> {
 }
 
 fn parse_auth_token(text: &str) -> Result<String> {
-    if text == "simple" || text == "jwt" || text.starts_with("jwt,") {
+    if text == "simple" || text.starts_with("simple,") || text == "jwt" || text.starts_with("jwt,")
+    {
         return Ok(text.to_owned());
     }
     bail!("expected simple, or jwt with its options")
@@ -334,13 +357,7 @@ fn parse_auth_token(text: &str) -> Result<String> {
 fn parse_retention(text: &str) -> Result<String> {
     let is_zero = match text.parse::<u64>() {
         Ok(number) => number == 0,
-        Err(_) => match duration::parse_nanoseconds(text) {
-            Ok(nanoseconds) if nanoseconds < 0 => {
-                bail!("a retention must not be negative");
-            }
-            Ok(nanoseconds) => nanoseconds == 0,
-            Err(error) => return Err(error.into()),
-        },
+        Err(_) => duration::parse_nanoseconds(text)? == 0,
     };
     Ok(if is_zero {
         "0".to_owned()

@@ -1,16 +1,17 @@
 //! Reads the YAML configuration file, which replaces flags and variables.
 //!
-//! Keys are the names of flags, in lower or upper case, except in nested sections. Durations are whole nanoseconds.
-//! Unknown keys are ignored with a warning, but a misspelt one is an error.
+//! Keys are the names of flags, in lower or upper case, except in nested sections. A duration without a unit is in
+//! nanoseconds. Unknown keys are ignored with a warning, as in etcd, but a misspelt security setting is an error.
 
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail};
-use yaml_rust2::{Yaml, YamlLoader};
+use yaml_rust2::Yaml;
 
 use super::error::{ConfigError, SettingOrigin};
-use super::flag_table::{self, Flag, Kind};
+use super::flag_table::{self, Flag, Kind, Support};
 use super::value::{self, FlagValues, Value};
+use super::yaml_tree;
 
 /// Parses the text of a file. `path` is used in errors only.
 pub(super) fn read(
@@ -22,27 +23,32 @@ pub(super) fn read(
         path: path.to_owned(),
         fault,
     };
-    let documents =
-        YamlLoader::load_from_str(text).map_err(|error| malformed(one_line(&error.to_string())))?;
+    let document =
+        yaml_tree::parse(text).map_err(|error| malformed(one_line(&error.to_string())))?;
+    for key in document.repeated_keys.iter().map(key_name) {
+        warnings.push(format!(
+            "the key {key:?} of the configuration file is repeated, and the last value counts"
+        ));
+    }
     let mut reading = Reading {
         path,
         settings: FlagValues::default(),
         warnings,
     };
-    match documents.first() {
-        None | Some(Yaml::Null) => {}
-        Some(Yaml::Hash(entries)) => {
+    match &document.root {
+        Yaml::Null => {}
+        Yaml::Hash(entries) => {
             for (key, node) in entries {
                 reading.top_level(&key_name(key), node)?;
             }
         }
-        Some(_) => {
+        _ => {
             return Err(malformed(
                 "expected a mapping of settings, such as \"name: default\"".to_owned(),
             ));
         }
     }
-    if documents.len() > 1 {
+    if document.is_followed {
         reading
             .warnings
             .push("only the first document of the configuration file is read".to_owned());
@@ -70,7 +76,14 @@ impl Reading<'_> {
                 Ok(())
             }
             _ => match flag_table::find(key) {
-                Some(flag) => self.set(flag, key, node),
+                Some(flag) => match self.set(flag, key, node) {
+                    // etcd ignores several of these keys, whatever their values.
+                    Err(error) if flag.support != Support::Supported => {
+                        self.warnings.push(error.to_string());
+                        Ok(())
+                    }
+                    result => result,
+                },
                 None if FORMER_KEYS.contains(&key) || key.starts_with("experimental-") => {
                     self.warnings.push(format!(
                         "the key {key:?} of the configuration file is ignored: etcd has removed it"
@@ -85,7 +98,7 @@ impl Reading<'_> {
         }
     }
 
-    /// A key that differs from a known one in a letter or two is an error. Others are ignored.
+    /// Ignores a key, unless it differs from a security setting in only a letter or two.
     fn unknown(
         &mut self,
         key: &str,
@@ -95,11 +108,20 @@ impl Reading<'_> {
         let distances = known.map(|known| (strsim::osa_distance(key, known), known));
         match distances.min() {
             Some((distance, nearest)) if distance <= 2 && distance * 4 <= key.len() => {
-                Err(ConfigError::MisspeltKey {
+                let is_for_security = flag_table::is_for_security(nearest)
+                    || [nearest, path]
+                        .iter()
+                        .any(|it| it.contains("-transport-security"));
+                let error = ConfigError::MisspeltKey {
                     path: self.path.to_owned(),
                     key: path.to_owned(),
                     nearest,
-                })
+                };
+                if is_for_security {
+                    return Err(error);
+                }
+                self.warnings.push(format!("{error} It is ignored"));
+                Ok(())
             }
             _ => {
                 self.ignored(path);
@@ -151,10 +173,15 @@ impl Reading<'_> {
         }
         let origin = SettingOrigin::File(key.to_owned());
         let parsed = match (flag.kind, node) {
-            (Kind::Duration, Yaml::Integer(nanoseconds)) => value::from_nanoseconds(*nanoseconds),
-            (Kind::Duration, _) => Err(anyhow!(
-                "expected whole nanoseconds, such as 5000000000 for 5s"
-            )),
+            (Kind::Duration, _) if let Some(number) = whole_number(node) => {
+                return self.settings.set(flag, &format!("{number}ns"), origin);
+            }
+            (kind, Yaml::Real(_))
+                if (flag.is_number() || kind == Kind::Retention)
+                    && let Some(number) = whole_number(node) =>
+            {
+                return self.settings.set(flag, &number.to_string(), origin);
+            }
             (Kind::Bool, Yaml::String(word)) => parse_old_bool(word).map(Value::Bool),
             (Kind::List, Yaml::Array(items)) if items.is_empty() => return Ok(()),
             (Kind::List, Yaml::Array(items)) => texts(items).map(Value::List),
@@ -194,6 +221,13 @@ fn parse_old_bool(word: &str) -> Result<bool> {
         "false" | "no" | "off" | "n" => Ok(false),
         _ => bail!("expected true or false"),
     }
+}
+
+/// A whole number in any notation. Helm writes large ones with an exponent, such as `8.589934592e+09`.
+fn whole_number(node: &Yaml) -> Option<i128> {
+    let text = scalar(node)?;
+    let real = || text.parse::<f64>().ok().filter(|it| it.fract() == 0.0);
+    value::whole_number(&text).or_else(|| format!("{:.0}", real()?).parse().ok())
 }
 
 fn texts(items: &[Yaml]) -> Result<Vec<String>> {

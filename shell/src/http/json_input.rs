@@ -1,6 +1,6 @@
 //! Transcodes JSON requests to gRPC messages, using the API's protobuf descriptors and without building a JSON tree.
 //!
-//! It accepts what etcd's gateway accepts, with one exception: an unknown enum name is an error. etcd treats it as the
+//! It accepts what etcd's gateway accepts, with one exception: an unknown enum name, even a quoted number, is an error. etcd treats it as the
 //! first value of the enum, so a misspelt compare does the opposite of what was meant. Errors never quote a value,
 //! because it may be a password.
 
@@ -277,12 +277,8 @@ impl<'de> Visitor<'de> for Field<'_> {
                 Some(bytes) => self.bytes(&bytes),
                 None => self.invalid(),
             },
-            Kind::Enum(names) => match names
-                .get_value_by_name(text)
-                .map(|it| it.number().into())
-                .or_else(|| text.parse().ok())
-            {
-                Some(number) => self.number(Some(number)),
+            Kind::Enum(names) => match names.get_value_by_name(text) {
+                Some(value) => self.number(Some(value.number().into())),
                 None => {
                     let known: Vec<_> = names.values().map(|it| it.name().to_owned()).collect();
                     Err(E::custom(format!(

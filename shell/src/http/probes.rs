@@ -284,7 +284,7 @@ mod tests {
         published.cluster.alarms.push(Alarm {
             member_id: 1,
             kind: AlarmType::Nospace.into(),
-            until_bytes: None,
+            ..Alarm::default()
         });
         let (context, _receiver) = member_with(published);
         let response = read(serve(&context, false, &request(Method::GET, "/health")));

@@ -15,7 +15,7 @@ use crate::config::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use crate::dispatch::Dispatcher;
 use crate::overload::Call;
 use crate::rpc::{methods, status};
-use crate::services::maintenance::{allocated, quota_in_force};
+use crate::services::maintenance::{allocated, in_use, quota_in_force};
 use crate::{admin, metrics};
 
 /// About the longest response.
@@ -60,7 +60,7 @@ fn read_state(context: &Context) {
     metrics::APPLIED.set(published.applied.cast_signed());
     metrics::QUOTA.set(quota_in_force(&published));
     metrics::SIZE.set(allocated(published.bytes_in_use));
-    metrics::SIZE_IN_USE.set(published.bytes_in_use.cast_signed());
+    metrics::SIZE_IN_USE.set(in_use(published.bytes_in_use));
     metrics::REVISION.set(published.view.revision());
     metrics::COMPACT_REVISION.set(published.view.compact_revision());
     metrics::KEYS.set(published.view.key_count() as i64);

@@ -107,14 +107,19 @@ pub(crate) enum DriverExit {
     LostDirectory { known: u64, peer: Option<u64> },
 }
 
+/// A tenth of the time after which a WAL write counts as stalled with default flags.
+const LONG_STEP: Duration = Duration::from_millis(50);
+
 /// Responses that are not queued yet, by connection thread.
 type Responses = [Vec<(Token, MemberResponse)>];
 
 impl Driver {
     /// Runs until the server shuts down, the disk fails, or the member must stop.
-    pub(crate) fn run(mut self) -> DriverExit {
+    /// `started` is the time that was passed to [`Member::new`].
+    pub(crate) fn run(mut self, started: Duration) -> DriverExit {
         let mut responses: Vec<_> = self.response_queues.iter().map(|_| Vec::new()).collect();
         self.collect_outputs(self.origin.elapsed(), &mut responses);
+        self.end_step(started, &mut responses);
         self.flush(&mut responses);
         loop {
             // Checked before the wait: the log may say from the start that this member was removed, and then no call
@@ -193,6 +198,19 @@ impl Driver {
     /// Gives the member an input, and collects its outputs.
     fn handle(&mut self, input: Input, responses: &mut Responses) {
         let now = self.origin.elapsed();
+        self.step(now, input, responses);
+        self.end_step(now, responses);
+    }
+
+    /// Tells the member if the step that began at `began` was so long that it could be taken for a slow disk.
+    fn end_step(&mut self, began: Duration, responses: &mut Responses) {
+        let now = self.origin.elapsed();
+        if now - began >= LONG_STEP {
+            self.step(now, Input::StepEnded, responses);
+        }
+    }
+
+    fn step(&mut self, now: Duration, input: Input, responses: &mut Responses) {
         if let Some(recorder) = &mut self.recorder {
             recorder.input(now, &input);
         }

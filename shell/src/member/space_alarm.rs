@@ -19,14 +19,16 @@ pub(super) fn report(before: &Published, now: &Published) {
             in_use = now.usage.bytes,
             quota = quota.bytes,
             member_id,
-            "the store is full, so writes that add data are rejected. Delete keys and compact, or raise \
+            refused_bytes = alarm.refused_bytes,
+            "the store is full, so writes that do not fit are rejected. Delete keys and compact, or raise \
              --quota-backend-bytes; the smallest value among the voters applies"
         ),
         None => tracing::warn!(
             in_use = now.usage.memory_bytes,
             quota = memory.map(|it| it.bytes),
             member_id,
-            "the store has reached the memory limit of member {member_id}, so writes that add data are rejected. \
+            refused_bytes = alarm.refused_bytes,
+            "the store has reached the memory limit of member {member_id}, so writes that do not fit are rejected. \
              Delete keys and compact, or raise that member's memory limit and restart it"
         ),
     }

@@ -11,7 +11,8 @@ use tokio_util::either::Either;
 
 use super::dns;
 use crate::config::{Endpoint, Side, Url};
-use crate::tls::{Names, Tls, log_rejection};
+use crate::tls::{Names, Tls};
+use crate::transport::rejection::log_rejection;
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
 /// A lookup takes a thread and cannot be cancelled.

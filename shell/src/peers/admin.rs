@@ -15,10 +15,10 @@ use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::Status;
 
+use super::Dialer;
 use super::unary::frame_status;
 use super::{LocalMember, unary};
 use crate::config::Url;
-use crate::tls::Tls;
 
 pub(super) const PATH: &str = "/metastore.peer.v1.Peer/Admin";
 
@@ -105,7 +105,7 @@ pub(super) async fn serve(
 /// Queries members concurrently at their peer URLs. The results are in the order of the members.
 pub(crate) async fn ask_all(
     members: Vec<(Vec<String>, AdminRequest)>,
-    tls: Option<Tls>,
+    dialer: Dialer,
     timeout: Duration,
 ) -> Result<Vec<AdminResult>, Status> {
     if members.is_empty() {
@@ -120,7 +120,7 @@ pub(crate) async fn ask_all(
             .build()?;
         let all = members
             .iter()
-            .map(|(urls, request)| ask(urls, request, tls.as_ref(), timeout));
+            .map(|(urls, request)| ask(urls, request, &dialer, timeout));
         let results = LocalSet::new().block_on(&runtime, join_all(all));
         // A DNS lookup may hang; nothing waits for its end.
         runtime.shutdown_background();
@@ -135,12 +135,12 @@ pub(crate) async fn ask_all(
 async fn ask(
     urls: &[String],
     request: &AdminRequest,
-    tls: Option<&Tls>,
+    dialer: &Dialer,
     timeout: Duration,
 ) -> AdminResult {
     let mut result = Err(Status::unavailable("it has no peer URL"));
     for url in urls.iter().filter_map(|it| it.parse::<Url>().ok()) {
-        let called = tokio::time::timeout(timeout, unary::call(&url, tls, PATH, request));
+        let called = tokio::time::timeout(timeout, unary::call(&url, dialer, PATH, request));
         let silent = |_| Err(Status::unavailable(format!("no answer within {timeout:?}")));
         result = called.await.unwrap_or_else(silent);
         if !result

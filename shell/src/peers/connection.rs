@@ -17,6 +17,7 @@ use anyhow::{Context as _, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::body::{Body, Incoming};
+use metastore_core::api::response::MemberInfo;
 use metastore_core::peers::frame::FrameDecoder;
 use metastore_core::peers::send_queue::Health;
 use metastore_core::raft::PeerMessage;
@@ -164,6 +165,16 @@ impl PeerConnections {
         }
         *self.shared.urls.borrow_mut() = parsed;
         self.shared.count_loss();
+    }
+
+    /// Whether these connections go to a URL of that member.
+    pub(super) fn has_url_of(&self, member: &MemberInfo) -> bool {
+        let urls = self.shared.urls.borrow();
+        member
+            .peer_urls
+            .iter()
+            .flat_map(|it| it.parse())
+            .any(|it| urls.contains(&it))
     }
 
     /// Queues a message on the appropriate connection, or returns it if that queue is full.
@@ -340,7 +351,7 @@ impl PeerConnection {
         let connect_timeout = self.peer.local.election_timeout;
         let permits = Arc::clone(&self.peer.permits.borrow());
         let permit = permits.acquire_owned().await?;
-        match timeout(connect_timeout, dial::connect(&url)).await {
+        match timeout(connect_timeout, self.peer.local.dialer.connect(&url)).await {
             Ok(Ok(stream)) => Ok((permit, stream, url)),
             Ok(Err(error)) => bail!("{url}: {error}"),
             Err(_) => bail!("{url}: cannot connect within {connect_timeout:?}"),
@@ -363,7 +374,7 @@ impl PeerConnection {
             known: self.peer.directories.borrow().known.clone(),
         };
         let queue = Rc::clone(&self.queue);
-        let stream = dial::secure(stream, &url, local.tls.as_ref()).await;
+        let stream = local.dialer.secure(stream, &url).await;
         let stream = stream.map_err(|error| DialError::Unreachable(format!("{url}: {error}")))?;
         let connection = (stream, permit);
         dial::shake_hands(connection, &url, &handshake, queue, HANDSHAKE_TIMEOUT).await

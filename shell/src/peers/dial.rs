@@ -1,4 +1,4 @@
-//! Opens a connection to another member and performs the handshake.
+//! Performs the handshake on a connection to another member, and opens the stream of its messages.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -14,17 +14,13 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
 use metastore_core::peers::send_queue::{QueueLimits, SendQueue};
-use tokio::net::{TcpStream, UnixStream};
 use tokio::time::Instant;
-use tokio_util::either::Either;
 use tonic::{Code, Status};
 
-use super::dns;
+use super::dialer::PeerStream;
 use super::handshake::Handshake;
 use super::local_task::{LocalExecutor, LocalTask};
-use crate::config::{Endpoint, Url};
-use crate::tls::Tls;
-use crate::transport::socket::{self, MaybeTlsStream, Stream};
+use crate::config::Url;
 
 /// A send queue, shared by the owner of the peer, the task that maintains the connection, and the connection itself.
 pub(super) type SharedSendQueue = Rc<RefCell<SendQueue<Instant>>>;
@@ -149,7 +145,7 @@ impl Body for OutgoingFrames {
 /// Sends the handshake on a connection to `url`, and waits until the receiver accepts it. The second element of
 /// `connection` is dropped when the connection closes.
 pub(super) async fn shake_hands<T: 'static>(
-    connection: (MaybeTlsStream, T),
+    connection: (PeerStream, T),
     url: &Url,
     handshake: &Handshake,
     queue: SharedSendQueue,
@@ -165,12 +161,13 @@ pub(super) async fn shake_hands<T: 'static>(
 }
 
 async fn request_delivery<T: 'static>(
-    (stream, kept): (MaybeTlsStream, T),
+    (stream, kept): (PeerStream, T),
     url: &Url,
     handshake: &Handshake,
     queue: SharedSendQueue,
 ) -> Result<AcceptedStream, DialError> {
-    let unreachable = |error: String| DialError::Unreachable(format!("{url}: {error}"));
+    let alert = stream.alert.clone();
+    let unreachable = |error: String| DialError::Unreachable(format!("{url}: {}", alert.or(error)));
     let (mut sender, connection) = Builder::new(LocalExecutor)
         .max_send_buf_size(HTTP2_FRAME_BYTES_MAX as usize)
         .handshake::<_, OutgoingFrames>(TokioIo::new(stream))
@@ -218,34 +215,6 @@ pub(super) fn request_uri(url: &Url, method: &str) -> String {
         true => format!("http://localhost{method}"),
         false => format!("{url}{method}"),
     }
-}
-
-/// Performs the TLS handshake if the URL requires one.
-pub(super) async fn secure(
-    stream: Stream,
-    url: &Url,
-    tls: Option<&Tls>,
-) -> anyhow::Result<MaybeTlsStream> {
-    match (url.scheme.is_tls(), tls) {
-        (false, _) => Ok(Either::Left(stream)),
-        (true, Some(tls)) => tls.connect(stream, url).await,
-        (true, None) => {
-            anyhow::bail!("cannot verify the peer, because --peer-trusted-ca-file is not set")
-        }
-    }
-}
-
-/// Connects to a URL.
-pub(super) async fn connect(url: &Url) -> io::Result<Stream> {
-    let stream = match &url.endpoint {
-        Endpoint::Unix(path) => Either::Right(UnixStream::connect(path).await?),
-        Endpoint::Tcp { host, port } => Either::Left(match url.socket_address() {
-            Some(address) => TcpStream::connect(address).await?,
-            None => TcpStream::connect(&dns::resolve(host, *port).await?[..]).await?,
-        }),
-    };
-    socket::set_options(&stream)?;
-    Ok(stream)
 }
 
 #[cfg(test)]
@@ -317,15 +286,10 @@ mod tests {
             to: 3,
             ..Handshake::default()
         };
-        let stream = connect(url).await.expect("a listener");
-        shake_hands(
-            (Either::Left(stream), ()),
-            url,
-            &handshake,
-            Rc::clone(queue),
-            TIMEOUT,
-        )
-        .await
+        let dialer = super::super::Dialer::default();
+        let stream = dialer.connect(url).await.expect("a listener");
+        let stream = dialer.secure(stream, url).await.expect("no TLS");
+        shake_hands((stream, ()), url, &handshake, Rc::clone(queue), TIMEOUT).await
     }
 
     async fn within_a_second(seen: &mut mpsc::UnboundedReceiver<Seen>) -> Option<Seen> {

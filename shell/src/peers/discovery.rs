@@ -11,10 +11,10 @@ use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::Dialer;
 use super::local_task::LocalTask;
 use super::unary;
 use crate::config::Url;
-use crate::tls::Tls;
 
 /// The path of the method that lists the members.
 pub(super) const LIST_MEMBERS: &str = "/metastore.peer.v1.Peer/ListMembers";
@@ -61,13 +61,13 @@ const STARTING_TIMEOUT: Duration = Duration::from_secs(30);
 /// The outer result is an error if no runtime can be created.
 pub(crate) fn discover(
     urls: &[Url],
-    tls: Option<&Tls>,
+    dialer: &Dialer,
     timeout: DiscoveryTimeout,
 ) -> io::Result<Vec<anyhow::Result<DiscoveredCluster>>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let results = LocalSet::new().block_on(&runtime, ask_all(urls, tls, timeout));
+    let results = LocalSet::new().block_on(&runtime, ask_all(urls, dialer, timeout));
     // A DNS lookup may hang; nothing waits for its end.
     runtime.shutdown_background();
     Ok(results)
@@ -75,7 +75,7 @@ pub(crate) fn discover(
 
 async fn ask_all(
     urls: &[Url],
-    tls: Option<&Tls>,
+    dialer: &Dialer,
     timeout: DiscoveryTimeout,
 ) -> Vec<anyhow::Result<DiscoveredCluster>> {
     let no_response = |url| Err(anyhow!("{url}: no answer within {:?}", timeout.total));
@@ -84,7 +84,7 @@ async fn ask_all(
     let requests = urls.iter().cloned().enumerate();
     let _requests: Vec<LocalTask> = requests
         .map(|(index, url)| {
-            LocalTask::spawn(ask_repeatedly(index, url, tls.cloned(), sender.clone()))
+            LocalTask::spawn(ask_repeatedly(index, url, dialer.clone(), sender.clone()))
         })
         .collect();
     let began = Instant::now();
@@ -116,11 +116,11 @@ async fn ask_all(
 async fn ask_repeatedly(
     index: usize,
     url: Url,
-    tls: Option<Tls>,
+    dialer: Dialer,
     results: mpsc::UnboundedSender<(usize, Result<DiscoveredCluster, DiscoveryError>)>,
 ) {
     loop {
-        let result = list_members(&url, tls.as_ref()).await;
+        let result = list_members(&url, &dialer).await;
         let done = result.is_ok();
         if results.send((index, result)).is_err() || done {
             return;
@@ -129,8 +129,8 @@ async fn ask_repeatedly(
     }
 }
 
-async fn list_members(url: &Url, tls: Option<&Tls>) -> Result<DiscoveredCluster, DiscoveryError> {
-    let response = unary::call(url, tls, LIST_MEMBERS, &ListMembersRequest {}).await;
+async fn list_members(url: &Url, dialer: &Dialer) -> Result<DiscoveredCluster, DiscoveryError> {
+    let response = unary::call(url, dialer, LIST_MEMBERS, &ListMembersRequest {}).await;
     // A proxy in front of a dead member has the same code, but not this text.
     let response: ListMembersResponse = response.map_err(|status| match status.message() {
         MEMBERS_UNKNOWN => DiscoveryError::Starting,

@@ -113,7 +113,7 @@ async fn serve(
         return tracing::debug!(error = %error, "a peer connection closed while it was being set up");
     }
     let members = std::sync::Arc::clone(&transport.borrow().members);
-    let tls = transport.borrow().local.tls.clone();
+    let tls = transport.borrow().local.dialer.tls.clone();
     let socket = match (encryption, tls) {
         (Encryption::None, _) => Some(Either::Left(socket)),
         (_, Some(tls)) => address_check::accept(&tls, socket, &members).await,

@@ -48,7 +48,7 @@ impl TestMember {
     fn start(cluster_id: u64, id: u64, listener: TcpListener, others: &[MemberInfo]) -> Self {
         let local = LocalMember {
             admin: Default::default(),
-            tls: None,
+            dialer: Dialer::default(),
             cluster_id,
             member_id: id,
             directory_id: 10 * id,
@@ -493,16 +493,11 @@ async fn connect_as(
         to: 2,
         ..Default::default()
     };
-    let stream = dial::connect(url).await.expect("a listener");
+    let dialer = Dialer::default();
+    let stream = dialer.connect(url).await.expect("a listener");
+    let stream = dialer.secure(stream, url).await.expect("no TLS");
     let queue = dial::send_queue();
-    dial::shake_hands(
-        (tokio_util::either::Either::Left(stream), ()),
-        url,
-        &handshake,
-        queue,
-        TIMEOUT,
-    )
-    .await
+    dial::shake_hands((stream, ()), url, &handshake, queue, TIMEOUT).await
 }
 
 #[test]
@@ -537,7 +532,8 @@ fn discovery_waits_for_a_member_that_is_replaying_its_log() {
         thread::sleep(DISCOVERY.total * 3);
         outbound.set_members([member(1, address), member(2, address)].into());
     });
-    let results = discovery::discover(&[url(address)], None, DISCOVERY).expect("a runtime");
+    let results =
+        discovery::discover(&[url(address)], &Dialer::default(), DISCOVERY).expect("a runtime");
     replaying.join().expect("no panic");
     let cluster = results[0].as_ref().expect("it knows in the end");
     let ids: Vec<u64> = cluster.members.iter().map(|it| it.id).collect();
@@ -560,7 +556,8 @@ fn discovery_finds_a_member_that_starts_late_and_does_not_wait_for_one_that_neve
         TestMember::start(CLUSTER, 1, socket, &[member(1, address)])
     });
     let began = Instant::now();
-    let results = discovery::discover(&[late, never], None, DISCOVERY).expect("a runtime");
+    let results =
+        discovery::discover(&[late, never], &Dialer::default(), DISCOVERY).expect("a runtime");
     assert!(began.elapsed() < Duration::from_secs(2));
     assert!(results[0].is_ok(), "{results:?}");
     let failed = results[1].as_ref().expect_err("nothing listens there");

@@ -11,25 +11,26 @@ use metastore_core::peers::frame::{self, FrameDecoder, FrameError};
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::dial::{connect, request_uri, secure};
+use super::dial::request_uri;
+use super::dialer::Dialer;
 use super::local_task::{LocalExecutor, LocalTask};
 use crate::config::Url;
-use crate::tls::Tls;
 
 /// Makes the call, without a timeout. Must be called within a `LocalSet`.
 pub(super) async fn call<T: Message + Default>(
     url: &Url,
-    tls: Option<&Tls>,
+    dialer: &Dialer,
     path: &str,
     message: &impl Message,
 ) -> Result<T, Status> {
-    let stream = secure(connect(url).await.map_err(failed)?, url, tls)
-        .await
-        .map_err(failed)?;
+    let stream = dialer.connect(url).await.map_err(failed)?;
+    let stream = dialer.secure(stream, url).await.map_err(failed)?;
+    let alert = stream.alert.clone();
+    let broken = |error| failed(alert.or(error));
     let (mut sender, connection) = Builder::new(LocalExecutor)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(failed)?;
+        .map_err(broken)?;
     // An error also ends the response, whose reader reports it.
     let _connection = LocalTask::spawn(async move { drop(connection.await) });
     let request = Request::post(request_uri(url, path))
@@ -37,7 +38,7 @@ pub(super) async fn call<T: Message + Default>(
         .header(TE, "trailers")
         .body(Full::new(frame::encode(message)))
         .map_err(failed)?;
-    let mut response = sender.send_request(request).await.map_err(failed)?;
+    let mut response = sender.send_request(request).await.map_err(broken)?;
     check_status(response.headers())?;
     let mut frames = FrameDecoder::default();
     while let Some(piece) = response.frame().await {

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,10 +23,11 @@ use crate::config::Side;
 use crate::dispatch::Dispatcher;
 use crate::http::Client;
 use crate::overload::ConnectionLoad;
-use crate::tls::log_rejection;
+use crate::transport::frames::Violation;
 use crate::transport::incoming::{HEADER_FIELDS_MAX, Incoming};
 use crate::transport::listeners::{Encryption, Protocols};
 use crate::transport::preface::PREFACE_TIMEOUT;
+use crate::transport::rejection::log_rejection;
 use crate::transport::socket::{self, Stream};
 use crate::transport::write_buffer::BufferedSocket;
 
@@ -65,7 +67,7 @@ pub(super) async fn serve(
     let serving = async {
         tokio::select! {
             ended = requests => if let Err(error) = ended {
-                tracing::debug!(error = %error, "a connection broke");
+                log_end(&error, address);
             },
             never = load.time_slice.renew() => match never {},
             () = load.stalled() => tracing::warn!("closing a connection whose client does not read its responses"),
@@ -79,6 +81,20 @@ pub(super) async fn serve(
     drop(accepted.permit);
 }
 
+/// Logs why a connection has ended with an error. Only a violation of the protocol needs the operator's attention.
+fn log_end(error: &anyhow::Error, remote: Option<SocketAddr>) {
+    let http2 = error.downcast_ref::<h2::Error>();
+    // h2 keeps only the kind and the text of an error of the socket.
+    let is_violation = http2.is_some_and(|it| {
+        it.is_library() || it.get_io().is_some_and(|it| it.kind() == Violation::KIND)
+    });
+    if is_violation || error.downcast_ref().is_some_and(hyper::Error::is_parse) {
+        log_rejection(Side::Client, remote, error);
+    } else {
+        tracing::debug!(%error, "a connection broke");
+    }
+}
+
 /// Shakes hands if the listener has TLS. `None` if the connection has ended.
 async fn establish(
     socket: Stream,
@@ -87,6 +103,7 @@ async fn establish(
     dispatcher: Arc<Dispatcher>,
     options: &ConnectionOptions,
 ) -> Option<(BufferedSocket, Arc<Client>)> {
+    let remote = socket::remote_address(&socket);
     let uses_tls = encryption == Encryption::Tls
         || tokio::time::timeout(PREFACE_TIMEOUT, socket::begins_with_tls(&socket))
             .await
@@ -94,7 +111,7 @@ async fn establish(
     if uses_tls && encryption == Encryption::None {
         log_rejection(
             Side::Client,
-            socket::remote_address(&socket),
+            remote,
             "the client speaks TLS to a plain port; use http://, or listen on https://",
         );
         return None;
@@ -117,7 +134,7 @@ async fn establish(
         gateway_auth: ConnectionAuth::default(),
         upgraded: Mutex::default(),
     };
-    Some((BufferedSocket::new(stream), Arc::new(client)))
+    Some((BufferedSocket::new(stream, remote), Arc::new(client)))
 }
 
 async fn serve_requests(
@@ -161,6 +178,8 @@ async fn serve_http1(
     let is_for_health = router.protocols == Protocols::HealthOnly;
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
+        // As Go writes them. Scripts search responses for `Content-Type`.
+        .title_case_headers(true)
         .max_headers(HEADER_FIELDS_MAX)
         .header_read_timeout(is_for_health.then_some(HEALTH_REQUEST_TIMEOUT))
         .serve_connection(TokioIo::new(socket), service)

@@ -20,14 +20,13 @@ use super::early_resets::Verdict;
 use super::http2_response::{send_direct, send_response, unless_reset};
 use super::router::{Route, Router};
 use crate::rpc::response_body::Chunk;
+use crate::transport::frames::FRAME_BYTES_MAX;
 use crate::transport::incoming::{Http2Body, Incoming};
 use crate::transport::write_buffer::BufferedSocket;
 
 /// The flow-control window of a stream, in bytes. The largest request fits, so it never waits for an update.
 const WINDOW_BYTES: u32 = 2 << 20;
 
-/// The default of HTTP/2, in bytes. It is below any limit on the size of a message.
-const FRAME_BYTES_MAX: u32 = 16 << 10;
 /// A stream produces no more messages while so many bytes of it wait to be written.
 const STREAM_BUFFER_BYTES: usize = 128 << 10;
 

@@ -20,8 +20,8 @@ use crate::dispatch::MESSAGE_OVERHEAD_BYTES;
 use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
 use crate::overload::{Budgets, LoadLimits};
-use crate::peers::LocalMember;
 use crate::peers::admin::AdminQueue;
+use crate::peers::{Dialer, LocalMember};
 use crate::tls::Tls;
 
 /// Bytes of new log after which a checkpoint is written, so that a restart has little to replay.
@@ -98,12 +98,12 @@ fn member_attributes(config: &Config, identity: &MemberIdentity) -> MemberAttrib
 pub(super) fn local_member(
     config: &Config,
     identity: &MemberIdentity,
-    tls: Option<Tls>,
+    dialer: Dialer,
     admin: AdminQueue,
 ) -> LocalMember {
     let urls = config.initial_advertise_peer_urls.iter();
     LocalMember {
-        tls,
+        dialer,
         admin,
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
@@ -214,7 +214,7 @@ mod tests {
     /// The configuration of these flags.
     fn config_of(flags: &str) -> Config {
         let flags = flags.split(' ').map(Into::into);
-        let startup = config::parse(flags, std::iter::empty(), |_| {
+        let startup = config::parse(flags, std::iter::empty(), None, |_| {
             Err(io::ErrorKind::NotFound.into())
         });
         let Action::Run(config) = startup.expect("flags").action else {

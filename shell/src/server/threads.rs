@@ -199,7 +199,7 @@ impl MemberThread {
             has_published_attributes: false,
             ready: Some(self.ready),
         };
-        Some(driver.run())
+        Some(driver.run(now))
     }
 }
 

@@ -51,6 +51,11 @@ pub(crate) fn allocated(bytes_in_use: u64) -> i64 {
     i64::try_from(pages.saturating_mul(PAGE_BYTES)).unwrap_or(i64::MAX)
 }
 
+/// The bytes in use for `dbSizeInUse`. The result is at least 1, because JSON omits a 0, and scripts expect the field.
+pub(crate) fn in_use(bytes_in_use: u64) -> i64 {
+    i64::try_from(bytes_in_use.max(1)).unwrap_or(i64::MAX)
+}
+
 const PAGE_BYTES: u64 = 4096;
 
 /// The quota in a status when there is none; 0 would mean the default.
@@ -66,7 +71,11 @@ pub(crate) fn quota_in_force(published: &Published) -> i64 {
 /// An alarm as an error in a status.
 fn alarm_text(alarm: &AlarmMember) -> String {
     let kind = AlarmType::try_from(alarm.alarm).map_or("NONE", |kind| kind.as_str_name());
-    format!("memberID:{} alarm:{kind}", alarm.member_id)
+    match alarm.member_id {
+        // The text format of protobuf omits a field with its default value.
+        0 => format!("alarm:{kind}"),
+        id => format!("memberID:{id} alarm:{kind}"),
+    }
 }
 
 /// Whether a text is `X.Y` or `X.Y.Z`.
@@ -87,7 +96,6 @@ impl Maintenance for MaintenanceService {
             .alarms()
             .into_iter()
             .map(|it| alarm_text(&it));
-        let in_use = i64::try_from(published.bytes_in_use).unwrap_or(i64::MAX);
         Ok(Response::new(StatusResponse {
             header: Some(self.request.context.header(published.view.revision())),
             version: config::ETCD_VERSION.to_owned(),
@@ -97,7 +105,7 @@ impl Maintenance for MaintenanceService {
             raft_term: published.term,
             raft_applied_index: published.applied,
             errors: errors.into_iter().chain(alarm).collect(),
-            db_size_in_use: in_use,
+            db_size_in_use: in_use(published.bytes_in_use),
             is_learner: self.request.context.is_learner(&published),
             storage_version: config::ETCD_VERSION.to_owned(),
             db_size_quota: quota_in_force(&published),
@@ -123,7 +131,7 @@ impl Maintenance for MaintenanceService {
         let alarm = Alarm {
             member_id: named.member_id,
             kind: named.alarm,
-            until_bytes: None,
+            ..Alarm::default()
         };
         let alarms = match action {
             Ok(AlarmAction::Get) => {

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use anyhow::{Result, anyhow, bail};
 use rustls::pki_types::UnixTime;
+use x509_parser::der_parser::asn1_rs::{Any, Class, Tag};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
 
 /// Advice with a command that issues a certificate suitable for every use in MetaStore.
@@ -34,9 +35,8 @@ impl Names {
         };
         let common_name = certificate.subject().iter_common_name().last();
         names.common_name = common_name
-            .and_then(|it| it.as_str().ok())
-            .unwrap_or_default()
-            .to_owned();
+            .and_then(|it| text(it.attr_value()))
+            .unwrap_or_default();
         let alternatives = certificate.subject_alternative_name().ok().flatten();
         for name in alternatives.iter().flat_map(|it| &it.value.general_names) {
             match *name {
@@ -52,10 +52,56 @@ impl Names {
         names
     }
 
+    /// Whether one of the names is for this host name or address. As in Go, a wildcard stands for exactly one label,
+    /// however few labels follow it.
+    pub(crate) fn include(&self, host: &str) -> bool {
+        if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            return self.addresses.contains(&address.to_canonical());
+        }
+        let host = host.to_ascii_lowercase();
+        let relative = host.strip_suffix('.').unwrap_or(&host);
+        let is_label = |label: &str| {
+            let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"-_".contains(&it);
+            !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed)
+        };
+        let domain = relative.split_once('.').map(|it| it.1);
+        let matches = |name: &String| {
+            name == relative || domain.is_some() && name.strip_prefix("*.") == domain
+        };
+        self.hosts.contains(&host)
+            || relative.split('.').all(is_label) && self.hosts.iter().any(matches)
+    }
+
     /// Whether it has no subject alternative name.
     pub(crate) fn names_no_host(&self) -> bool {
         self.hosts.is_empty() && self.addresses.is_empty()
     }
+}
+
+/// Decodes a value in a distinguished name. Returns `None` for a string type or a character that Go rejects.
+pub(super) fn text(value: &Any<'_>) -> Option<String> {
+    let bytes = value.data;
+    let is_printable = |it: &u8| it.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(it);
+    let is_valid = match value.tag() {
+        _ if value.class() != Class::Universal || value.header.is_constructed() => false,
+        Tag::Utf8String => true,
+        Tag::PrintableString => bytes.iter().all(is_printable),
+        Tag::Ia5String => bytes.is_ascii(),
+        Tag::NumericString => bytes.iter().all(|it| it.is_ascii_digit() || *it == b' '),
+        Tag::TeletexString => return Some(bytes.iter().map(|it| char::from(*it)).collect()),
+        Tag::BmpString => {
+            let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else {
+                return None;
+            };
+            let units = units.iter().map(|it| u16::from_be_bytes(*it));
+            let is_character = |it: &char| !matches!(it, '\u{fdd0}'..='\u{fdef}' | '\u{fffe}'..);
+            return units
+                .map(|it| char::from_u32(it.into()).filter(is_character))
+                .collect();
+        }
+        _ => false,
+    };
+    String::from_utf8(bytes.to_vec()).ok().filter(|_| is_valid)
 }
 
 pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
@@ -65,17 +111,12 @@ pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
 }
 
 /// Whether the certificate may sign others. X.509 version 1 cannot express that, so such a certificate counts as a CA
-/// if it is self-issued.
+/// if it is trusted.
 pub(super) fn is_ca(certificate: &X509Certificate<'_>) -> bool {
     let may_sign = certificate
         .key_usage()
         .is_ok_and(|it| it.is_none_or(|it| it.value.key_cert_sign()));
-    certificate.is_ca() && may_sign
-        || certificate.version() == X509Version::V1 && is_self_issued(certificate)
-}
-
-pub(super) fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
-    certificate.subject().as_raw() == certificate.issuer().as_raw()
+    certificate.is_ca() && may_sign || certificate.version() == X509Version::V1
 }
 
 pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<()> {
@@ -103,14 +144,4 @@ pub(super) fn check_purpose(certificate: &X509Certificate<'_>, purpose: Purpose)
         "the certificate of {} lacks the extended key usage {missing}; {REISSUE}",
         certificate.subject()
     )
-}
-
-pub(super) fn check_version(certificate: &X509Certificate<'_>) -> Result<()> {
-    match certificate.version() {
-        X509Version::V3 => Ok(()),
-        _ => bail!(
-            "the certificate of {} is not of X.509 version 3; {REISSUE}",
-            certificate.subject()
-        ),
-    }
 }

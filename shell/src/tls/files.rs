@@ -4,7 +4,7 @@
 //! certificate and its key are never replaced at exactly the same moment.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context, Result, anyhow};
 use rustls::client::Resumption;
@@ -16,6 +16,7 @@ use rustls::{ClientConfig, ServerConfig};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::certificate::{self, Names, Purpose, REISSUE};
+use super::keys;
 use super::protocol::Protocol;
 use super::verifier::{Revoked, Verifier};
 use crate::config::{Side, TlsConfig};
@@ -98,7 +99,7 @@ impl Files {
             settings,
             protocol,
         };
-        files.check_as_peer()?;
+        files.check_as_peer();
         Ok(files)
     }
 
@@ -116,30 +117,19 @@ impl Files {
         self.configs.insert(configs).clone()
     }
 
-    /// The other members will verify this one's certificate as it verifies theirs.
-    fn check_as_peer(&self) -> Result<()> {
+    /// The other members will verify this one's certificate as it verifies theirs. A failure is only a warning, because
+    /// there may be no others, and their CA files may differ.
+    fn check_as_peer(&self) {
         let (Side::Peer, Some(pair), Some(_)) =
             (self.side, self.shown_as_client(), &self.trusted.value)
         else {
-            return Ok(());
+            return;
         };
-        certificate::check_purpose(&certificate::parse(&pair.cert[0])?, Purpose::Client).map_err(
-            |error| {
-                anyhow!("--peer-cert-file is also used as the client certificate when this member connects to its peers, but {error}")
-            },
-        )?;
-        // Only a warning: their CA files may differ from this one's.
-        let verifier = self.verifier();
-        let verified = verifier.verify(
-            &pair.cert[0],
-            &pair.cert[1..],
-            Purpose::Client,
-            UnixTime::now(),
-        );
-        if let Err(error) = verified.and_then(|()| verifier.check_allowed(&pair.cert[0])) {
-            tracing::warn!(%error, "members with the same flags will reject this one");
+        let (verifier, leaf) = (self.verifier(), &pair.cert[0]);
+        let verified = verifier.verify(leaf, &pair.cert[1..], Purpose::Client, UnixTime::now());
+        if let Err(error) = verified.and_then(|()| verifier.check_allowed(leaf)) {
+            tracing::warn!(%error, "members with the same flags will reject this one when it connects to them");
         }
-        Ok(())
     }
 
     fn shown_as_client(&self) -> Option<&Arc<CertifiedKey>> {
@@ -205,7 +195,12 @@ impl<T> Source<T> {
         paths: &[Option<(String, PathBuf)>],
         parse: fn(&[Vec<u8>]) -> Result<T>,
     ) -> Result<Self> {
-        let paths = paths.iter().flatten().cloned().collect();
+        // One file of a pair is as good as none. The configuration has warned about it.
+        let paths = paths
+            .iter()
+            .cloned()
+            .collect::<Option<_>>()
+            .unwrap_or_default();
         let mut source = Self {
             paths,
             parse,
@@ -256,16 +251,9 @@ impl<T> Source<T> {
 
 /// Without a CA file these verify the servers that this member connects to, as in etcd. They never verify a client.
 fn system_roots() -> Vec<CertificateDer<'static>> {
-    let bundles = [
-        "/etc/ssl/certs/ca-certificates.crt",
-        "/etc/pki/tls/certs/ca-bundle.crt",
-        "/etc/ssl/ca-bundle.pem",
-    ];
-    let mut paths = std::env::var_os("SSL_CERT_FILE")
-        .into_iter()
-        .chain(bundles.map(Into::into));
-    let bundle = paths.find_map(|path| CertificateDer::pem_file_iter(path).ok());
-    bundle.into_iter().flatten().map_while(Result::ok).collect()
+    static ROOTS: LazyLock<Vec<CertificateDer<'static>>> =
+        LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
+    ROOTS.clone()
 }
 
 /// At least one certificate. No error quotes the file, which may hold a key.
@@ -274,8 +262,12 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let all = all.ok().filter(|all| !all.is_empty());
     let all = all.context("found no complete PEM certificate; check that it is not the key, and convert other formats with `openssl x509 -in FILE -out FILE.pem`")?;
     for der in &all {
-        if let Err(error) = certificate::check_dates(&certificate::parse(der)?, UnixTime::now()) {
+        let parsed = certificate::parse(der)?;
+        if let Err(error) = certificate::check_dates(&parsed, UnixTime::now()) {
             tracing::warn!("{error}");
+        }
+        if keys::is_weak(&parsed) {
+            keys::warn_of_weak_key(&parsed);
         }
     }
     Ok(all)
@@ -285,29 +277,19 @@ fn key_pair(files: &[Vec<u8>], purpose: Purpose) -> Result<Arc<CertifiedKey>> {
     let chain = certificates(&files[0])?;
     let key = PrivateKeyDer::from_pem_slice(&files[1])
         .map_err(|_| anyhow!("found no unencrypted PEM key; decrypt or convert it with `openssl pkey -in FILE -out FILE.pem`"))?;
-    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(|_| {
-        anyhow!(
-            "the key is not RSA of 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519; {REISSUE}"
-        )
-    })?;
-    let pair = CertifiedKey::new(chain, key);
-    let leaf = certificate::parse(&pair.cert[0])?;
-    certificate::check_version(&leaf)?;
-    pair.keys_match().map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => {
-            anyhow!("the key does not match the first certificate; put CA certificates after it, or use the matching key")
-        }
-        other => anyhow!("the certificate cannot be used ({other}); {REISSUE}"),
-    })?;
-    certificate::check_purpose(&leaf, purpose)?;
+    let leaf = certificate::parse(&chain[0])?;
+    let key = keys::load(&key, &leaf)?;
+    if let Err(error) = certificate::check_purpose(&leaf, purpose) {
+        tracing::warn!("{error}");
+    }
     // Some clients still go by the common name.
-    if purpose == Purpose::Server && Names::of(&pair.cert[0]).names_no_host() {
+    if purpose == Purpose::Server && Names::of(&chain[0]).names_no_host() {
         tracing::warn!(
             "the certificate of {} has no subjectAltName, so most clients reject it; {REISSUE}",
             leaf.subject()
         );
     }
-    Ok(Arc::new(pair))
+    Ok(Arc::new(CertifiedKey::new(chain, key)))
 }
 
 fn trusted(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
@@ -338,10 +320,10 @@ fn revoked(file: &[u8]) -> Result<Revoked> {
     loop {
         let list;
         (rest, list) = CertificateRevocationList::from_der(rest).map_err(|_| anyhow!(INVALID))?;
-        let serials = list
-            .iter_revoked_certificates()
-            .map(|it| it.serial().to_bytes_be());
-        revoked.extend(serials.map(|serial| (list.issuer().to_string(), serial)));
+        for it in list.iter_revoked_certificates() {
+            let issuers = revoked.entry(it.serial().to_bytes_be()).or_default();
+            issuers.push(list.issuer().to_string());
+        }
         if rest.trim_ascii().is_empty() {
             return Ok(revoked);
         }

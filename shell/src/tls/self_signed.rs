@@ -66,18 +66,19 @@ fn generate(config: &Config, side: Side, folder: &Path) -> Result<()> {
         fs::remove_dir_all(folder)?;
     }
     directories::make(folder)?;
-    write(&folder.join("key.pem"), &key.serialize_pem())?;
+    write(&folder.join("key.pem"), &key.serialize_pem(), 0o600)?;
     Ok(write(
         &folder.join("cert.pem"),
         &params.self_signed(&key)?.pem(),
+        0o644,
     )?)
 }
 
-fn write(path: &Path, text: &str) -> io::Result<()> {
+fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
-        .mode(0o600)
+        .mode(mode)
         .open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()

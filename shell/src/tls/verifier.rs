@@ -1,28 +1,30 @@
 //! Decides whether to trust the other side's certificate.
 //!
-//! webpki builds the chain. This module adds the rules of Go's verifier, because the certificates of etcd users were
-//! made to pass them: a certificate that is itself in the CA file is trusted, and a CA is accepted only if it is marked
-//! as a CA and is currently valid.
+//! The verdict is meant to be that of Go's verifier, because the certificates of etcd's users were made to pass it. The
+//! rules for a single certificate are in [`super::profile`], and those for a chain are in [`super::path`].
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, ProtocolVersion,
+    SignatureScheme,
 };
-use webpki::{EndEntityCert, KeyUsage};
+use x509_parser::prelude::X509Certificate;
 
 use super::certificate::{self, Names, Purpose, REISSUE};
+use super::path::{self, Search};
+use super::{keys, profile};
 use crate::config::{Side, TlsConfig};
 
-/// Revoked certificates, by issuer and serial number.
-pub(super) type Revoked = BTreeSet<(String, Vec<u8>)>;
+/// The issuers of revoked certificates, by serial number.
+pub(super) type Revoked = BTreeMap<Vec<u8>, Vec<String>>;
 
 #[derive(Debug)]
 pub(super) struct Verifier {
@@ -45,82 +47,40 @@ impl Verifier {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<()> {
-        let leaf = certificate::parse(der)?;
-        certificate::check_version(&leaf)?;
-        certificate::check_dates(&leaf, now)?;
-        certificate::check_purpose(&leaf, purpose)?;
-        for der in others.iter().chain([der]) {
-            self.check_revocation(der)?;
-        }
-        if self.trusted.contains(der) {
-            return Ok(());
-        }
-        let flag = &self.ca_flag;
-        self.verify_chain(der, others, purpose, now)
-            .map_err(|error| {
-                let reason = match error {
-                    webpki::Error::UnknownIssuer => format!(
-                        "is issued by {}, which is not a valid CA in {flag}; add that CA",
-                        leaf.issuer()
-                    ),
-                    webpki::Error::CaUsedAsEndEntity => {
-                        format!("has CA:TRUE and is not itself in {flag}; add it, or {REISSUE}")
-                    }
-                    other => format!("is rejected ({other}); {REISSUE}"),
-                };
-                anyhow!("the certificate of {} {reason}", leaf.subject())
-            })
-    }
-
-    fn verify_chain(
-        &self,
-        der: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        purpose: Purpose,
-        now: UnixTime,
-    ) -> Result<(), webpki::Error> {
-        let is_valid_ca = |der: &&CertificateDer<'_>| {
-            certificate::parse(der).is_ok_and(|ca| {
-                certificate::is_ca(&ca)
-                    && certificate::check_dates(&ca, now).is_ok()
-                    && certificate::check_purpose(&ca, purpose).is_ok()
-                    && self.check_revocation(der).is_ok()
-            })
-        };
-        let anchors: Vec<_> = self
-            .trusted
-            .iter()
-            .filter(is_valid_ca)
-            .flat_map(webpki::anchor_from_trusted_cert)
-            .collect();
-        let usage = match purpose {
-            Purpose::Server => KeyUsage::server_auth(),
-            Purpose::Client => KeyUsage::client_auth(),
-        };
-        let leaf = EndEntityCert::try_from(der)?;
-        leaf.verify_for_usage(
-            self.algorithms.all,
-            &anchors,
-            others,
+        let presented = [der].into_iter().chain(others).map(|der| {
+            let parsed = certificate::parse(der)?;
+            profile::check_syntax(&parsed).map_err(|error| path::fault(&parsed, error))?;
+            // etcd compares only the serial numbers of what a client presents.
+            self.check_revocation(&parsed, purpose == Purpose::Client)?;
+            Ok(parsed)
+        });
+        let presented = presented.collect::<Result<Vec<_>>>()?;
+        let trusted = self.trusted.iter().flat_map(|der| certificate::parse(der));
+        let trusted = trusted.filter(|it| self.check_revocation(it, false).is_ok());
+        let search = Search {
+            trusted: &trusted.collect::<Vec<_>>(),
+            intermediates: &presented[1..],
+            purpose,
             now,
-            usage,
-            None,
-            None,
-        )
-        .map(drop)
+            ca_flag: &self.ca_flag,
+        };
+        for weak in search
+            .find(&presented[0])?
+            .iter()
+            .filter(|it| keys::is_weak(it))
+        {
+            keys::warn_of_weak_key(weak);
+        }
+        Ok(())
     }
 
-    fn check_revocation(&self, der: &[u8]) -> Result<()> {
-        if self.revoked.is_empty() {
-            return Ok(());
-        }
-        let parsed = certificate::parse(der)?;
-        let id = (parsed.issuer().to_string(), parsed.serial.to_bytes_be());
+    fn check_revocation(&self, it: &X509Certificate<'_>, by_any_issuer: bool) -> Result<()> {
+        let issuers = self.revoked.get(&it.serial.to_bytes_be());
         ensure!(
-            !self.revoked.contains(&id),
+            issuers.is_none_or(|all| !by_any_issuer && !all.contains(&it.issuer().to_string())),
             "the certificate of {} with serial {:x} is revoked",
-            parsed.subject(),
-            parsed.serial
+            it.subject(),
+            it.serial
         );
         Ok(())
     }
@@ -134,11 +94,7 @@ impl Verifier {
                 names.common_name
             );
         }
-        let is_named = |host: &String| {
-            names.hosts.contains(host)
-                || ServerName::try_from(host.as_str()).is_ok_and(|it| is_for(der, &it))
-        };
-        if !hosts.is_empty() && !hosts.iter().any(is_named) {
+        if !hosts.is_empty() && !hosts.iter().any(|it| names.include(it)) {
             bail!(
                 "the certificate of {:?} has none of the names in --{side}-cert-allowed-hostname",
                 names.common_name
@@ -146,10 +102,6 @@ impl Verifier {
         }
         Ok(())
     }
-}
-
-fn is_for(der: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
-    EndEntityCert::try_from(der).is_ok_and(|it| it.verify_is_valid_for_subject_name(name).is_ok())
 }
 
 fn rejection(reason: anyhow::Error) -> Error {
@@ -165,7 +117,13 @@ macro_rules! verify_signatures {
             der: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, der, signature, &self.algorithms)
+            keys::verify(
+                ProtocolVersion::TLSv1_2,
+                message,
+                der,
+                signature,
+                &self.algorithms,
+            )
         }
 
         fn verify_tls13_signature(
@@ -174,7 +132,13 @@ macro_rules! verify_signatures {
             der: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, der, signature, &self.algorithms)
+            keys::verify(
+                ProtocolVersion::TLSv1_3,
+                message,
+                der,
+                signature,
+                &self.algorithms,
+            )
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -188,7 +152,7 @@ impl ClientCertVerifier for Verifier {
 
     /// As in etcd, a CA file alone makes certificates mandatory.
     fn offer_client_auth(&self) -> bool {
-        self.settings.trusted_ca_file.is_some()
+        self.settings.trusted_ca_file.is_some() || self.settings.restricts_clients()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -201,6 +165,12 @@ impl ClientCertVerifier for Verifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        if self.settings.trusted_ca_file.is_none() {
+            let flag = &self.ca_flag;
+            return Err(rejection(anyhow!(
+                "a certificate is required, but cannot be verified without {flag}"
+            )));
+        }
         self.verify(der, others, Purpose::Client, now)
             .map_err(rejection)?;
         self.check_allowed(der).map_err(rejection)?;
@@ -225,7 +195,7 @@ impl ServerCertVerifier for Verifier {
         }
         self.verify(der, others, Purpose::Server, now)
             .map_err(rejection)?;
-        match is_for(der, name) {
+        match Names::of(der).include(&name.to_str()) {
             true => Ok(ServerCertVerified::assertion()),
             false => Err(rejection(anyhow!(
                 "its certificate does not name {}; {REISSUE}",

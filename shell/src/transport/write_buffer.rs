@@ -9,17 +9,19 @@
 
 use std::future::{Future, poll_fn};
 use std::io;
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use super::frames::FrameCounter;
+use super::frames::{FrameScanner, ResetFinder, Violation};
 use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE, PrefaceDetector};
+use super::rejection::log_reset;
 use super::socket::MaybeTlsStream;
 
 /// Bytes that are buffered at most; with more, writing waits for the socket.
@@ -34,12 +36,16 @@ pub(crate) struct BufferedSocket(Arc<Mutex<SocketState>>);
 
 struct SocketState {
     io: MaybeTlsStream,
+    remote: Option<SocketAddr>,
     /// Sees what is read, until the preface is complete.
     preface: PrefaceDetector,
-    /// What was read to tell the protocol. It is read once more.
-    peeked: Bytes,
+    /// Scanned bytes that come before the next ones of the socket: replaced frames, or what was read to tell the protocol.
+    scanned: Bytes,
+    /// Bytes that have been read but not scanned yet. They follow `scanned`.
+    held: BytesMut,
     last_read: Instant,
-    frames: FrameCounter,
+    frames: FrameScanner,
+    resets: ResetFinder,
     turn: Turn,
     /// Calls that were read since the socket last took bytes.
     calls_while_blocked: usize,
@@ -72,11 +78,14 @@ const TURN_READ_BYTES: usize = 64 << 10;
 const BLOCKED_CALLS_MAX: usize = 256;
 
 impl BufferedSocket {
-    pub(crate) fn new(stream: MaybeTlsStream) -> Self {
+    pub(crate) fn new(stream: MaybeTlsStream, remote: Option<SocketAddr>) -> Self {
         Self(Arc::new(Mutex::new(SocketState {
             io: stream,
-            frames: FrameCounter::new(Instant::now()),
-            peeked: Bytes::new(),
+            remote,
+            frames: FrameScanner::new(Instant::now()),
+            resets: ResetFinder::default(),
+            scanned: Bytes::new(),
+            held: BytesMut::new(),
             last_read: Instant::now(),
             turn: Turn::default(),
             calls_while_blocked: 0,
@@ -119,7 +128,7 @@ impl BufferedSocket {
             }
         }
         let mut socket = self.0.lock();
-        socket.peeked = first.into();
+        socket.scanned = [&first[..], &socket.scanned].concat().into();
         Ok(socket.preface.is_http2())
     }
 
@@ -132,7 +141,7 @@ impl BufferedSocket {
             match read.get(frame..frame + FRAME_HEADER_BYTES) {
                 Some([_, _, _, HEADERS, ..]) => {
                     let mut socket = self.0.lock();
-                    socket.peeked = [&read[..], &socket.peeked].concat().into();
+                    socket.scanned = [&read[..], &socket.scanned].concat().into();
                     return Ok(());
                 }
                 Some(&[high, middle, low, ..]) => {
@@ -168,6 +177,64 @@ impl SocketState {
     /// Whether the client sends calls and reads nothing. Even rejections take memory until they are written.
     fn is_blocked(&self) -> bool {
         self.unwritten() >= BUFFER_BYTES_MAX && self.calls_while_blocked >= BLOCKED_CALLS_MAX
+    }
+
+    /// Scans `bytes`. Returns how many of them are passed on unchanged, and how many are used up. Replacements for the
+    /// others are put in `scanned`.
+    fn scan(&mut self, bytes: &[u8]) -> io::Result<(usize, usize)> {
+        let scanned = self.frames.scan(bytes, self.last_read);
+        let scanned = scanned.map_err(|it| io::Error::new(Violation::KIND, it))?;
+        self.turn.calls += scanned.calls;
+        self.calls_while_blocked += scanned.calls;
+        let Some((replaced, frames)) = scanned.replaced else {
+            return Ok((scanned.unchanged, scanned.unchanged));
+        };
+        self.turn.read_bytes += frames.len();
+        self.scanned = frames.into();
+        Ok((scanned.unchanged, scanned.unchanged + replaced))
+    }
+
+    /// Moves held bytes to `scanned`, and returns whether there are any now.
+    fn scan_held(&mut self) -> io::Result<bool> {
+        let mut held = std::mem::take(&mut self.held);
+        let (unchanged, used) = self.scan(&held)?;
+        if unchanged > 0 {
+            self.scanned = [&held[..unchanged], &self.scanned].concat().into();
+        }
+        held.advance(used);
+        if !held.is_empty() {
+            self.held = held;
+        }
+        Ok(used > 0)
+    }
+
+    /// Reads from the socket. Returns whether `buf` has got bytes or the socket has ended; otherwise they are held.
+    fn poll_socket(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<bool>> {
+        let room = buf.remaining().min(self.frames.payload_left() + READ_BYTES);
+        let mut read = ReadBuf::new(buf.initialize_unfilled_to(room));
+        let polled = Pin::new(&mut self.io).poll_read(cx, &mut read);
+        self.turn.is_drained = polled.is_pending();
+        ready!(polled)?;
+        self.last_read = Instant::now();
+        let bytes = read.filled();
+        self.turn.read_bytes += bytes.len();
+        if !self.preface.is_complete() {
+            self.preface.push(bytes);
+        }
+        let (unchanged, used) = match self.held.is_empty() {
+            true => self.scan(bytes)?,
+            false => (0, 0),
+        };
+        if used < bytes.len() {
+            self.held.extend_from_slice(&bytes[used..]);
+        }
+        let has_ended = bytes.is_empty();
+        buf.advance(unchanged);
+        Poll::Ready(Ok(unchanged > 0 || has_ended))
     }
 
     /// Writes as much of the buffer as the socket takes.
@@ -210,6 +277,11 @@ impl SocketState {
     }
 
     fn push(&mut self, bytes: &[u8]) {
+        if self.preface.is_http2()
+            && let Some(reason) = self.resets.push(bytes)
+        {
+            log_reset(self.remote, reason);
+        }
         let needed = self.buffer.len() + bytes.len();
         if needed > self.buffer.capacity().max(SMALL_BUFFER_BYTES) {
             // The write that fills the buffer is taken whole.
@@ -237,40 +309,25 @@ impl AsyncRead for BufferedSocket {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut socket = self.0.lock();
-        if !socket.peeked.is_empty() {
-            let count = socket.peeked.len().min(buf.remaining());
-            buf.put_slice(&socket.peeked.split_to(count));
-            return Poll::Ready(Ok(()));
+        while socket.scanned.is_empty() {
+            if socket.turn.is_drained {
+                return Poll::Pending;
+            }
+            if socket.is_blocked() {
+                socket.turn.waits_for_client = true;
+                return Poll::Pending;
+            }
+            if socket.turn.calls >= TURN_CALLS || socket.turn.read_bytes >= TURN_READ_BYTES {
+                socket.turn.is_cut_short = true;
+                return Poll::Pending;
+            }
+            let has_scanned = !socket.held.is_empty() && socket.scan_held()?;
+            if !has_scanned && ready!(socket.poll_socket(cx, buf))? {
+                return Poll::Ready(Ok(()));
+            }
         }
-        if socket.turn.is_drained {
-            return Poll::Pending;
-        }
-        if socket.is_blocked() {
-            socket.turn.waits_for_client = true;
-            return Poll::Pending;
-        }
-        if socket.turn.calls >= TURN_CALLS || socket.turn.read_bytes >= TURN_READ_BYTES {
-            socket.turn.is_cut_short = true;
-            return Poll::Pending;
-        }
-        let room = buf
-            .remaining()
-            .min(socket.frames.payload_left() + READ_BYTES);
-        let mut read = ReadBuf::new(buf.initialize_unfilled_to(room));
-        let polled = Pin::new(&mut socket.io).poll_read(cx, &mut read);
-        socket.turn.is_drained = polled.is_pending();
-        ready!(polled)?;
-        let now = Instant::now();
-        socket.last_read = now;
-        let (bytes, count) = (read.filled(), read.filled().len());
-        if !socket.preface.is_complete() {
-            socket.preface.push(bytes);
-        }
-        let calls = socket.frames.push(bytes, now).map_err(io::Error::other)?;
-        socket.turn.calls += calls;
-        socket.turn.read_bytes += count;
-        socket.calls_while_blocked += calls;
-        buf.advance(count);
+        let count = socket.scanned.len().min(buf.remaining());
+        buf.put_slice(&socket.scanned.split_to(count));
         Poll::Ready(Ok(()))
     }
 }
@@ -346,7 +403,7 @@ mod tests {
 
     async fn accept(listener: &TcpListener) -> BufferedSocket {
         let (server, _) = listener.accept().await.expect("a connection");
-        BufferedSocket::new(Either::Left(Either::Left(server)))
+        BufferedSocket::new(Either::Left(Either::Left(server)), None)
     }
 
     #[tokio::test]

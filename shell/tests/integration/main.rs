@@ -9,6 +9,7 @@ mod api;
 mod cluster;
 mod etcdctl;
 mod operations;
+mod parity;
 mod process;
 mod security;
 mod snapshots;

@@ -5,7 +5,7 @@ mod denied;
 mod matrix;
 mod openssl;
 mod permissions;
-mod tls;
+pub(crate) mod tls;
 mod tokens;
 
 use metastore_test_support::json_client::{start, watch};

@@ -1,6 +1,7 @@
 //! Saving and restoring snapshots, backups, replays, and migration between clusters.
 
 mod backups;
+mod compressed;
 mod etcd_tools;
 mod migrate;
 mod replay;

@@ -181,7 +181,7 @@ async fn change(client: &mut Client, alarm: &AlarmPeriod, is_active: bool) -> Op
     let alarm = Alarm {
         member_id: alarm.member,
         kind: alarm.kind.into(),
-        until_bytes: None,
+        ..Alarm::default()
     };
     let (change, answer) = (AlarmChange { alarm, is_active }, Channel::new());
     let (number, member) = (client.number, client.member);

@@ -55,4 +55,4 @@ pub(super) fn member_in(program: &Path, name: &str, folder: &Path) -> Result<Mem
 }
 
 pub(super) const LOG: &str = "server.log";
-const START_LIMIT: Duration = Duration::from_secs(30);
+pub(super) const START_LIMIT: Duration = Duration::from_secs(30);

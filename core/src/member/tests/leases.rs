@@ -536,7 +536,7 @@ fn no_lease_ends_during_a_corrupt_alarm() {
     let alarm = Alarm {
         member_id: 0,
         kind: AlarmType::Corrupt.into(),
-        until_bytes: None,
+        ..Alarm::default()
     };
     let mut cluster = Cluster::new(1);
     cluster.grant(1, 1, 7, 2);

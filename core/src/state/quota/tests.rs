@@ -165,12 +165,6 @@ fn the_smallest_limit_of_any_voter_applies() {
 #[test]
 fn nospace_is_raised_by_a_refused_entry_and_ends_with_a_compaction_or_a_higher_quota() {
     let mut state = State::with_quota(QUOTA);
-    assert!(
-        state
-            .space_error(Request::Put(put("huge", 2_000_000)))
-            .is_some()
-    );
-    assert_eq!(state.cluster().alarms, [], "the store is not full");
     state.fill("k");
     assert_eq!(state.cluster().alarms.len(), 1);
     state.publish_limits(1, VERSION, 2 * QUOTA, 0);
@@ -185,6 +179,20 @@ fn nospace_is_raised_by_a_refused_entry_and_ends_with_a_compaction_or_a_higher_q
     assert_eq!(state.cluster().alarms, []);
     assert_eq!(state.space_error(Request::Put(put("new", 1_500_000))), None);
     state.validate();
+}
+
+#[test]
+fn nospace_for_a_large_write_blocks_no_other_and_ends_when_that_write_would_fit() {
+    let mut state = State::with_quota(QUOTA);
+    assert_eq!(
+        state.space_error(Request::Put(put("huge", 2_000_000))),
+        Some(SpaceError::Backend)
+    );
+    assert_eq!(state.space_error(Request::Put(put("small", 100))), None);
+    for (quota, alarms) in [(QUOTA, 1), (2 * QUOTA, 1), (3 * QUOTA, 0)] {
+        state.publish_limits(1, VERSION, quota, 0);
+        assert_eq!(state.cluster().alarms.len(), alarms, "{quota}");
+    }
 }
 
 #[test]

@@ -158,8 +158,8 @@ impl Migrate {
         if !goes_on {
             save::save(&sides.source, &self.snapshot, true).await?;
         }
-        let beginning =
-            Beginning::read(&SnapshotFile::open(&self.snapshot)?).context(name.to_string())?;
+        let file = SnapshotFile::open(&self.snapshot, &save::folder_of(&self.snapshot)?)?;
+        let beginning = Beginning::read(&file).context(name.to_string())?;
         let action = if goes_on { "resuming from" } else { "saved" };
         say!("{action} {name} at revision {}", beginning.revision);
         // Start the watch now, because the source may compact this revision before the target is running.

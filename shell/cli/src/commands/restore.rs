@@ -120,7 +120,7 @@ impl Restore {
                 "--to-time needs a folder of backups, because a snapshot has no times"
             );
             ensure!(self.series.is_none(), "--series needs a folder of backups");
-            let file = SnapshotFile::open(path)?;
+            let file = SnapshotFile::open(path, &destination.folder)?;
             conversion.add(&file)?;
             let file_name = source.rsplit('/').next();
             if file_name.and_then(names::parse_object).is_some() {
@@ -181,7 +181,7 @@ pub(super) struct Destination {
 
 impl Destination {
     pub(super) fn new(config: Config) -> Result<Self> {
-        config.check_bootstrap()?;
+        metastore_server::tooling::check_advertised(&config, std::time::Duration::ZERO)?;
         ensure!(
             config.initial_cluster.len() == 1 || config.initial_cluster_token != DEFAULT_TOKEN,
             "give all members the same new --initial-cluster-token, such as the date and time; it distinguishes the cluster from earlier restores"

@@ -38,7 +38,7 @@ pub(super) struct List {
 
 impl Status {
     pub(super) fn run(self) -> Result<()> {
-        let file = SnapshotFile::open(&self.file)?;
+        let file = SnapshotFile::open(&self.file, &env::temp_dir())?;
         let options = Options {
             skip_hash_check: !file.has_hash(),
             ..Options::default()

@@ -9,6 +9,8 @@ use anyhow::{Context, Result, ensure};
 use metastore_core::etcd_snapshot::ReadAt;
 use metastore_server::tooling::{HASH_BYTES, snapshot_stream::HashCheck};
 
+use super::compression;
+
 const READ_BYTES: usize = 256 << 10;
 /// Every page size is a multiple of this. So the length of a file says whether it has a hash.
 const SECTOR_BYTES: u64 = 512;
@@ -21,7 +23,8 @@ pub(crate) struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    pub(crate) fn open(path: &Path) -> Result<Self> {
+    /// Opens a file. A compressed one is unpacked into a temporary file in `folder`.
+    pub(crate) fn open(path: &Path, folder: &Path) -> Result<Self> {
         let name = path.display().to_string();
         let cannot_open = || format!("cannot open {name}");
         ensure!(
@@ -33,7 +36,10 @@ impl SnapshotFile {
             !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)),
             "{name} is in use; stop its etcd, or take a snapshot with `metastore snapshot save`"
         );
-        Self::new(file, name)
+        Self::new(
+            compression::unpack(file, folder).context(name.clone())?,
+            name,
+        )
     }
 
     pub(crate) fn new(file: File, name: String) -> Result<Self> {

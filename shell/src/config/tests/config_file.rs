@@ -41,7 +41,7 @@ fn a_file_sets_what_flags_set() {
     );
     assert_eq!(config.log.level, LogLevel::Warn);
     assert!(!config.pre_vote);
-    assert!(config.check_bootstrap().is_ok());
+    assert!(check_bootstrap(&config).is_ok());
 }
 
 const SAMPLE: &str = r#"
@@ -170,30 +170,39 @@ fn removed(key: &str) -> String {
 }
 
 #[test]
-fn a_misspelt_key_stops_the_start_and_names_the_right_one() {
-    for (file, key, meant) in [
-        ("data_dir: /d", "data_dir", "data-dir"),
-        (
-            "listen-client-url: http://127.0.0.1:1",
-            "listen-client-url",
-            "listen-client-urls",
-        ),
-        ("nmae: m1", "nmae", "name"),
+fn a_misspelt_key_names_the_right_one_and_stops_the_start_if_it_is_about_security() {
+    for (file, key, meant, is_fatal) in [
+        ("data_dir: /d", "data_dir", "data-dir", false),
+        ("nmae: m1", "nmae", "name", false),
         (
             "socket-option: {reuse-port: true}",
             "socket-option",
             "socket-options",
+            false,
+        ),
+        ("host-whitelst: a", "host-whitelst", "host-whitelist", true),
+        (
+            "peer-transport-securty: {}",
+            "peer-transport-securty",
+            "peer-transport-security",
+            true,
         ),
         (
             "client-transport-security: {cert-fle: c}",
             "client-transport-security.cert-fle",
             "cert-file",
+            true,
         ),
     ] {
         let text = format!(
             "the configuration file conf.yml has the unknown key {key:?}; did you mean {meant:?}?"
         );
-        assert_eq!(file_fault(file), (text, 1), "{file}");
+        if is_fatal {
+            assert_eq!(file_fault(file), (text, 1), "{file}");
+        } else {
+            let (_, warnings) = started(run_with_file("--config-file conf.yml", &[], Some(file)));
+            assert_eq!(warnings, [format!("{text} It is ignored")]);
+        }
     }
 }
 
@@ -278,23 +287,9 @@ fn errors_of_a_file_have_exit_code_one_and_name_the_key() {
     let in_file = |flag: &str, key: &str| format!("--{flag} ({key} in the configuration file)");
     let cases = [
         (
-            "grpc-keepalive-interval: 5s",
-            format!(
-                "invalid value \"5s\" for {}: expected whole nanoseconds, such as 5000000000 for 5s",
-                in_file("grpc-keepalive-interval", "grpc-keepalive-interval")
-            ),
-        ),
-        (
-            "grpc-keepalive-interval: -5",
-            format!(
-                "invalid value \"-5\" for {}: a duration must not be negative here",
-                in_file("grpc-keepalive-interval", "grpc-keepalive-interval")
-            ),
-        ),
-        (
             "max-txn-ops: many",
             format!(
-                "invalid value \"many\" for {}: expected a whole number from 0 to 4294967295",
+                "invalid value \"many\" for {}: expected a whole number of at least 0",
                 in_file("max-txn-ops", "max-txn-ops")
             ),
         ),
@@ -316,10 +311,6 @@ fn errors_of_a_file_have_exit_code_one_and_name_the_key() {
         (
             "- a list",
             "cannot parse the configuration file conf.yml: expected a mapping of settings, such as \"name: default\"".to_owned(),
-        ),
-        (
-            "listen-client-urls: http://10.0.0.1:1",
-            "--advertise-client-urls is required when --listen-client-urls is set explicitly".to_owned(),
         ),
     ];
     for (file, text) in cases {
@@ -354,10 +345,6 @@ fn dangerous_settings_of_a_file_are_refused_too() {
             "client-transport-security: {allowed-cn: [a]}",
             "--client-cert-allowed-cn needs",
         ),
-        (
-            "peer-transport-security: {allowed-hostname: [a, b]}",
-            "--peer-cert-allowed-hostname needs",
-        ),
         ("cert-file: c", "--cert-file needs"),
         ("discovery-config: {token: t}", "--discovery-token needs"),
         (
@@ -365,8 +352,37 @@ fn dangerous_settings_of_a_file_are_refused_too() {
             "--discovery-user needs",
         ),
     ] {
-        let (text, code) = file_fault(file);
+        let (text, code) = file_fault(&format!("listen-client-urls: https://localhost:1\n{file}"));
         assert!(text.starts_with(start), "{file}: {text}");
         assert_eq!(code, 1, "{file}");
     }
+}
+
+#[test]
+fn numbers_durations_and_mappings_are_read_as_etcd_reads_them() {
+    let file = "common: &common {max-txn-ops: 5, name: merged}\n<<: *common\nmax-txn-ops: 6\nmax-txn-ops: 010\n\
+                quota-backend-bytes: 8.589934592e+09\ngrpc-keepalive-interval: 5e9\ngrpc-keepalive-timeout: 7s\n\
+                listen-client-urls: https://0.0.0.0:1\nlisten-peer-urls: http://0.0.0.0:2\nauto-tls: true";
+    let (config, _) = started(run_with_file("--config-file conf.yml", &[], Some(file)));
+    assert_eq!(
+        (
+            &*config.name,
+            config.max_txn_ops,
+            config.quota_backend_bytes
+        ),
+        ("merged", 8, Some(8 << 30))
+    );
+    let KeepaliveConfig { interval, timeout } = config.grpc_keepalive;
+    assert_eq!(
+        [interval, timeout],
+        [5, 7].map(|it| Some(Duration::from_secs(it)))
+    );
+    assert_eq!(
+        texts(&config.advertise_client_urls),
+        ["https://192.0.2.7:1"]
+    );
+    assert_eq!(
+        texts(&config.initial_cluster["merged"]),
+        ["http://192.0.2.7:2"]
+    );
 }

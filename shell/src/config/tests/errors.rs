@@ -14,7 +14,9 @@ fn flags_may_spell_out_their_defaults() {
 }
 
 #[test]
-fn tls_settings_that_cannot_protect_are_errors() {
+fn incomplete_tls_settings_are_errors_if_a_listener_would_be_unprotected() {
+    let listeners =
+        "--listen-client-http-urls https://localhost:1 --listen-peer-urls https://localhost:2";
     for (args, text) in [
         ("--cert-file c", "--cert-file needs --key-file"),
         (
@@ -30,24 +32,26 @@ fn tls_settings_that_cannot_protect_are_errors() {
             "--client-cert-auth needs --trusted-ca-file",
         ),
         (
-            "--client-crl-file r",
-            "--client-crl-file needs --trusted-ca-file",
-        ),
-        (
-            "--peer-cert-allowed-cn n",
-            "--peer-cert-allowed-cn needs --peer-trusted-ca-file",
-        ),
-        (
             "--client-cert-allowed-hostname h",
             "--client-cert-allowed-hostname needs --trusted-ca-file",
         ),
-        (
-            "--listen-metrics-urls unixs://m",
-            "listening on unixs://m needs --cert-file and --key-file, or --auto-tls",
-        ),
     ] {
-        assert_eq!(fault(run(args, &[])), (text.to_owned(), 1));
+        let client = if args.contains("--peer") {
+            "--auto-tls"
+        } else {
+            ""
+        };
+        assert_eq!(
+            fault(run(&format!("{listeners} {client} {args}"), &[])),
+            (text.to_owned(), 1)
+        );
+        assert!(warnings(args).contains(&text.to_owned()), "{args}");
     }
+    let text = "listening on unixs://m needs --cert-file and --key-file, or --auto-tls";
+    assert_eq!(
+        fault(run("--listen-metrics-urls unixs://m", &[])),
+        (text.to_owned(), 1)
+    );
     let (_, warnings) = started(run("--trusted-ca-file ca", &[]));
     assert!(warnings[0].starts_with("http://localhost:2379 is plain text"));
     let (_, warnings) = started(run("--advertise-client-urls https://localhost:2379", &[]));
@@ -111,10 +115,6 @@ fn settings_that_contradict_each_other_are_refused() {
             "--election-timeout (50001 ms) must be at most 50000 ms",
         ),
         (
-            "--max-request-bytes 134217729",
-            "--max-request-bytes (134217729) must be at most 134217728 (128 MiB)",
-        ),
-        (
             "--initial-cluster a=http://b:1 --discovery-srv example.com",
             "only one of --initial-cluster, --discovery-srv and --discovery-endpoints may be set",
         ),
@@ -131,7 +131,7 @@ fn settings_that_contradict_each_other_are_refused() {
         Duration::from_secs(50)
     );
     assert_eq!(
-        config("--max-request-bytes 134217728").max_request_bytes,
+        config("--max-request-bytes 9999999999").max_request_bytes,
         128 << 20
     );
     assert_eq!(
@@ -142,13 +142,9 @@ fn settings_that_contradict_each_other_are_refused() {
 
 #[test]
 fn a_new_member_must_be_in_its_initial_cluster_with_its_urls() {
-    assert!(config("--name m1").check_bootstrap().is_ok());
-    assert!(
-        config("--initial-cluster default=http://127.0.0.1:2380")
-            .check_bootstrap()
-            .is_ok()
-    );
-    let fault = |args| config(args).check_bootstrap().unwrap_err().to_string();
+    assert!(check_bootstrap(&config("--name m1")).is_ok());
+    assert!(check_bootstrap(&config("--initial-cluster default=http://127.0.0.1:2380")).is_ok());
+    let fault = |args| check_bootstrap(&config(args)).unwrap_err().to_string();
     assert_eq!(
         fault("--name m1 --initial-cluster m2=http://localhost:2380"),
         "--initial-cluster does not list this member: add \"m1\" with its URLs, or set --name"
@@ -156,6 +152,6 @@ fn a_new_member_must_be_in_its_initial_cluster_with_its_urls() {
     assert_eq!(
         fault("--initial-cluster default=http://10.0.0.1:2380"),
         "--initial-cluster gives http://10.0.0.1:2380 for this member, but --initial-advertise-peer-urls is \
-         http://localhost:2380; make them equal"
+         http://localhost:2380; make them equal, or let them resolve to the same addresses"
     );
 }

@@ -123,7 +123,7 @@ fn malformed_command_lines_end_with_their_code() {
         ("--name", "flag needs an argument: -name", 2),
         (
             "--max-txn-ops many",
-            "invalid value \"many\" for --max-txn-ops: expected a whole number from 0 to 4294967295",
+            "invalid value \"many\" for --max-txn-ops: expected a whole number of at least 0",
             2,
         ),
         (
@@ -133,7 +133,7 @@ fn malformed_command_lines_end_with_their_code() {
         ),
         (
             "--max-txn-ops=",
-            "invalid value \"\" for --max-txn-ops: expected a whole number from 0 to 4294967295",
+            "invalid value \"\" for --max-txn-ops: expected a whole number of at least 0",
             2,
         ),
         (
@@ -144,11 +144,6 @@ fn malformed_command_lines_end_with_their_code() {
         (
             "--grpc-keepalive-min-time 5",
             "invalid value \"5\" for --grpc-keepalive-min-time: a duration needs a unit, such as 300ms, 5s or 1h30m",
-            2,
-        ),
-        (
-            "--grpc-keepalive-min-time -5s",
-            "invalid value \"-5s\" for --grpc-keepalive-min-time: a duration must not be negative here",
             2,
         ),
         (
@@ -210,7 +205,10 @@ fn numbers_may_be_written_as_go_writes_them() {
 fn arguments_have_to_be_utf8() {
     use std::os::unix::ffi::OsStringExt;
     let args = [OsString::from_vec(b"--name=\xff".to_vec())];
-    let error = parse(args.into_iter(), std::iter::empty(), |_| Ok(String::new())).unwrap_err();
+    let error = parse(args.into_iter(), std::iter::empty(), None, |_| {
+        Ok(String::new())
+    })
+    .unwrap_err();
     assert!(error.to_string().contains("not valid UTF-8"), "{error}");
     assert_eq!(error.exit_code(), 1);
 }
@@ -340,7 +338,7 @@ fn a_bad_variable_is_named_in_its_error() {
         fault(run("", &["ETCD_MAX_TXN_OPS=many"])),
         (
             "invalid value \"many\" for --max-txn-ops (set by ETCD_MAX_TXN_OPS): \
-             expected a whole number from 0 to 4294967295"
+             expected a whole number of at least 0"
                 .to_owned(),
             1
         )

@@ -227,7 +227,7 @@ fn retention_is_hours_a_duration_or_revisions_by_mode() {
             retention,
             SettingOrigin::CommandLine,
         )?;
-        assemble::auto_compaction(&settings)
+        assemble::auto_compaction(&settings, &mut Vec::new())
     };
     let cases = [
         ("periodic", "0", Ok(AutoCompaction::Off)),
@@ -247,13 +247,15 @@ fn retention_is_hours_a_duration_or_revisions_by_mode() {
         (
             "revision",
             "30m",
-            Err("expected a number of revisions, because --auto-compaction-mode is revision"),
+            Ok(AutoCompaction::Revisions(1_800_000_000_000)),
         ),
-        ("periodic", "-1h", Err("a retention must not be negative")),
+        ("periodic", "-1h", Ok(AutoCompaction::Off)),
         (
             "periodic",
             "18446744073709551615",
-            Err("expected a duration, or a number of hours"),
+            Ok(AutoCompaction::Periodic(Duration::from_secs(
+                2_562_047 * 3_600,
+            ))),
         ),
         (
             "periodic",

@@ -69,7 +69,7 @@ fn the_certificates_that_people_have_work_on_both_ends() {
 #[ignore = "needs openssl 3"]
 fn files_that_cannot_work_stop_the_start_with_the_remedy() {
     for (script, remedy) in [
-        ("issue rsa:1024", "not RSA of 2048"),
+        ("issue rsa:768", "not RSA of 1024"),
         ("convert -aes128 -passout pass:1234", "openssl pkey"),
         (
             "convert -traditional -aes128 -passout pass:1234",
@@ -83,20 +83,7 @@ fn files_that_cannot_work_stop_the_start_with_the_remedy() {
             "openssl x509 -in ca.crt -outform der -out new; mv new ca.crt",
             "openssl x509",
         ),
-        (
-            "issue ed25519 -addext extendedKeyUsage=clientAuth",
-            "serverAuth; issue a new one: openssl req",
-        ),
-        (
-            "issue ed25519 -addext extendedKeyUsage=serverAuth",
-            "clientAuth; issue a new one: openssl req",
-        ),
         ("rm server.key", "--key-file: cannot read"),
-        // From version 3.2 on, openssl has to be asked for it.
-        (
-            "old='openssl req -x509 -config /dev/null -key server.key -subj /CN=old -out server.crt'; $old -x509v1 || $old",
-            "version 3; issue a new one: openssl req",
-        ),
     ] {
         let files = Authority::new("ca");
         shell(&files, script);

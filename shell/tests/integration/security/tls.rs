@@ -34,7 +34,7 @@ async fn put(server: &ServerProcess, tls: ClientTlsConfig) -> Reply {
         .await
 }
 
-pub(super) async fn logs_rejection(server: &ServerProcess, reason: &str) {
+pub(crate) async fn logs_rejection(server: &ServerProcess, reason: &str) {
     let is_it = |line: &str| {
         [
             "rejected connection",

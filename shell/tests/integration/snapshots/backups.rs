@@ -1,6 +1,7 @@
 //! Periodic backups, and restores from them.
 
 mod histories;
+mod s3;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -116,53 +117,4 @@ async fn old_backups_go_and_failures_are_counted() {
     wait_for_metric(&server, "metastore_backup_failures_total").await;
     fs::remove_file(folder.path("b")).unwrap();
     wait_for_backup(list(), &server).await;
-}
-
-#[tokio::test]
-#[ignore = "needs `cargo x s3`"]
-async fn a_backup_goes_to_s3_in_parts_and_comes_back() {
-    let (folder, address) = (Folder::new(), free_addresses(1)[0]);
-    let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/s3/gofakes3");
-    let mut s3 = folder.command(
-        &program,
-        &format!("-backend memory -initialbucket bucket -host {address}"),
-    );
-    kill_with_parent_thread(s3.stderr(Stdio::null()));
-    let mut s3 = spawn(&mut s3).expect("the S3 server");
-    let variables =
-        format!("AWS_ENDPOINT=http://{address} AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret");
-    fs::write(
-        folder.path("script"),
-        format!(
-            "#!/bin/sh\nexec env {variables} {:?} \"$@\"",
-            program_under_test()
-        ),
-    )
-    .unwrap();
-    // A file that this process has written cannot be executed while another test forks.
-    folder.run("install".as_ref(), "script metastore").await;
-    let metastore = folder.path("metastore");
-
-    let mut server = started(&metastore, &[]);
-    fill(&server, "large", 12, 1 << 20, 0).await;
-    server.stop();
-    server.set_extra_flags(&["--backup-url=s3://bucket/a/prefix", CHANGES]);
-    server.start();
-    wait_for_metric(&server, "metastore_backup_last_success").await;
-    fill(&server, "small", 10, 1, 0).await;
-    wait_for_backup(
-        folder.command(&metastore, "snapshot list s3://bucket"),
-        &server,
-    )
-    .await;
-    let restored = folder
-        .restore(
-            &metastore,
-            "s3://bucket/a/prefix",
-            ServerProcess::metastore(&[]),
-        )
-        .await;
-    assert_eq!(hash(&restored, 0).await, hash(&server, 0).await);
-    s3.kill().unwrap();
-    s3.wait().unwrap();
 }

@@ -51,6 +51,16 @@ impl RawCall {
         }
     }
 
+    /// Replaces the header block.
+    pub fn with_headers(self, headers: Vec<u8>) -> Self {
+        Self { headers, ..self }
+    }
+
+    pub fn with_body(self, body: Vec<u8>) -> Self {
+        let body = Some(body);
+        Self { body, ..self }
+    }
+
     pub fn health() -> Self {
         Self {
             headers: headers("GET", "/health", "text/plain"),

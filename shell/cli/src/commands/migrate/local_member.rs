@@ -49,7 +49,7 @@ impl LocalMember {
 
     pub(super) async fn start(&mut self, snapshot: &Path) -> Result<()> {
         if let Some(destination) = self.destination.take() {
-            let file = SnapshotFile::open(snapshot)?;
+            let file = SnapshotFile::open(snapshot, &destination.folder)?;
             let restore = move || {
                 let mut conversion = Conversion::new(&destination.folder, Options::default())?;
                 conversion.add(&file)?;

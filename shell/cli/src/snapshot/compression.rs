@@ -1,0 +1,83 @@
+//! Unpacks compressed snapshots. Gardener writes them with gzip, zlib or LZW, and RKE, RKE2 and k3s write zip archives.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
+use zip::ZipArchive;
+
+/// The first page of a bbolt file has its magic number at this offset.
+const MAGIC_AT: usize = 16;
+const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+const HEAD_BYTES: usize = MAGIC_AT + MAGIC.len();
+
+/// Returns `file`, or if it is compressed, an unnamed file in `folder` with its contents. The format is recognized by the
+/// first bytes.
+pub(super) fn unpack(file: File, folder: &Path) -> Result<File> {
+    let mut head = [0; HEAD_BYTES];
+    if file.read_exact_at(&mut head, 0).is_err() || is_database(&head) {
+        return Ok(file);
+    }
+    let unpack: fn(File, &mut dyn Write) -> Result<()> = match head {
+        [0x1f, 0x8b, ..] => |file, out| copy(MultiGzDecoder::new(BufReader::new(file)), out),
+        [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] => {
+            |file, out| copy(ZlibDecoder::new(BufReader::new(file)), out)
+        }
+        [b'P', b'K', 3, 4, ..] => unzip,
+        // The codes of nine bits for "clear" and for the zeros with which a database begins. Older Go omits "clear".
+        [0, 1, 8, ..] | [0, 4, 14, ..] => decode_lzw,
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => {
+            bail!("it is compressed with zstd; unpack it with `unzstd` first")
+        }
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => {
+            bail!("it is compressed with xz; unpack it with `unxz` first")
+        }
+        [b'B', b'Z', b'h', ..] => {
+            bail!("it is compressed with bzip2; unpack it with `bunzip2` first")
+        }
+        _ => return Ok(file),
+    };
+    let cannot_unpack = || format!("cannot unpack it into {}", folder.display());
+    let mut out = BufWriter::new(tempfile::tempfile_in(folder).with_context(cannot_unpack)?);
+    unpack(file, &mut out).with_context(cannot_unpack)?;
+    out.into_inner().with_context(cannot_unpack)
+}
+
+fn is_database(head: &[u8; HEAD_BYTES]) -> bool {
+    head[MAGIC_AT..] == MAGIC
+}
+
+fn copy(mut from: impl Read, out: &mut dyn Write) -> Result<()> {
+    Ok(io::copy(&mut from, out).map(drop)?)
+}
+
+/// RKE puts the state of its cluster into the archive too, so the snapshot is recognized by its contents.
+fn unzip(file: File, out: &mut dyn Write) -> Result<()> {
+    let mut archive = ZipArchive::new(BufReader::new(file))?;
+    let mut snapshots = Vec::new();
+    for index in 0..archive.len() {
+        let mut head = [0; HEAD_BYTES];
+        if archive.by_index(index)?.read_exact(&mut head).is_ok() && is_database(&head) {
+            snapshots.push(index);
+        }
+    }
+    let [index] = snapshots[..] else {
+        bail!(
+            "the archive has {} snapshots of etcd; extract the right one with `unzip`",
+            snapshots.len()
+        );
+    };
+    copy(archive.by_index(index)?, out)
+}
+
+/// The variant of Go's `compress/lzw` that Gardener uses: least significant bit first, with literals of eight bits.
+fn decode_lzw(file: File, out: &mut dyn Write) -> Result<()> {
+    let mut decoder = weezl::decode::Decoder::new(weezl::BitOrder::Lsb, 8);
+    Ok(decoder
+        .into_stream(out)
+        .decode_all(BufReader::new(file))
+        .status?)
+}

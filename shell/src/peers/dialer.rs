@@ -1,0 +1,170 @@
+//! Opens TCP and TLS connections to other members.
+
+use std::fmt::Display;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+
+use anyhow::{Context as _, Result};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
+use tokio_util::either::Either;
+
+use super::dns;
+use crate::config::{Endpoint, Url};
+use crate::tls::{self, Tls};
+use crate::transport::socket::{self, MaybeTlsStream, Stream};
+
+/// How this member connects to others.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Dialer {
+    /// The TLS state for peers, which incoming connections use too.
+    pub(crate) tls: Option<Tls>,
+    /// The source address of connections. By default the system chooses it.
+    pub(crate) local_address: Option<IpAddr>,
+}
+
+/// An outgoing connection that remembers a TLS alert.
+///
+/// In TLS 1.3 a client finishes its handshake before the server has verified its certificate. So a refusal arrives while
+/// hyper owns the connection, and hyper reports only a "connection error".
+pub(super) struct PeerStream {
+    stream: MaybeTlsStream,
+    pub(super) alert: Alert,
+}
+
+/// The explanation of the alert that a [`PeerStream`] has received, if any.
+#[derive(Clone, Default)]
+pub(super) struct Alert(Arc<OnceLock<String>>);
+
+impl Dialer {
+    pub(super) async fn connect(&self, url: &Url) -> io::Result<Stream> {
+        let stream = match &url.endpoint {
+            Endpoint::Unix(path) => Either::Right(UnixStream::connect(path).await?),
+            Endpoint::Tcp { host, port } => Either::Left(match url.socket_address() {
+                Some(address) => self.connect_to_any(&[address]).await?,
+                None => {
+                    self.connect_to_any(&dns::resolve(host, *port).await?)
+                        .await?
+                }
+            }),
+        };
+        socket::set_options(&stream)?;
+        Ok(stream)
+    }
+
+    async fn connect_to_any(&self, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+        let mut result = Err(io::Error::other("the name has no address"));
+        for address in addresses {
+            result = self.connect_to(*address).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        let socket = match address {
+            SocketAddr::V4(_) => TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        };
+        let can_reach = |local: &IpAddr| {
+            local.is_ipv4() == address.is_ipv4()
+                && (!local.is_loopback() || address.ip().is_loopback())
+        };
+        if let Some(local) = self.local_address.filter(can_reach) {
+            socket.bind(SocketAddr::new(local, 0)).map_err(|error| {
+                let advice = "advertise an address of this machine, or turn off SetMemberLocalAddr";
+                io::Error::other(format!("cannot connect from {local}: {error}; {advice}"))
+            })?;
+        }
+        socket.connect(address).await
+    }
+
+    /// Performs the TLS handshake if the URL requires one.
+    pub(super) async fn secure(&self, stream: Stream, url: &Url) -> Result<PeerStream> {
+        let stream = if url.scheme.is_tls() {
+            let tls = self.tls.as_ref();
+            let tls =
+                tls.context("cannot verify the peer, because --peer-trusted-ca-file is not set")?;
+            tls.connect(stream, url).await?
+        } else {
+            Either::Left(stream)
+        };
+        let alert = Alert::default();
+        Ok(PeerStream { stream, alert })
+    }
+}
+
+impl Alert {
+    /// The explanation of the alert, or else the text of `error`.
+    pub(super) fn or(&self, error: impl Display) -> String {
+        self.0.get().cloned().unwrap_or_else(|| error.to_string())
+    }
+}
+
+impl PeerStream {
+    /// The other side closes the connection after its alert, so a write may fail before the alert has been read.
+    fn after_write<T>(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        result: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Err(_)) = result {
+            let _ = self.poll_read(cx, &mut ReadBuf::new(&mut [0]));
+        }
+        result
+    }
+}
+
+impl AsyncRead for PeerStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let result = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if let Poll::Ready(Err(error)) = &result
+            && error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
+        {
+            self.alert.0.get_or_init(|| tls::explain(error));
+        }
+        result
+    }
+}
+
+impl AsyncWrite for PeerStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let result = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.after_write(cx, result)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let result = Pin::new(&mut self.stream).poll_write_vectored(cx, parts);
+        self.after_write(cx, result)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+        self.after_write(cx, result)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
