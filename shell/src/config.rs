@@ -16,6 +16,7 @@ pub mod flag_table;
 mod help;
 mod security;
 mod support;
+mod urls;
 mod value;
 mod yaml_file;
 mod yaml_tree;

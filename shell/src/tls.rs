@@ -5,6 +5,8 @@
 //! therefore applies from the next connection, and open connections are not affected.
 
 mod certificate;
+mod der;
+mod extensions;
 mod files;
 mod keys;
 mod name_constraints;
@@ -237,7 +239,7 @@ pub(crate) fn explain(error: &io::Error) -> String {
         // The first words are those of etcd, for which scripts search.
         Some(Error::AlertReceived(alert @ (BadCertificate | CertificateUnknown))) => format!(
             "remote error: tls: bad certificate (the TLS alert {alert:?}); the other side has refused the certificate of this \
-             member, and its log says why. It must trust the CA and allow the names of that certificate"
+             member. It must trust its CA (--cacert, or --peer-trusted-ca-file) and accept its names; a peer logs the reason"
         ),
         Some(Error::AlertReceived(alert)) => format!(
             "the other side ended the handshake with the TLS alert {alert:?}; it must trust the CA of this member (--cacert, or --peer-trusted-ca-file), \

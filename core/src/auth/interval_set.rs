@@ -1,6 +1,6 @@
 //! A set of keys, as sorted intervals that neither overlap nor touch.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use crate::api::key::{KeyRange, Keys};
 
@@ -15,7 +15,7 @@ pub(super) struct IntervalSet {
     /// The same of each end. The largest number stands for an end after all keys with the prefix.
     end_heads: Vec<u128>,
     /// The ranges before they were merged that contain no other one. Both their starts and their ends ascend.
-    innermost: Vec<(Box<[u8]>, Box<[u8]>)>,
+    innermost: Vec<Range<Box<[u8]>>>,
 }
 
 struct Interval {
@@ -30,7 +30,7 @@ impl IntervalSet {
         let mut ranges: Vec<KeyRange> = ranges.collect();
         ranges.sort_by_key(KeyRange::start);
         let mut intervals: Vec<Interval> = Vec::new();
-        let mut innermost: Vec<(Box<[u8]>, Box<[u8]>)> = Vec::new();
+        let mut innermost: Vec<Range<Box<[u8]>>> = Vec::new();
         for range in ranges {
             let end: Option<Box<[u8]>> = match range {
                 KeyRange::One(key) => Some([key, &[0]].concat().into()),
@@ -38,8 +38,8 @@ impl IntervalSet {
                 KeyRange::From(_) => None,
             };
             if let Some(end) = &end {
-                while innermost.pop_if(|outer| outer.1 >= *end).is_some() {}
-                innermost.push((range.start().into(), end.clone()));
+                while innermost.pop_if(|outer| outer.end >= *end).is_some() {}
+                innermost.push(range.start().into()..end.clone());
             }
             match intervals.last_mut() {
                 Some(last) if last.end.as_deref().is_none_or(|it| range.start() <= it) => {
@@ -93,12 +93,12 @@ impl IntervalSet {
         let KeyRange::Between(start, end) = range else {
             return false;
         };
-        let first = || self.innermost.partition_point(|it| *it.0 < *end);
+        let first = || self.innermost.partition_point(|it| *it.start < *end);
         end < start
             && self
                 .innermost
                 .get(first())
-                .is_some_and(|it| *it.1 <= *start)
+                .is_some_and(|it| *it.end <= *start)
     }
 
     pub(super) fn is_empty(&self) -> bool {

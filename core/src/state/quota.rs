@@ -85,6 +85,17 @@ impl Usage {
         }
     }
 
+    /// Whether any limit is at least 90% used. Only then does a NOSPACE alarm that a write has raised block other writes.
+    pub fn is_nearly_full(self, limits: Limits) -> bool {
+        let measures = [
+            (self.bytes, limits.backend),
+            (self.memory_bytes, limits.memory),
+        ];
+        measures
+            .iter()
+            .any(|(used, limit)| limit.is_some_and(|it| is_near(*used, it.bytes)))
+    }
+
     /// The value of [`Usage::bytes`] at which the store is full, assuming that each further byte takes one byte of
     /// memory. `None` if there is no limit.
     pub fn bytes_max(self, limits: Limits) -> Option<u64> {

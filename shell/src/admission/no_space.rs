@@ -41,10 +41,12 @@ impl SpaceReport {
             let (this, published) = (Arc::clone(self), Arc::clone(published));
             tokio::task::spawn_blocking(move || {
                 let usage = report(&published);
-                tracing::warn!(
-                    usage,
-                    "NOSPACE is raised until deletes and a compaction have freed 5%"
-                );
+                if published.usage.is_nearly_full(published.limits) {
+                    tracing::warn!(
+                        usage,
+                        "NOSPACE is raised until deletes and a compaction have freed 5%"
+                    );
+                }
                 let mut reported = this.0.lock();
                 if reported.subject == subject {
                     reported.largest_prefixes = Some(usage);

@@ -247,6 +247,9 @@ fn check_variables(
 /// An error of `object_store` repeats the texts of all its sources, except the last ones.
 pub(super) fn flatten(error: impl Into<anyhow::Error>) -> anyhow::Error {
     let error = error.into();
+    if let Some(handshake) = error.chain().find_map(|it| tls_error(it.downcast_ref()?)) {
+        return anyhow!("cannot connect to S3: {}", tls::explain(handshake));
+    }
     let (text, cause) = (error.to_string(), error.root_cause().to_string());
     if text.contains("/latest/api/token") {
         anyhow!(
@@ -258,6 +261,15 @@ pub(super) fn flatten(error: impl Into<anyhow::Error>) -> anyhow::Error {
     } else {
         anyhow!("{text}: {cause}")
     }
+}
+
+/// The error that has the one of rustls, which reqwest nests in other I/O errors.
+fn tls_error(error: &io::Error) -> Option<&io::Error> {
+    let inner = error.get_ref()?;
+    inner
+        .is::<rustls::Error>()
+        .then_some(error)
+        .or_else(|| tls_error(inner.downcast_ref()?))
 }
 
 #[cfg(test)]

@@ -94,3 +94,46 @@ pub fn check_advertised(config: &Config, dns_timeout: Duration) -> Result<(), Co
         advertised: joined(advertised),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{self, Action};
+
+    fn check(flags: &str) -> Result<(), String> {
+        let (flags, no_file) = (flags.split(' ').map(Into::into), |_: &_| Ok(String::new()));
+        let Action::Run(config) = config::parse(flags, std::iter::empty(), None, no_file)
+            .unwrap()
+            .action
+        else {
+            panic!("the flags start a server");
+        };
+        check_advertised(&config, Duration::ZERO).map_err(|it| it.to_string())
+    }
+
+    #[test]
+    fn a_new_member_must_be_in_its_initial_cluster_with_its_urls() {
+        assert_eq!(check("--name m1"), Ok(()));
+        assert_eq!(
+            check("--initial-cluster default=http://127.0.0.1:2380"),
+            Ok(())
+        );
+        assert_eq!(
+            check("--name m1 --initial-cluster m2=http://localhost:2380").unwrap_err(),
+            "--initial-cluster does not list this member: add \"m1\" with its URLs, or set --name"
+        );
+        for url in [
+            "http://10.0.0.1:2380",
+            "https://127.0.0.1:2380",
+            "http://127.0.0.1:1",
+        ] {
+            assert_eq!(
+                check(&format!("--initial-cluster default={url}")).unwrap_err(),
+                format!(
+                    "--initial-cluster gives {url} for this member, but --initial-advertise-peer-urls is \
+                     http://localhost:2380; make them equal, or let them resolve to the same addresses"
+                )
+            );
+        }
+    }
+}

@@ -1,16 +1,15 @@
 //! Builds the configuration from the flag values, and checks flags that depend on each other.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::error::{ConfigError, SettingOrigin};
+use super::error::ConfigError;
 use super::value::{FlagValues, Value};
 use super::{
-    AuthConfig, AuthToken, AutoCompaction, ClusterState, Config, Endpoint, KeepaliveConfig,
-    LogConfig, LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side, TlsConfig,
-    TlsVersion, Url, backup, discovery, duration, security, support,
+    AuthConfig, AuthToken, AutoCompaction, ClusterState, Config, KeepaliveConfig, LogConfig,
+    LogFormat, LogLevel, MetricsLevel, OverloadConfig, SecurityConfig, Side, TlsConfig, TlsVersion,
+    Url, backup, discovery, duration, security, support, urls,
 };
 
 /// Builds the configuration, or returns the first error in it.
@@ -19,35 +18,22 @@ pub(super) fn assemble(
     default_host: Option<IpAddr>,
     warnings: &mut Vec<String>,
 ) -> Result<Config, ConfigError> {
-    check_bootstraps(settings)?;
+    urls::check_bootstraps(settings)?;
     warnings.extend(support::check(settings)?);
-    check_advertises(settings)?;
     let name = settings.text("name");
-    // The peer URLs must match --initial-cluster, which etcd derives from them only for a member with a name.
-    let peer_host = default_host.filter(|_| name != "default" && !has_initial_cluster(settings));
-    let initial_advertise_peer_urls = advertised(
-        settings,
-        "initial-advertise-peer-urls",
-        "listen-peer-urls",
-        peer_host,
-    )?;
+    let initial_advertise_peer_urls = urls::advertised_to_peers(settings, default_host)?;
     let (heartbeat_interval, election_timeout) = election_timing(settings)?;
     let config = Config {
         data_dir: data_dir(settings, &name),
         wal_dir: settings.path("wal-dir"),
-        listen_peer_urls: some_urls(settings, "listen-peer-urls")?,
-        listen_client_urls: some_urls(settings, "listen-client-urls")?,
+        listen_peer_urls: urls::at_least_one(settings, "listen-peer-urls")?,
+        listen_client_urls: urls::at_least_one(settings, "listen-client-urls")?,
         listen_client_http_urls: settings.urls("listen-client-http-urls"),
         listen_metrics_urls: settings.urls("listen-metrics-urls"),
-        initial_cluster: initial_cluster(settings, &name, &initial_advertise_peer_urls),
-        peer_local_address: local_address(settings, &initial_advertise_peer_urls, warnings),
+        initial_cluster: urls::initial_cluster(settings, &name, &initial_advertise_peer_urls),
+        peer_local_address: urls::local_address(settings, &initial_advertise_peer_urls, warnings),
         initial_advertise_peer_urls,
-        advertise_client_urls: advertised(
-            settings,
-            "advertise-client-urls",
-            "listen-client-urls",
-            default_host,
-        )?,
+        advertise_client_urls: urls::advertised_to_clients(settings, default_host)?,
         name,
         initial_cluster_state: match settings.text("initial-cluster-state").as_str() {
             "existing" => ClusterState::Existing,
@@ -70,7 +56,7 @@ pub(super) fn assemble(
         overload: overload(settings),
         grpc_keepalive: keepalive(settings),
         unsafe_no_fsync: settings.bool("unsafe-no-fsync"),
-        security: security(settings),
+        security: security(settings, warnings),
         auth: auth(settings, warnings),
         log: log(settings),
         metrics: metrics(settings),
@@ -86,6 +72,12 @@ pub(super) fn assemble(
     };
     check_listeners(&config, warnings)?;
     warn(&config, warnings);
+    if !settings.is_given("advertise-client-urls")
+        && config.listen_client_urls != config.advertise_client_urls
+    {
+        let url = &config.advertise_client_urls[0];
+        warnings.push(format!("advertise-client-urls is not set, so clients that ask for the members are sent to {url}"));
+    }
     Ok(config)
 }
 
@@ -121,88 +113,6 @@ fn pages(settings: &FlagValues) -> super::PagesConfig {
 fn data_dir(settings: &FlagValues, name: &str) -> PathBuf {
     let given = settings.path("data-dir");
     given.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")))
-}
-
-fn check_bootstraps(settings: &FlagValues) -> Result<(), ConfigError> {
-    let discoveries = ["discovery-srv", "discovery-endpoints"].map(|it| settings.is_given(it));
-    let ways = discoveries
-        .into_iter()
-        .chain([has_initial_cluster(settings)]);
-    if ways.filter(|is_given| *is_given).count() > 1 {
-        return Err(ConfigError::SeveralBootstraps);
-    }
-    Ok(())
-}
-
-/// Whether `--initial-cluster` is given. etcd cannot tell its own default from no value, and replaces it.
-fn has_initial_cluster(settings: &FlagValues) -> bool {
-    let Value::Cluster(members) = settings.value("initial-cluster") else {
-        return false;
-    };
-    let is_default = |(name, urls): (&String, &Vec<Url>)| {
-        name == "default" && urls.iter().all(|it| it.to_string() == DEFAULT_PEER_URL)
-    };
-    !members.iter().all(is_default)
-}
-
-/// etcd makes this check only if there is no configuration file.
-fn check_advertises(settings: &FlagValues) -> Result<(), ConfigError> {
-    let is_in_file = matches!(
-        settings.setting("listen-client-urls").origin,
-        SettingOrigin::File(_)
-    );
-    match settings.is_given("listen-client-urls")
-        && !settings.is_given("advertise-client-urls")
-        && !is_in_file
-    {
-        true => Err(ConfigError::AdvertiseRequired),
-        false => Ok(()),
-    }
-}
-
-/// The URLs of the flag `name`. If it is not given and the member listens on 0.0.0.0, that listener at `default_host`.
-fn advertised(
-    settings: &FlagValues,
-    name: &'static str,
-    listen_flag: &str,
-    default_host: Option<IpAddr>,
-) -> Result<Vec<Url>, ConfigError> {
-    let on_default_host = settings.urls(listen_flag).into_iter().find_map(|url| {
-        let port = url
-            .socket_address()
-            .filter(|it| it.ip().is_unspecified() && it.is_ipv4())?
-            .port();
-        let host = default_host
-            .filter(|_| !settings.is_given(name))?
-            .to_string();
-        let endpoint = Endpoint::Tcp { host, port };
-        Some(vec![Url { endpoint, ..url }])
-    });
-    on_default_host.map_or_else(|| some_urls(settings, name), Ok)
-}
-
-/// The first advertised address, preferably not one of the loopback interface.
-fn local_address(
-    settings: &FlagValues,
-    advertised: &[Url],
-    warnings: &mut Vec<String>,
-) -> Option<IpAddr> {
-    let Value::FeatureGates(gates) = settings.value("feature-gates") else {
-        return None;
-    };
-    warnings.extend(gates.warning());
-    gates.sets_local_address().then_some(())?;
-    let addresses = advertised
-        .iter()
-        .filter_map(Url::socket_address)
-        .map(|it| it.ip());
-    let address = addresses
-        .filter(|it| !it.is_unspecified())
-        .min_by_key(IpAddr::is_loopback);
-    if address.is_none() {
-        warnings.push("SetMemberLocalAddr has no effect, because --initial-advertise-peer-urls has no IP address".to_owned());
-    }
-    address
 }
 
 fn check_listeners(config: &Config, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
@@ -252,26 +162,6 @@ fn warn(config: &Config, warnings: &mut Vec<String>) {
                  other machines can reach"
             ));
         }
-    }
-}
-
-fn some_urls(settings: &FlagValues, name: &'static str) -> Result<Vec<Url>, ConfigError> {
-    let urls = settings.urls(name);
-    if urls.is_empty() {
-        Err(ConfigError::NoUrls(name))
-    } else {
-        Ok(urls)
-    }
-}
-
-fn initial_cluster(
-    settings: &FlagValues,
-    name: &str,
-    advertised: &[Url],
-) -> BTreeMap<String, Vec<Url>> {
-    match settings.value("initial-cluster") {
-        Value::Cluster(members) if has_initial_cluster(settings) => members,
-        _ => BTreeMap::from([(name.to_owned(), advertised.to_vec())]),
     }
 }
 
@@ -362,10 +252,10 @@ pub(super) fn auto_compaction(
     })
 }
 
-fn security(settings: &FlagValues) -> SecurityConfig {
+fn security(settings: &FlagValues, warnings: &mut Vec<String>) -> SecurityConfig {
     SecurityConfig {
         client_tls: client_tls(settings),
-        peer_tls: peer_tls(settings),
+        peer_tls: security::without_impossible_checks(peer_tls(settings), warnings),
         cipher_suites: settings.list("cipher-suites"),
         tls_min_version: tls_version(&settings.text("tls-min-version"))
             .unwrap_or(TlsVersion::Tls12),
@@ -506,7 +396,6 @@ const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const QUOTA_BYTES: u64 = 2 << 30;
 const QUOTA_BYTES_ADVISED: u64 = 8 << 30;
 const REQUEST_BYTES_ADVISED: u32 = 10 << 20;
-const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const TOKEN_TTL_SECONDS: u64 = 300;
 /// The longest of Go's durations, which is 292 years.
 const RETENTION_HOURS_MAX: u64 = 2_562_047;

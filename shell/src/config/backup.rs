@@ -52,9 +52,11 @@ pub(super) fn read(settings: &FlagValues) -> Result<Option<BackupConfig>, Config
         ));
     }
     let interval = |flag| match settings.duration(flag) {
-        short if short < INTERVAL_MIN => {
-            Err(settings.invalid(flag, format!("{short:?}"), "expected at least 100ms".into()))
-        }
+        short if short < INTERVAL_MIN => Err(settings.invalid(
+            flag,
+            format!("{short:?}"),
+            "expected at least 100ms, with a unit such as s or h".into(),
+        )),
         interval => Ok(interval),
     };
     let has_changes = !settings.duration("backup-changes-interval").is_zero();

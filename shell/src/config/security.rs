@@ -97,6 +97,23 @@ impl Config {
     }
 }
 
+/// Without a CA file, nothing can verify the generated certificates of peers. etcd then ignores the settings that ask for it.
+pub(super) fn without_impossible_checks(peers: TlsConfig, warnings: &mut Vec<String>) -> TlsConfig {
+    let is_generated = peers.auto_tls && peers.cert_file.is_none();
+    if !is_generated || peers.trusted_ca_file.is_some() || !peers.restricts_clients() {
+        return peers;
+    }
+    warnings.push(
+        "with --peer-auto-tls, other members are not authenticated, and --peer-client-cert-auth and the allowed names are \
+         ignored, as in etcd; use --peer-cert-file, --peer-key-file and --peer-trusted-ca-file instead"
+            .to_owned(),
+    );
+    TlsConfig {
+        auto_tls: true,
+        ..TlsConfig::default()
+    }
+}
+
 pub(super) fn check(
     config: &Config,
     side: Side,

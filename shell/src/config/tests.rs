@@ -54,10 +54,6 @@ fn fault(startup: Result<Startup, ConfigError>) -> (String, u8) {
     (text, error.exit_code())
 }
 
-fn check_bootstrap(config: &Config) -> Result<(), ConfigError> {
-    crate::cluster::peer_urls::check_advertised(config, Duration::ZERO)
-}
-
 fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }

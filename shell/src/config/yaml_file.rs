@@ -85,8 +85,12 @@ impl Reading<'_> {
                     result => result,
                 },
                 None if FORMER_KEYS.contains(&key) || key.starts_with("experimental-") => {
+                    let successor =
+                        flag_table::nearest(key).filter(|_| key.starts_with("experimental-"));
+                    let advice =
+                        successor.map_or_else(String::new, |it| format!("; its successor is {it}"));
                     self.warnings.push(format!(
-                        "the key {key:?} of the configuration file is ignored: etcd has removed it"
+                        "the key {key:?} of the configuration file is ignored: etcd has removed it{advice}"
                     ));
                     Ok(())
                 }
@@ -183,7 +187,9 @@ impl Reading<'_> {
                 return self.settings.set(flag, &number.to_string(), origin);
             }
             (Kind::Bool, Yaml::String(word)) => parse_old_bool(word).map(Value::Bool),
-            (Kind::List, Yaml::Array(items)) if items.is_empty() => return Ok(()),
+            (Kind::List | Kind::LogOutputs, Yaml::Array(items)) if items.is_empty() => {
+                return Ok(());
+            }
             (Kind::List, Yaml::Array(items)) => texts(items).map(Value::List),
             (Kind::LogOutputs, Yaml::Array(items)) => texts(items)
                 .and_then(|names| value::parse_log_outputs(names.iter().map(String::as_str)))

@@ -1,14 +1,14 @@
 //! Parses YAML as leniently as etcd's parser does, which yaml-rust2's own loader does not.
 //!
 //! A repeated key replaces the earlier one, `<<` merges mappings, a byte order mark is skipped, and nothing after the first
-//! document is parsed.
+//! document is parsed. A tab may follow a colon, and the later lines of a list in brackets need no indentation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 use yaml_rust2::Yaml;
 use yaml_rust2::parser::{Event, Parser};
-use yaml_rust2::scanner::TScalarStyle;
+use yaml_rust2::scanner::{ScanError, TScalarStyle};
 use yaml_rust2::yaml::Hash;
 
 /// No setting is nested deeper than three levels. Other keys are ignored, but have to be parsed.
@@ -30,6 +30,38 @@ struct Loader<'a> {
 }
 
 pub(super) fn parse(text: &str) -> Result<Document> {
+    let mut lines: Vec<String> = text.split('\n').map(str::to_owned).collect();
+    let mut repaired = BTreeSet::new();
+    loop {
+        let parsed = parse_strictly(&lines.join("\n"));
+        let Some(error) = parsed
+            .as_ref()
+            .err()
+            .and_then(|it| it.downcast_ref::<ScanError>())
+        else {
+            return parsed;
+        };
+        // White space has no meaning at these two places, so it can be changed to what YAML 1.2 requires.
+        let at = error.marker().line().saturating_sub(1);
+        match lines.get_mut(at).filter(|_| repaired.insert(at)) {
+            Some(line) if error.info().starts_with("':' must be followed") => {
+                *line = line.replacen(":\t", ": ", 1)
+            }
+            Some(line)
+                if [
+                    "invalid indentation",
+                    "invalid indentation in flow construct",
+                ]
+                .contains(&error.info()) =>
+            {
+                line.insert_str(0, &" ".repeat(DEPTH_MAX))
+            }
+            _ => return parsed,
+        }
+    }
+}
+
+fn parse_strictly(text: &str) -> Result<Document> {
     let mut loader = Loader {
         parser: Parser::new_from_str(text.trim_start_matches('\u{feff}')),
         anchors: BTreeMap::new(),

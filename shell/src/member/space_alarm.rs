@@ -13,22 +13,30 @@ pub(super) fn report(before: &Published, now: &Published) {
         _ => return,
     };
     let member_id = format!("{:x}", alarm.member_id);
+    if !now.usage.is_nearly_full(now.limits) {
+        return tracing::warn!(
+            needed = alarm.refused_bytes,
+            in_use = now.usage.bytes,
+            quota = now.usage.bytes_max(now.limits),
+            member_id,
+            "NOSPACE is raised, because one large write does not fit; smaller writes continue. Make space for it, or \
+             raise --quota-backend-bytes or the memory limit, or run `etcdctl alarm disarm`"
+        );
+    }
     let (backend, memory) = (now.limits.backend, now.limits.memory);
     match backend.filter(|it| Some(it.bytes) <= now.usage.bytes_max(now.limits)) {
         Some(quota) => tracing::warn!(
             in_use = now.usage.bytes,
             quota = quota.bytes,
             member_id,
-            refused_bytes = alarm.refused_bytes,
-            "the store is full, so writes that do not fit are rejected. Delete keys and compact, or raise \
+            "the store is full, so writes that add data are rejected. Delete keys and compact, or raise \
              --quota-backend-bytes; the smallest value among the voters applies"
         ),
         None => tracing::warn!(
             in_use = now.usage.memory_bytes,
             quota = memory.map(|it| it.bytes),
             member_id,
-            refused_bytes = alarm.refused_bytes,
-            "the store has reached the memory limit of member {member_id}, so writes that do not fit are rejected. \
+            "the store has reached the memory limit of member {member_id}, so writes that add data are rejected. \
              Delete keys and compact, or raise that member's memory limit and restart it"
         ),
     }

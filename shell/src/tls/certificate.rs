@@ -2,14 +2,21 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail, ensure};
 use rustls::pki_types::UnixTime;
 use x509_parser::der_parser::asn1_rs::{Any, Class, Tag};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Version};
+use x509_parser::oid_registry::OID_X509_EXT_EXTENDED_KEY_USAGE;
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Extension, X509Version};
+
+use super::der;
 
 /// Advice with a command that issues a certificate suitable for every use in MetaStore.
 pub(super) const REISSUE: &str = "issue a new one: openssl req -x509 -newkey rsa:2048 -nodes -days 365 -CA ca.crt -CAkey ca.key \
     -subj /CN=NAME -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:HOST,IP:ADDRESS -keyout NAME.key -out NAME.crt";
+
+/// The same for an intermediate CA.
+pub(super) const REISSUE_CA: &str = "issue it again with its key: openssl req -x509 -key NAME.key -days 3650 -CA root.crt \
+    -CAkey root.key -subj /CN=NAME -addext basicConstraints=critical,CA:TRUE -out NAME.crt";
 
 /// The names in a certificate.
 #[derive(Debug, Default)]
@@ -107,6 +114,10 @@ pub(super) fn text(value: &Any<'_>) -> Option<String> {
 pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
     let parsed = X509Certificate::from_der(der)
         .map_err(|error| anyhow!("a certificate cannot be read: {error}"))?;
+    ensure!(
+        parsed.0.is_empty(),
+        "a certificate is followed by other data"
+    );
     Ok(parsed.1)
 }
 
@@ -134,6 +145,13 @@ pub(super) fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> R
 }
 
 pub(super) fn check_purpose(certificate: &X509Certificate<'_>, purpose: Purpose) -> Result<()> {
+    // As in Go, an empty list restricts nothing.
+    let is_empty = |it: &X509Extension<'_>| {
+        it.oid == OID_X509_EXT_EXTENDED_KEY_USAGE && it.value == [der::SEQUENCE, 0]
+    };
+    if certificate.extensions().iter().any(is_empty) {
+        return Ok(());
+    }
     let usage = certificate.extended_key_usage()?;
     let missing = match (usage.map(|it| it.value).filter(|it| !it.any), purpose) {
         (Some(usage), Purpose::Server) if !usage.server_auth => "serverAuth",
@@ -141,7 +159,8 @@ pub(super) fn check_purpose(certificate: &X509Certificate<'_>, purpose: Purpose)
         _ => return Ok(()),
     };
     bail!(
-        "the certificate of {} lacks the extended key usage {missing}; {REISSUE}",
+        "the certificate of {} lacks the extended key usage {missing}; issue it again with \
+         `-addext extendedKeyUsage=serverAuth,clientAuth`, or without that extension",
         certificate.subject()
     )
 }

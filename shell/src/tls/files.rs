@@ -21,6 +21,9 @@ use super::protocol::Protocol;
 use super::verifier::{Revoked, Verifier};
 use crate::config::{Side, TlsConfig};
 
+/// A file with more certificates is a bundle of public CAs, some of which are always expired or weak.
+const OWN_CERTIFICATES_MAX: usize = 20;
+
 #[derive(Clone)]
 pub(super) struct Configs {
     /// The server configuration, or `None` if this side has no certificate.
@@ -263,6 +266,9 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     let all = all.context("found no complete PEM certificate; check that it is not the key, and convert other formats with `openssl x509 -in FILE -out FILE.pem`")?;
     for der in &all {
         let parsed = certificate::parse(der)?;
+        if all.len() > OWN_CERTIFICATES_MAX {
+            continue;
+        }
         if let Err(error) = certificate::check_dates(&parsed, UnixTime::now()) {
             tracing::warn!("{error}");
         }
@@ -275,8 +281,10 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
 
 fn key_pair(files: &[Vec<u8>], purpose: Purpose) -> Result<Arc<CertifiedKey>> {
     let chain = certificates(&files[0])?;
-    let key = PrivateKeyDer::from_pem_slice(&files[1])
-        .map_err(|_| anyhow!("found no unencrypted PEM key; decrypt or convert it with `openssl pkey -in FILE -out FILE.pem`"))?;
+    // As in Go, the contents of a key say what kind it is, not its label.
+    let pem = String::from_utf8_lossy(&files[1]).replace("ECDSA PRIVATE KEY", "EC PRIVATE KEY");
+    let labelled = PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok();
+    let key = labelled.and_then(|it| PrivateKeyDer::try_from(it.secret_der().to_vec()).ok()).context("found no unencrypted PEM key; decrypt or convert it with `openssl pkey -in FILE -out FILE.pem`")?;
     let leaf = certificate::parse(&chain[0])?;
     let key = keys::load(&key, &leaf)?;
     if let Err(error) = certificate::check_purpose(&leaf, purpose) {

@@ -7,12 +7,13 @@ use std::net::IpAddr;
 
 use x509_parser::prelude::{GeneralName, GeneralSubtree, NameConstraints};
 
+use super::der::{self, SEQUENCE};
+
 /// The tags of the four kinds of names in DER.
 const EMAIL: u8 = 0x81;
 const HOST: u8 = 0x82;
 const URI: u8 = 0x86;
 const ADDRESS: u8 = 0x87;
-const SEQUENCE: u8 = 0x30;
 const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
 
@@ -71,6 +72,10 @@ pub(super) fn is_comparable(name: &GeneralName<'_>) -> bool {
             is_domain(text) && (text.starts_with("*.") || !text.starts_with('*'))
         }
         GeneralName::RFC822Name(text) => is_mailbox(text),
+        // Go finds an IPv4 address in the form of IPv6 in no network.
+        GeneralName::IPAddress(bytes) => {
+            <[u8; 16]>::try_from(bytes).map_or(true, |it| IpAddr::from(it).to_canonical().is_ipv6())
+        }
         GeneralName::URI(text) => host_of_uri(text).is_some_and(|it| {
             !it.is_empty() && !it.starts_with('[') && it.parse::<IpAddr>().is_err()
         }),
@@ -85,7 +90,14 @@ pub(super) fn host_of_uri(uri: &str) -> Option<&str> {
             .is_some_and(|it| it.bytes().all(|it| it.is_ascii_hexdigit()))
     };
     let is_text = uri.bytes().all(|it| (b' '..=b'~').contains(&it));
-    (is_text && uri.split('%').skip(1).all(is_escape)).then_some(())?;
+    // Go does not decode the query.
+    let (before, fragment) = uri.split_once('#').unwrap_or((uri, ""));
+    let decoded = [before.split('?').next()?, fragment];
+    (is_text
+        && decoded
+            .iter()
+            .all(|it| it.split('%').skip(1).all(is_escape)))
+    .then_some(())?;
     let first_segment = uri.split(['/', '?', '#']).next()?;
     let rest = match first_segment.split_once(':') {
         Some((scheme, _)) => {
@@ -153,17 +165,26 @@ pub(super) fn translate(constraints: &NameConstraints<'_>) -> Option<Vec<u8>> {
             excluded.push((tag, b"invalid".to_vec()));
         }
     }
-    let lists = [(PERMITTED, permitted), (EXCLUDED, excluded)].into_iter();
-    let lists = lists
-        .filter(|(_, list)| !list.is_empty())
-        .map(|(tag, list)| {
-            let subtrees = list
-                .iter()
-                .flat_map(|(kind, name)| der(SEQUENCE, &der(*kind, name)));
-            der(tag, &subtrees.collect::<Vec<_>>())
-        });
-    let contents: Vec<u8> = lists.flatten().collect();
-    (!contents.is_empty()).then(|| der(SEQUENCE, &contents))
+    let lists = [(PERMITTED, permitted), (EXCLUDED, excluded)].map(|(tag, list)| {
+        der::write_list(
+            tag,
+            list.iter()
+                .map(|(kind, name)| der::write(SEQUENCE, &der::write(*kind, name))),
+        )
+    });
+    der::write_list(SEQUENCE, lists.into_iter().flatten())
+}
+
+/// The names in DER that constraints apply to. A URI is reduced to its host, which AWS-LC does not find in every URI.
+pub(super) fn translate_names(names: &[GeneralName<'_>]) -> Option<Vec<u8>> {
+    let translated = names.iter().filter_map(|name| match name {
+        GeneralName::URI(uri) => Some(der::write(
+            URI,
+            format!("uri://{}", host_of_uri(uri)?).as_bytes(),
+        )),
+        _ => tagged(name).map(|(tag, contents)| der::write(tag, contents)),
+    });
+    der::write_list(SEQUENCE, translated)
 }
 
 fn with_subdomains(subtrees: &Option<Vec<GeneralSubtree<'_>>>) -> Vec<(u8, Vec<u8>)> {
@@ -176,16 +197,4 @@ fn with_subdomains(subtrees: &Option<Vec<GeneralSubtree<'_>>>) -> Vec<(u8, Vec<u
         }
     }
     names
-}
-
-fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
-    let length = contents.len().to_be_bytes();
-    let long = &length[contents.len().leading_zeros() as usize / 8..];
-    match u8::try_from(contents.len()) {
-        Ok(short @ ..0x80) => [&[tag, short], contents].concat(),
-        _ => {
-            let count = u8::try_from(long.len()).expect("a length has few bytes");
-            [&[tag, 0x80 | count], long, contents].concat()
-        }
-    }
 }

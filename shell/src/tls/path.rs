@@ -3,22 +3,16 @@
 //! As in Go, every certificate whose subject equals the issuer is a candidate, whatever the key identifiers say. So a CA
 //! may be renewed, cross-signed, or replaced by another one of the same name. AWS-LC validates each candidate path.
 
-use anyhow::{Error, Result, anyhow};
+use anyhow::{Error, Result, anyhow, bail};
 use metastore_x509::{Extension, PathCertificate, validate_path};
 use rustls::pki_types::UnixTime;
-use x509_parser::prelude::{ParsedExtension, X509Certificate, X509Version};
+use x509_parser::prelude::{X509Certificate, X509Version};
 
-use super::certificate::{self, Purpose, REISSUE};
-use super::{name_constraints, profile};
+use super::certificate::{self, Purpose, REISSUE, REISSUE_CA};
+use super::{extensions, name_constraints, profile};
 
 /// How many issuers are tried for one handshake. Go has the same limit.
 const ISSUERS_MAX: usize = 100;
-
-/// The extensions that AWS-LC validates as they are, by their numbers under 2.5.29. For every certificate these are the
-/// subject alternative name, policies and policy constraints. For a CA they are also key usage, basic constraints, policy
-/// mappings and inhibit anyPolicy.
-const EXTENSIONS: [u8; 3] = [17, 32, 36];
-const CA_EXTENSIONS: [u8; 4] = [15, 19, 33, 54];
 
 /// The search for one handshake.
 pub(super) struct Search<'a> {
@@ -59,8 +53,8 @@ impl<'a> Search<'a> {
         let orphan = attempts.orphan.unwrap_or(leaf);
         Err(attempts.error.unwrap_or_else(|| {
             anyhow!(
-                "the certificate of {} is issued by {}, which is not a CA in {}; add that CA, or append the intermediate \
-                 certificates to the certificate file",
+                "the certificate of {} is issued by {}, which is not a trusted CA; name that CA in {}, or append the \
+                 intermediate certificates to the certificate file",
                 orphan.subject(),
                 orphan.issuer(),
                 self.ca_flag
@@ -112,10 +106,10 @@ impl<'a> Search<'a> {
             self.check(issuer)?;
             let is_anchor = at + 2 == path.len();
             if !certificate::is_ca(issuer) || !is_anchor && issuer.version() != X509Version::V3 {
-                return Err(fault(
-                    issuer,
-                    "has issued a certificate, but lacks CA:TRUE or the key usage keyCertSign",
-                ));
+                bail!(
+                    "the certificate of {} has issued another one, but lacks CA:TRUE or the key usage keyCertSign; {REISSUE_CA}",
+                    issuer.subject()
+                );
             }
             let names = subject.subject_alternative_name().ok().flatten();
             let mut names = names.iter().flat_map(|it| &it.value.general_names);
@@ -146,8 +140,13 @@ impl<'a> Search<'a> {
 
 /// An error about one certificate. `problem` is the rest of the sentence.
 pub(super) fn fault(certificate: &X509Certificate<'_>, problem: impl std::fmt::Display) -> Error {
+    let advice = if certificate.is_ca() {
+        REISSUE_CA
+    } else {
+        REISSUE
+    };
     anyhow!(
-        "the certificate of {} {problem}; {REISSUE}",
+        "the certificate of {} {problem}; {advice}",
         certificate.subject()
     )
 }
@@ -171,16 +170,7 @@ fn is_same_ca(one: &X509Certificate<'_>, other: &X509Certificate<'_>) -> bool {
 /// Selects the extensions that count in Go.
 fn prepare<'a>(certificate: &'a X509Certificate<'a>, is_ca: bool) -> PathCertificate<'a> {
     let extensions = certificate.extensions().iter().filter_map(|it| {
-        let number = profile::number(it)?;
-        let value = match it.parsed_extension() {
-            ParsedExtension::NameConstraints(names) if is_ca => {
-                name_constraints::translate(names)?.into()
-            }
-            _ if EXTENSIONS.contains(&number) || is_ca && CA_EXTENSIONS.contains(&number) => {
-                it.value.into()
-            }
-            _ => return None,
-        };
+        let value = extensions::for_validation(it, is_ca)?;
         let oid = it.oid.as_bytes();
         Some(Extension { oid, value })
     });

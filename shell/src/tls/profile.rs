@@ -8,33 +8,21 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail, ensure};
 use x509_parser::der_parser::asn1_rs::Tag;
 use x509_parser::oid_registry::{self as oids, Oid};
-use x509_parser::prelude::{
-    DistributionPointName, GeneralName, ParsedExtension, X509Certificate, X509Extension, X509Name,
-    X509Version,
-};
+use x509_parser::prelude::{X509Certificate, X509Name, X509Version};
 use x509_parser::public_key::PublicKey;
 use x509_parser::signature_algorithm::SignatureAlgorithm;
 
-use super::{certificate, name_constraints};
+use super::{certificate, der, extensions};
 
 /// The sizes of RSA keys that Go accepts, in bits.
 pub(super) const RSA_BITS: std::ops::RangeInclusive<usize> = 1024..=8192;
 
-/// The last numbers of the extensions under 2.5.29 that Go parses: subject key identifier, key usage, subject alternative
-/// name, basic constraints, name constraints, CRL distribution points, policies, policy mappings, authority key
-/// identifier, policy constraints, extended key usage and inhibit anyPolicy.
-const PARSED_EXTENSIONS: [u8; 12] = [14, 15, 17, 19, 30, 31, 32, 33, 35, 36, 37, 54];
-
-/// The number of an extension under 2.5.29, where RFC 5280 defines nearly all of them.
-pub(super) fn number(extension: &X509Extension<'_>) -> Option<u8> {
-    match extension.oid.as_bytes() {
-        [0x55, 29, number] => Some(*number),
-        _ => None,
-    }
-}
-
 /// Checks what Go checks when it parses a certificate. It applies even to certificates that no path uses.
 pub(super) fn check_syntax(certificate: &X509Certificate<'_>) -> Result<()> {
+    ensure!(
+        der::is_strict(certificate.as_raw()),
+        "is not valid DER, or has an object identifier with a number of more than 31 bits"
+    );
     ensure!(
         certificate
             .raw_serial()
@@ -64,7 +52,10 @@ pub(super) fn check_syntax(certificate: &X509Certificate<'_>) -> Result<()> {
     for extension in certificate.extensions() {
         let oid = &extension.oid;
         ensure!(seen.insert(oid.as_bytes()), "has the extension {oid} twice");
-        ensure!(is_well_formed(extension), "has an invalid extension {oid}");
+        ensure!(
+            extensions::is_well_formed(extension),
+            "has an invalid extension {oid}"
+        );
     }
     Ok(())
 }
@@ -74,7 +65,7 @@ pub(super) fn check_usable(certificate: &X509Certificate<'_>) -> Result<()> {
     check_syntax(certificate)?;
     check_key(certificate)?;
     let mut critical = certificate.extensions().iter().filter(|it| it.critical);
-    match critical.find(|it| !is_understood(it)) {
+    match critical.find(|it| !extensions::is_understood(it)) {
         Some(extension) => bail!("has the unsupported critical extension {}", extension.oid),
         None => Ok(()),
     }
@@ -166,58 +157,4 @@ fn check_name(name: &X509Name<'_>) -> Result<()> {
         "has a name with characters that its string type does not allow"
     );
     Ok(())
-}
-
-fn is_well_formed(extension: &X509Extension<'_>) -> bool {
-    match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(_)
-        | ParsedExtension::AuthorityKeyIdentifier(_)
-        | ParsedExtension::AuthorityInfoAccess(_) => !extension.critical,
-        ParsedExtension::SubjectAlternativeName(names) => {
-            names.general_names.iter().all(is_well_formed_name)
-        }
-        ParsedExtension::NameConstraints(constraints) => {
-            name_constraints::are_well_formed(constraints)
-        }
-        ParsedExtension::CertificatePolicies(policies) => {
-            let distinct: BTreeSet<_> = policies.iter().map(|it| it.policy_id.as_bytes()).collect();
-            distinct.len() == policies.len()
-        }
-        ParsedExtension::CRLDistributionPoints(points) => points.iter().all(|it| {
-            !matches!(
-                it.distribution_point,
-                Some(DistributionPointName::NameRelativeToCRLIssuer(_))
-            )
-        }),
-        ParsedExtension::ParseError { .. } => {
-            !is_parsed(extension) && extension.oid != oids::OID_PKIX_AUTHORITY_INFO_ACCESS
-        }
-        _ => true,
-    }
-}
-
-fn is_well_formed_name(name: &GeneralName<'_>) -> bool {
-    match name {
-        GeneralName::RFC822Name(text) | GeneralName::DNSName(text) => text.is_ascii(),
-        GeneralName::URI(uri) => name_constraints::host_of_uri(uri).is_some(),
-        GeneralName::IPAddress(bytes) => matches!(bytes.len(), 4 | 16),
-        GeneralName::Invalid(tag, _) => !matches!(tag.0, 1 | 2 | 6 | 7),
-        _ => true,
-    }
-}
-
-fn is_parsed(extension: &X509Extension<'_>) -> bool {
-    number(extension).is_some_and(|it| PARSED_EXTENSIONS.contains(&it))
-}
-
-fn is_understood(extension: &X509Extension<'_>) -> bool {
-    match extension.parsed_extension() {
-        ParsedExtension::SubjectAlternativeName(names) => {
-            names.general_names.iter().any(name_constraints::is_checked)
-        }
-        ParsedExtension::NameConstraints(constraints) => {
-            name_constraints::bases(constraints).all(name_constraints::is_checked)
-        }
-        _ => is_parsed(extension),
-    }
 }

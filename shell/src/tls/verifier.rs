@@ -90,13 +90,13 @@ impl Verifier {
         let (side, names) = (self.side, Names::of(der));
         if !cns.is_empty() && !cns.contains(&names.common_name) {
             bail!(
-                "the common name {:?} is not in --{side}-cert-allowed-cn",
+                "client certificate authentication failed: the common name {:?} is not in --{side}-cert-allowed-cn",
                 names.common_name
             );
         }
         if !hosts.is_empty() && !hosts.iter().any(|it| names.include(it)) {
             bail!(
-                "the certificate of {:?} has none of the names in --{side}-cert-allowed-hostname",
+                "client certificate authentication failed: the certificate of {:?} has none of the names in --{side}-cert-allowed-hostname",
                 names.common_name
             );
         }

@@ -23,8 +23,8 @@ const AUTHORITY_NAMES: [&[u8]; 2] = [b"\x0a:authority", b"\x88\xb8\x3b\x53\x39\x
 /// Replaces a rejected value. No real host has this name (RFC 6761), so `--host-whitelist` refuses it for HTTP.
 const PLACEHOLDER: &[u8] = b"\x07invalid";
 
-/// How much a block may grow when it is expanded, in bytes. Every entry of the table fits, in the longest encoding.
-const GROWTH_BYTES_MAX: usize = 4 * TABLE_BYTES;
+/// How much a block may grow when it is expanded, in bytes. The whole table fits many times.
+const GROWTH_BYTES_MAX: usize = 32 * TABLE_BYTES;
 
 /// The header compression of one connection.
 #[derive(Default)]
@@ -299,8 +299,8 @@ mod tests {
             assert!(compression.read(&entry).is_some());
         }
         let kept: usize = compression.entries.iter().map(|it| it.literal.len()).sum();
-        assert!((TABLE_BYTES..GROWTH_BYTES_MAX).contains(&kept), "{kept}");
-        assert!(compression.read(&[0xbe; 16]).is_some());
-        assert!(compression.read(&[0xbe; 100]).is_none());
+        assert!((TABLE_BYTES..4 * TABLE_BYTES).contains(&kept), "{kept}");
+        assert!(compression.read(&[0xbe; 500]).is_some());
+        assert!(compression.read(&[0xbe; 600]).is_none());
     }
 }

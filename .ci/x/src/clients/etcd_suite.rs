@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use super::Place;
 use super::results::Ended;
 use super::tls::broken;
-use crate::command::{Child, Failure, Outcome};
+use crate::command::{Child, Failure};
 use crate::tools;
 
 const MODULE: &str = "go.etcd.io/etcd/tests/v3";
@@ -32,7 +32,10 @@ pub(super) fn run(place: &Place) -> Result<Vec<Ended>, Failure> {
         let listed = Child::new(binary(place, package), "-test.list=^Test").output()?;
         tests.extend(listed.lines().rev().map(|name| (package, name.to_owned())));
     }
-    let (tests, ended) = (Mutex::new(tests), Mutex::new(Vec::new()));
+    // These measure latencies, so nothing runs beside them.
+    let alone = tests.extract_if(.., |it| it.1.starts_with("TestWatchDelay"));
+    let ended = Vec::from_iter(alone.map(|(package, name)| run_test(place, &tree, package, &name)));
+    let (tests, ended) = (Mutex::new(tests), Mutex::new(ended));
     let next = || tests.lock().expect("no worker panics").pop();
     std::thread::scope(|scope| {
         for _ in 0..WORKERS {
@@ -55,7 +58,7 @@ fn binary(place: &Place, package: &str) -> String {
 fn prepare(place: &Place) -> Result<PathBuf, Failure> {
     let tree = place.built.join("tree");
     let _ = fs::remove_dir_all(&tree);
-    for folder in ["bin", "logs", "tests/common", "tests/e2e"] {
+    for folder in ["bin", "logs", "tests"] {
         fs::create_dir_all(tree.join(folder)).map_err(broken(&tree))?;
     }
     let go =
@@ -77,12 +80,16 @@ fn prepare(place: &Place) -> Result<PathBuf, Failure> {
 fn run_test(place: &Place, tree: &Path, package: &str, name: &str) -> Ended {
     let log = tree.join(format!("logs/{package}.{name}.log"));
     let test = format!(
-        "{} -test.v -test.timeout=3m -test.run='^{name}$'",
+        "{} -test.v -test.timeout=2m -test.run='^{name}$'",
         binary(place, package)
     );
-    let outcome: Outcome = Child::new("unshare", ISOLATED)
-        .argument(format!("ip link set lo up; {test} 2>&1"))
-        .inside(tree.join("tests").join(package))
+    // Some tests leave a data directory in the current folder, so each has its own.
+    let folder = format!("{package}.{name}");
+    let outcome = Child::new("unshare", ISOLATED)
+        .argument(format!(
+            "ip link set lo up; mkdir {folder}; cd {folder}; {test} 2>&1"
+        ))
+        .inside(tree.join("tests"))
         .run_into(&log);
     let says_so =
         fs::read_to_string(&log).is_ok_and(|it| it.contains(&format!("--- PASS: {name} (")));

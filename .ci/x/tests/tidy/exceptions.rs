@@ -21,7 +21,7 @@ pub(crate) const LONG_FUNCTIONS: &[(&str, usize)] = &[
     ),
     (
         "shell/src/config/tests/flags.rs::malformed_command_lines_end_with_their_code",
-        77,
+        72,
     ),
 ];
 

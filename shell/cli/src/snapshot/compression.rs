@@ -5,13 +5,14 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use zip::ZipArchive;
 
 /// The first page of a bbolt file has its magic number at this offset.
 const MAGIC_AT: usize = 16;
 const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
+const TAR_MARKER_AT: u64 = 257;
 const HEAD_BYTES: usize = MAGIC_AT + MAGIC.len();
 
 /// Returns `file`, or if it is compressed, an unnamed file in `folder` with its contents. The format is recognized by the
@@ -43,7 +44,14 @@ pub(super) fn unpack(file: File, folder: &Path) -> Result<File> {
     let cannot_unpack = || format!("cannot unpack it into {}", folder.display());
     let mut out = BufWriter::new(tempfile::tempfile_in(folder).with_context(cannot_unpack)?);
     unpack(file, &mut out).with_context(cannot_unpack)?;
-    out.into_inner().with_context(cannot_unpack)
+    let unpacked = out.into_inner().with_context(cannot_unpack)?;
+    let mut marker = [0; 5];
+    let is_tar = unpacked.read_exact_at(&mut marker, TAR_MARKER_AT).is_ok() && marker == *b"ustar";
+    ensure!(
+        !is_tar,
+        "it is a tar archive; extract the snapshot with `tar -xf` first"
+    );
+    Ok(unpacked)
 }
 
 fn is_database(head: &[u8; HEAD_BYTES]) -> bool {

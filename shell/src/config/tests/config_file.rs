@@ -41,7 +41,7 @@ fn a_file_sets_what_flags_set() {
     );
     assert_eq!(config.log.level, LogLevel::Warn);
     assert!(!config.pre_vote);
-    assert!(check_bootstrap(&config).is_ok());
+    assert!(config.listed_peer_urls().unwrap() == config.initial_advertise_peer_urls);
 }
 
 const SAMPLE: &str = r#"

@@ -139,19 +139,3 @@ fn settings_that_contradict_each_other_are_refused() {
         Duration::from_millis(500)
     );
 }
-
-#[test]
-fn a_new_member_must_be_in_its_initial_cluster_with_its_urls() {
-    assert!(check_bootstrap(&config("--name m1")).is_ok());
-    assert!(check_bootstrap(&config("--initial-cluster default=http://127.0.0.1:2380")).is_ok());
-    let fault = |args| check_bootstrap(&config(args)).unwrap_err().to_string();
-    assert_eq!(
-        fault("--name m1 --initial-cluster m2=http://localhost:2380"),
-        "--initial-cluster does not list this member: add \"m1\" with its URLs, or set --name"
-    );
-    assert_eq!(
-        fault("--initial-cluster default=http://10.0.0.1:2380"),
-        "--initial-cluster gives http://10.0.0.1:2380 for this member, but --initial-advertise-peer-urls is \
-         http://localhost:2380; make them equal, or let them resolve to the same addresses"
-    );
-}

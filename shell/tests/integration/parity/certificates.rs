@@ -8,6 +8,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::sync::Arc;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use metastore_test_support::certificates::Authority;
 use metastore_test_support::etcd_programs::etcdctl;
 use metastore_test_support::random::{Random, number_from_environment};
@@ -65,30 +66,81 @@ fn accepts(server: &ServerProcess, files: &Authority, client: &Issued, uses_tls1
     sent.and_then(|()| stream.read_exact(&mut start)).is_ok()
 }
 
-/// Asserts that both servers accept the same clients, and returns how many that are.
-fn accepted_by_both(cases: &[(String, Issued)], flags: &[&str]) -> usize {
-    let files = Authority::new("ca");
-    let (mut accepted, mut differences) = (0, Vec::new());
+/// Whether etcd and MetaStore accept each client.
+fn verdicts(cases: &[(String, Issued)], flags: &[&str]) -> Vec<[bool; 2]> {
+    let (files, mut verdicts) = (Authority::new("ca"), Vec::new());
     // The names of all CAs must fit into one message of the handshake.
     for cases in cases.chunks(500) {
         files.write(
             "trusted.crt",
             &cases.iter().map(|it| &*it.1.trusted).collect::<String>(),
         );
-        let [theirs, ours] = both().map(|it| guarded(&it, &files, flags));
-        for (number, (name, client)) in cases.iter().enumerate() {
+        let servers = both().map(|it| guarded(&it, &files, flags));
+        for (number, (_, client)) in cases.iter().enumerate() {
             // MetaStore reads the file again, and parses a short one faster.
             files.write("trusted.crt", &client.trusted);
-            let verdicts = [&theirs, &ours].map(|it| accepts(it, &files, client, number % 2 == 0));
-            accepted += usize::from(verdicts[0]);
-            differences.extend(
-                (verdicts[0] != verdicts[1])
-                    .then(|| format!("{name}: etcd accepts: {}", verdicts[0])),
+            verdicts.push(
+                servers
+                    .each_ref()
+                    .map(|it| accepts(it, &files, client, number % 2 == 0)),
             );
         }
     }
-    assert!(differences.is_empty(), "{differences:#?}");
-    accepted
+    verdicts
+}
+
+/// Asserts that both servers accept the same clients, and returns how many that are.
+fn accepted_by_both(cases: &[(String, Issued)], flags: &[&str]) -> usize {
+    let verdicts = verdicts(cases, flags);
+    let differences = cases
+        .iter()
+        .map(|it| &it.0)
+        .zip(&verdicts)
+        .filter(|(_, it)| it[0] != it[1]);
+    assert_eq!(
+        Vec::from_iter(differences),
+        [],
+        "etcd's verdict is the first"
+    );
+    verdicts.iter().filter(|it| it[0]).count()
+}
+
+/// MetaStore may be stricter about a broken encoding, but never more lenient.
+#[test]
+#[ignore = "needs etcd"]
+fn generated_chains_with_a_changed_byte_are_accepted_only_if_etcd_accepts_them() {
+    let combinable = variations::combinable();
+    let mut random = Random::seeded(number_from_environment("METASTORE_TEST_SEED").unwrap_or(1));
+    let cases =
+        (0..number_from_environment("METASTORE_TEST_CHAINS").unwrap_or(300)).map(|number| {
+            let (at, mut chain) = (random.index(2), Chain::new(number.try_into().unwrap()));
+            let prefix = ["leaf:", "intermediate:"][at];
+            let variation = *random.pick(&Vec::from_iter(
+                combinable.iter().filter(|it| it.name.starts_with(prefix)),
+            ));
+            (variation.apply)(&mut chain);
+            chain.at(at).damage = (random.index(1 << 20), 1 << random.index(8));
+            let issued = chain.issue();
+            (
+                format!(
+                    "{}: {}",
+                    variation.name,
+                    BASE64_STANDARD.encode(&issued.presented[at])
+                ),
+                issued,
+            )
+        });
+    let cases: Vec<_> = cases.collect();
+    let verdicts = verdicts(&cases, &[]);
+    let lenient = cases
+        .iter()
+        .zip(&verdicts)
+        .filter(|it| *it.1 == [false, true]);
+    let lenient = Vec::from_iter(lenient.map(|it| &it.0.0));
+    assert!(
+        lenient.is_empty() && verdicts.contains(&[true, true]),
+        "{lenient:#?}"
+    );
 }
 
 /// `METASTORE_TEST_CHAINS` sets the number of combinations, and `METASTORE_TEST_SEED` chooses others.

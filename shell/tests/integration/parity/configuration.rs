@@ -143,6 +143,14 @@ const FILES: &[(&str, bool)] = &[
     ),
     ("snapshot-count: 100\nsnapshot-count: 200", true),
     (
+        "log-level:\tinfo\nlog-outputs: []\ncipher-suites: [\n]",
+        false,
+    ),
+    (
+        "peer-transport-security:\n  allowed-cn: [\n    a,\n  b\n  ]\n  auto-tls: true",
+        true,
+    ),
+    (
         "snapshot-cont: 100\ndata_dir: elsewhere\nenable-v2: false\nexperimental-initial-corrupt-check: true",
         true,
     ),
@@ -193,7 +201,10 @@ fn files_with_which_etcd_starts_start_a_member() {
         let parsed = parsed.unwrap();
         assert!(matches!(parsed.action, Action::Run(_)));
         assert_eq!(
-            !parsed.warnings.is_empty(),
+            parsed
+                .warnings
+                .iter()
+                .any(|it| !it.starts_with("advertise-client-urls is not set")),
             *warns,
             "{addition}: {:?}",
             parsed.warnings

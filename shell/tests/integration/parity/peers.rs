@@ -134,6 +134,23 @@ async fn a_member_can_connect_from_the_address_that_its_certificate_names() {
     logs(&cluster.members[0], "elected leader").await;
 }
 
+#[test]
+#[ignore = "needs etcd"]
+fn generated_certificates_form_a_cluster_although_they_cannot_be_verified() {
+    for program in both() {
+        let mut cluster = Cluster::of(2, &[]);
+        cluster
+            .members
+            .iter_mut()
+            .for_each(|it| it.set_program(program.clone()));
+        cluster.use_tls(
+            &["--auto-tls", "--peer-auto-tls", "--peer-client-cert-auth"].map(str::to_owned),
+        );
+        cluster.start();
+        assert!(cluster.members[0].stderr().contains("elected leader"));
+    }
+}
+
 #[tokio::test]
 async fn a_member_whose_certificate_is_refused_logs_the_alert() {
     let (files, mut cluster) = (Authority::new("ca"), Cluster::of(2, &[]));

@@ -49,6 +49,7 @@ fn the_certificates_that_people_have_work_on_both_ends() {
             -addext keyUsage=critical,digitalSignature,keyEncipherment; convert -traditional",
         "issue ec -pkeyopt group:P-256; convert -traditional",
         "own rsa:2048",
+        "own rsa:2048; sed -i 's/PRIVATE KEY/RSA &/' server.key",
         "own ec -pkeyopt group:P-521 -sha512",
         "issue ed25519",
         "issue ec -pkeyopt group:P-384 -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest",

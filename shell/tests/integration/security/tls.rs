@@ -82,11 +82,14 @@ async fn a_client_without_a_good_certificate_is_rejected_and_the_log_says_why() 
         (ca.trust(), "the client has no certificate"),
         (
             of(&foreign),
-            "CN=foreign, which is not a valid CA in --trusted-ca-file",
+            "CN=foreign, which is not a trusted CA; name that CA in --trusted-ca-file",
         ),
-        (of(&old), "CN=old, which is not a valid CA"),
-        (of(&leaf), "CN=leaf, which is not a valid CA"),
-        (of(&forged), "InvalidSignature"),
+        (of(&old), "CN=old is valid only from"),
+        (
+            of(&leaf),
+            "CN=leaf has issued another one, but lacks CA:TRUE",
+        ),
+        (of(&forged), "certificate signature failure"),
         (ca.client("expired"), "renew it"),
         (ca.client("web"), "lacks the extended key usage clientAuth"),
         (

@@ -39,6 +39,8 @@ pub(super) struct Certificate {
     pub(super) years: [u16; 2],
     /// The object identifier, whether it is critical, and the value.
     pub(super) extensions: Vec<(Vec<u8>, bool, Vec<u8>)>,
+    /// Changes one byte before the certificate is signed: its position, modulo the length, and the bits to flip.
+    pub(super) damage: (usize, u8),
     /// In PKCS #8.
     pub(super) key: Vec<u8>,
 }
@@ -87,6 +89,7 @@ impl Certificate {
             issuer: None,
             years: [2020, 2200],
             extensions: Vec::new(),
+            damage: (0, 0),
             key: key.to_pkcs8v1().unwrap().as_ref().to_vec(),
         }
     }
@@ -130,7 +133,7 @@ impl Certificate {
             });
         let extensions: Vec<u8> = extensions.collect();
         let when = |is_present: bool, field: Vec<u8>| if is_present { field } else { Vec::new() };
-        let signed = sequence(&[
+        let mut signed = sequence(&[
             &when(self.version > 1, der(0xa0, &[2, 1, self.version - 1])),
             &der(2, &self.serial),
             ECDSA_WITH_SHA256,
@@ -143,6 +146,8 @@ impl Certificate {
                 der(0xa3, &sequence(&[&extensions])),
             ),
         ]);
+        let position = self.damage.0 % signed.len();
+        signed[position] ^= self.damage.1;
         let signature = issuer.key().sign(&SystemRandom::new(), &signed).unwrap();
         sequence(&[&signed, ECDSA_WITH_SHA256, &bits(signature.as_ref())])
     }

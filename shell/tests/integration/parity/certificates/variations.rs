@@ -8,6 +8,7 @@ pub(super) struct Variation {
     pub(super) apply: Box<dyn Fn(&mut Chain)>,
 }
 
+type Names = &'static [&'static [u8]];
 type Change<T> = (&'static str, fn(&mut T));
 
 const POSITIONS: [&str; 3] = ["leaf", "intermediate", "root"];
@@ -16,6 +17,8 @@ const SERVER: &[u8] = b"\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x01";
 const POLICY: &[u8] = b"\x30\x05\x06\x03\x88\x37\x01";
 const OTHER_POLICY: &[u8] = b"\x30\x05\x06\x03\x88\x37\x02";
 const ANY_POLICY: &[u8] = b"\x30\x06\x06\x04\x55\x1d\x20\x00";
+const STATEMENT: &[u8] = b"\x06\x08\x2b\x06\x01\x05\x05\x07\x02\x01";
+const LARGE_OID: &[u8] = b"\x69\x88\x80\x80\x80\x00";
 const OTHER_NAME: &[u8] = b"\xa0\x0a\x06\x03\x88\x37\x03\xa0\x03\x0c\x01u";
 
 /// Changes to any certificate.
@@ -39,6 +42,11 @@ const FIELDS: &[Change<Certificate>] = &[
     ("any purpose", |it| it.set(PURPOSES, false, b"\x30\x06\x06\x04\x55\x1d\x25\x00")),
     ("unknown purpose", |it| it.set(PURPOSES, false, b"\x30\x05\x06\x03\x88\x37\x09")),
     ("critical policy", |it| it.set(POLICIES, true, &sequence(&[POLICY]))),
+    ("policy with a qualifier of the wrong type", |it| it.set(POLICIES, false, &sequence(&[&sequence(&[&POLICY[2..], &sequence(&[&sequence(&[STATEMENT, &der(UTF8, b"http://ca")])])])]))),
+    ("policy with a large number", |it| it.set(POLICIES, false, &sequence(&[&sequence(&[&der(6, LARGE_OID)])]))),
+    ("no policies in their extension", |it| it.set(POLICIES, false, b"\x30\x00")),
+    ("no purposes in their extension", |it| it.set(PURPOSES, false, b"\x30\x00")),
+    ("issuer's URL", |it| it.set_any(b"\x2b\x06\x01\x05\x05\x07\x01\x01", false, &sequence(&[&sequence(&[b"\x06\x08\x2b\x06\x01\x05\x05\x07\x30\x02", &der(URI, b"http://ca")])]))),
     ("other policy", |it| it.set(POLICIES, false, &sequence(&[OTHER_POLICY]))),
     ("any policy", |it| it.set(POLICIES, true, &sequence(&[ANY_POLICY]))),
     ("policy mapping", |it| it.set(33, true, &sequence(&[&sequence(&[&POLICY[2..], &OTHER_POLICY[2..]])]))),
@@ -66,6 +74,9 @@ const FIELDS: &[Change<Certificate>] = &[
 /// Changes after which Go cannot parse a certificate. etcd does not start with one of these in its CA file.
 #[rustfmt::skip]
 const UNPARSABLE: &[Change<Certificate>] = &[
+    ("extension with a large number", |it| it.set_any(LARGE_OID, false, &[5, 0])),
+    ("purpose with a large number", |it| it.set(PURPOSES, false, &sequence(&[CLIENT, &der(6, LARGE_OID)]))),
+    ("TRUE in BER", |it| it.set(BASIC_CONSTRAINTS, true, b"\x30\x03\x01\x01\x01")),
     ("negative serial", |it| it.serial = vec![0x80, 1]),
     ("underscore in a PrintableString", |it| it.subject.extend(attribute(10, 0x13, b"a_b"))),
     ("UniversalString", |it| it.subject.extend(attribute(10, 0x1c, b"\0\0\0a"))),
@@ -126,10 +137,10 @@ const SHAPES: &[Change<Chain>] = &[
 
 /// The names of a leaf, and those in constraints. Each of the first meets each of the second of the same kind.
 #[rustfmt::skip]
-const CONSTRAINED: [(u8, &[&[u8]], &[&[u8]]); 4] = [
+const CONSTRAINED: [(u8, Names, Names); 4] = [
     (HOST, &[b"etcd.example", b"M1.Etcd.example", b"*.etcd.example", b"notetcd.example", b"m1.etcd.example."],
         &[b"etcd.example", b".etcd.example", b"m1.etcd.example", b""]),
-    (URI, &[b"spiffe://etcd.example/m1", b"spiffe://a.etcd.example", b"https://other.example:1/", b"urn:uuid:1", b"https://10.0.0.1/"],
+    (URI, &[b"spiffe://etcd.example/m1", b"spiffe://a.etcd.example/arn:aws", b"https://me@etcd.example?100%", b"https://other.example:1/", b"urn:uuid:1", b"https://10.0.0.1/"],
         &[b"etcd.example", b".etcd.example", b""]),
     (EMAIL, &[b"a@etcd.example", b"b@m1.etcd.example", b"nobody"], &[b"etcd.example", b".etcd.example", b"a@etcd.example", b""]),
     (ADDRESS, &[&[10, 0, 0, 1], &[127, 0, 0, 1], &[1; 16]], &[&[10, 0, 0, 0, 255, 0, 0, 0], &[0; 32]]),
