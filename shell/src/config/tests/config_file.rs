@@ -209,8 +209,8 @@ fn a_misspelt_key_names_the_right_one_and_stops_the_start_if_it_is_about_securit
 #[test]
 fn keys_of_older_etcd_versions_are_not_misspelt() {
     let (_, warnings) = read("experimental-memory-mlock: true\nlog-output: [a]\ndebug: true\n");
-    let keys = ["experimental-memory-mlock", "log-output", "debug"];
-    assert_eq!(warnings, keys.map(removed));
+    let renamed = removed("experimental-memory-mlock") + "; its successor is memory-mlock";
+    assert_eq!(warnings, [renamed, removed("log-output"), removed("debug")]);
 }
 
 #[test]
