@@ -22,7 +22,6 @@ pub use catalog::{Catalog, Folder, RecoveryPoint, SelectError, Selected, Series}
 pub use writer::{Bookmark, Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
 
 use crate::etcd_snapshot::Contents;
-use crate::failpoint::{Failpoint, Failpoints};
 use crate::state::StateView;
 
 /// A point in the history of a cluster. For a legacy file, only the revision and the checksum are set; the rest is 0.
@@ -124,13 +123,9 @@ pub struct SeriesId {
 }
 
 /// The backups among the objects of one folder that count, oldest first.
-fn verified(objects: &[Object], failpoints: Failpoints) -> Vec<BackupFile> {
+fn verified(objects: &[Object]) -> Vec<BackupFile> {
     let all: BTreeSet<&Object> = objects.iter().collect();
-    let counts = |file: &BackupFile| {
-        file.is_legacy()
-            || all.contains(&Object::Marker(*file))
-            || failpoints.is(Failpoint::CountsUnverifiedBackups)
-    };
+    let counts = |file: &BackupFile| file.is_legacy() || all.contains(&Object::Marker(*file));
     all.iter()
         .filter_map(|object| match object {
             Object::Data(file) if counts(file) => Some(*file),

@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::command::MemberAttributes;
-use crate::failpoint::Failpoints;
 use crate::storage::checkpoint;
 
 /// The configuration of a member.
@@ -62,24 +61,6 @@ pub struct MemberConfig {
     pub seed: u64,
     /// A random id of this run of the process. It separates this run's request numbers from those of earlier runs.
     pub incarnation: u32,
-    /// The injected faults.
-    #[cfg(feature = "failpoints")]
-    #[serde(skip)]
-    pub failpoints: Failpoints,
-}
-
-impl MemberConfig {
-    /// The faults that are injected into this member.
-    #[cfg(feature = "failpoints")]
-    pub(crate) fn failpoints(&self) -> Failpoints {
-        self.failpoints
-    }
-
-    /// The faults that are injected into this member.
-    #[cfg(not(feature = "failpoints"))]
-    pub(crate) fn failpoints(&self) -> Failpoints {
-        Failpoints::default()
-    }
 }
 
 #[cfg(test)]
@@ -110,8 +91,6 @@ impl MemberConfig {
             limits: MemberLimits::default(),
             seed: id,
             incarnation: 0,
-            #[cfg(feature = "failpoints")]
-            failpoints: Failpoints::default(),
         }
     }
 }

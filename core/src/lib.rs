@@ -19,19 +19,18 @@
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
 //! | [`flight_recorder`] | a member's inputs as bytes, and their replay |
 //!
-//! Every layer may use [`failpoint`] and [`sizes`], through which the simulator injects faults and lowers constants.
+//! Every layer may use [`sizes`], through which the simulator lowers constants.
 
 #![forbid(unsafe_code)]
 
-#[cfg(all(feature = "failpoints", not(any(debug_assertions, madsim))))]
-compile_error!("injected faults are for simulations; no release build of the server has them");
+#[cfg(all(feature = "simulation", not(any(debug_assertions, madsim))))]
+compile_error!("the feature `simulation` must not be enabled in a release build of the server");
 
 pub mod api;
 pub mod auth;
 pub mod backup;
 pub mod config;
 pub mod etcd_snapshot;
-pub mod failpoint;
 pub mod flight_recorder;
 pub mod member;
 pub mod mvcc;

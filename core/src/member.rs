@@ -16,7 +16,6 @@ use crate::raft::network::Network;
 use crate::raft::openraft_config::openraft_config;
 use crate::raft::outbox::{Outbox, SharedOutbox};
 use crate::raft::proposer;
-use crate::raft::recovery_faults::with_recovery_faults;
 use crate::raft::retention::SharedLogRetention;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::{StateMachine, StateMachineData};
@@ -145,8 +144,7 @@ impl Member {
         let mut executor = Executor::new(settings.seed, now);
         let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(settings.incarnation)));
         let machine_data = StateMachineData::of(recovered.checkpoint)?;
-        let (machine_data, log) =
-            with_recovery_faults(settings.failpoints(), machine_data, recovered.log);
+        let log = recovered.log;
         let is_new = machine_data.last_applied.is_none() && log.entries.is_empty();
         let checkpoints = Checkpoints::new(log.bytes(), machine_data.applied().unwrap_or(0));
         let state_machine = Rc::new(RefCell::new(machine_data));
@@ -279,7 +277,7 @@ impl Member {
 
     /// Whether this is a member that votes, or a learner, as far as it has applied the log. False for a joining voter that has
     /// yet to catch up.
-    pub fn votes_if_it_should(&self) -> bool {
+    pub fn has_finished_joining(&self) -> bool {
         let state_machine = self.cx.state_machine.borrow();
         let membership = state_machine.membership.membership();
         let mut configs = membership.get_joint_config().iter();

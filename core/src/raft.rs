@@ -19,7 +19,8 @@ pub(crate) mod openraft_config;
 pub(crate) mod outbox;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
-pub(crate) mod recovery_faults;
+#[cfg(feature = "simulation")]
+pub mod replica;
 pub(crate) mod request_id;
 pub(crate) mod retention;
 pub(crate) mod rpc;

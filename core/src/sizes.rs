@@ -2,10 +2,10 @@
 //!
 //! A simulated cluster has a few dozen keys and a few thousand entries, so it rarely fills a leaf or a batch. Most
 //! limits are part of the member's configuration for that reason. The sizes here are used where the configuration is
-//! not available, some of them in hot loops. With the `failpoints` feature they can be lowered per thread. Without it
+//! not available, some of them in hot loops. With the `simulation` feature they can be lowered per thread. Without it
 //! they are compile-time constants, and nothing is counted.
 
-#[cfg(feature = "failpoints")]
+#[cfg(feature = "simulation")]
 use std::cell::Cell;
 
 /// Names an adjustable size. The constant and its rationale are defined where the size is used.
@@ -33,6 +33,8 @@ pub enum Size {
     RangesBeforeCompaction,
     /// Numbers of another member's requests that are remembered.
     RequestNumbers,
+    /// The work that one transaction in the log may cost.
+    EntryWork,
     /// Terms of its own leadership that a member remembers.
     LedTerms,
 }
@@ -51,7 +53,7 @@ impl Size {
     }
 }
 
-#[cfg(not(feature = "failpoints"))]
+#[cfg(not(feature = "simulation"))]
 impl Size {
     /// Returns `usual`, because sizes cannot be lowered in this build.
     #[inline(always)]
@@ -72,7 +74,7 @@ impl Size {
     }
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(feature = "simulation")]
 impl Size {
     /// Lowers this size for the current thread. Call it before the thread creates any store or member.
     pub fn lower_to(self, size: usize) {
@@ -112,7 +114,7 @@ impl Size {
     }
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(feature = "simulation")]
 thread_local! {
     static LOWERED: [Cell<usize>; SIZES] = const { [const { Cell::new(usize::MAX) }; SIZES] };
     static EXCESS: [Cell<usize>; SIZES] = const { [const { Cell::new(0) }; SIZES] };
@@ -120,5 +122,5 @@ thread_local! {
 }
 
 /// The number of sizes.
-#[cfg(feature = "failpoints")]
+#[cfg(feature = "simulation")]
 pub const SIZES: usize = Size::LedTerms as usize + 1;

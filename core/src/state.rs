@@ -17,7 +17,7 @@ use crate::api::response::CommandResponse;
 use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
 use crate::mvcc::work::Work;
-use crate::mvcc::{Changes, CompactionProgress, NEVER_COMPACTED, Store, View};
+use crate::mvcc::{Changes, CompactionProgress, Store, View};
 use crate::state::cluster::ClusterState;
 use crate::state::quota::Limits;
 
@@ -32,6 +32,8 @@ pub mod published;
 pub mod quota;
 mod reserve;
 mod space;
+#[cfg(feature = "simulation")]
+pub mod whole;
 
 pub use digest::Digest;
 pub(crate) use digest::StateHasher;
@@ -204,17 +206,6 @@ impl State {
         self.work += Work::WRITE * changes.len().max(1) as u64;
         self.digest.add_entry(&self.kv, &changes, &result);
         result
-    }
-
-    /// Applies the last entry a second time. An injected fault.
-    pub(crate) fn apply_again(&mut self, index: u64, command: &Command) {
-        self.applied = index.checked_sub(1);
-        let _ = self.apply(index, command);
-    }
-
-    /// Resets the compact revision. An injected fault.
-    pub(crate) fn forget_compaction(&mut self) {
-        self.kv.view.compact_revision = NEVER_COMPACTED;
     }
 
     fn perform(

@@ -91,8 +91,8 @@ fn admitted(command: &Command) -> bool {
         Request::Put(put) => validate::put(put, &limits).is_ok(),
         Request::DeleteRange(delete) => validate::delete_range(delete, &limits).is_ok(),
         Request::Txn(txn) => validate::txn(txn, &limits).is_ok(),
-        Request::Compact(compact) => validate::compaction(compact, &limits).is_ok(),
-        Request::Publish(_)
+        Request::Compact(_)
+        | Request::Publish(_)
         | Request::NewHistory(_)
         | Request::LeaseGrant(_)
         | Request::LeaseRevoke(_)

@@ -108,7 +108,6 @@ fn kv(method: u8, bytes: &[u8]) {
         }
         _ => {
             let compaction = read::<CompactionRequest>(bytes);
-            let compaction = compaction.filter(|it| validate::compaction(it, &limits).is_ok());
             // Negative revisions are skipped: they are below any compact revision.
             let compaction = compaction.filter(|it| it.revision >= 0);
             compaction

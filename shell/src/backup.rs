@@ -17,7 +17,6 @@ use anyhow::{Result, ensure};
 use chrono::Utc;
 use metastore_core::backup::{Clocks, MemberState, NewSeries, Plan, Policy, Step, Writer};
 use metastore_core::etcd_snapshot::LeaseTime;
-use metastore_core::failpoint::Failpoints;
 use metastore_core::mvcc::View;
 use metastore_core::state::StateView;
 use metastore_disk::data_dir::MemberIdentity;
@@ -103,7 +102,7 @@ impl Backups {
         Ok(Some(Self {
             location: Location::create(&url)?,
             url,
-            writer: Writer::new(policy, bookmark.load()?, Failpoints::default()),
+            writer: Writer::new(policy, bookmark.load()?),
             bookmark,
             upload_record: wal_dir.join("unfinished-upload"),
             is_listed: false,

@@ -8,19 +8,15 @@ use madsim::task::spawn_local;
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
 
-pub(crate) mod alarms;
-pub(crate) mod auth;
 pub(crate) mod backups;
 pub(crate) mod client;
 mod disaster_recovery;
-pub(crate) mod invalid;
+pub(crate) mod general;
 pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod membership;
-mod permissions;
 pub(crate) mod sticky_reads;
-pub(crate) mod tenants;
 pub(crate) mod transfers;
 pub(crate) mod watch_client;
 pub(crate) mod watch_resume;
@@ -69,34 +65,14 @@ pub(crate) fn begin(cluster: &Rc<Cluster>) {
     for number in 1..=world.watch_resume_clients {
         spawn(Box::pin(watch_resume::run(client(700 + number))));
     }
-    for number in 1..=world.auth_clients {
-        spawn(Box::pin(auth::run(
-            client(650 + number),
-            client(675 + number),
-        )));
-    }
-    begin_operators(cluster, spawn);
-    for number in 1..=world.sticky_read_clients {
-        spawn(Box::pin(sticky_reads::run(client(600 + number))));
-    }
-}
-
-/// Starts the clients that hardly touch any key.
-fn begin_operators(cluster: &Rc<Cluster>, spawn: impl Fn(BoxFuture)) {
-    let world = &cluster.world;
-    let client = |number| Client::new(Rc::clone(cluster), number);
-    // Alarms of two operators could not be told apart.
-    if world.alarm_clients > 0 {
-        spawn(Box::pin(alarms::run(client(901))));
-    }
-    if world.tenant_clients > 0 {
-        spawn(Box::pin(tenants::run(client(910))));
+    for number in 1..=world.general_clients * u64::from(world.skips_reference == 0) {
+        spawn(Box::pin(general::run(client(900 + number))));
     }
     for number in 1..=world.backup_clients {
         spawn(Box::pin(backups::run(client(950 + number))));
     }
-    for number in 1..=world.invalid_clients {
-        spawn(Box::pin(invalid::run(client(920 + number))));
+    for number in 1..=world.sticky_read_clients {
+        spawn(Box::pin(sticky_reads::run(client(600 + number))));
     }
 }
 

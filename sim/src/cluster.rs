@@ -14,8 +14,10 @@ use crate::faults::divergence::Divergence;
 use crate::faults::lost_answer;
 use crate::faults::schedule::Fault;
 use crate::faults::targeted::TargetedFaults;
+use crate::reference::Reference;
 use crate::runner::coverage::Coverage;
 use crate::runner::overload;
+use crate::runner::panics::Activity;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Sometimes;
 use crate::runner::trace::{Telling, Trace, now};
@@ -24,7 +26,6 @@ use crate::story::event::Kind;
 use channel::Channel;
 use disk::Disk;
 use handshakes::Handshakes;
-use metastore_checkers::alarms::AlarmPeriod;
 use metastore_checkers::bounds::Bounds;
 use metastore_checkers::history::{Moment, Record};
 use metastore_checkers::locks::{Ownership, PositionReport};
@@ -48,7 +49,7 @@ pub(crate) mod nodes;
 mod operator;
 mod process;
 mod recording;
-mod requests;
+pub(crate) mod requests;
 pub(crate) mod storage;
 pub(crate) mod watch_streams;
 
@@ -65,9 +66,9 @@ pub(crate) struct Cluster {
     pub(crate) streams: RefCell<Vec<Stream>>,
     pub(crate) position_reports: RefCell<Vec<PositionReport>>,
     pub(crate) ownerships: RefCell<Vec<Ownership>>,
-    pub(crate) alarms: RefCell<Vec<AlarmPeriod>>,
-    /// When members rejected requests because of a NOSPACE alarm.
-    pub(crate) alarm_rejections: RefCell<Vec<Duration>>,
+    pub(crate) reference: RefCell<Reference>,
+    /// What a member is doing right now, for the report of a panic.
+    pub(crate) activity: RefCell<Option<Activity>>,
     /// Whether this is the fault phase: faults happen and clients work.
     pub(crate) faults_enabled: Cell<bool>,
     /// Whether all clients have stopped writing. Watchers then stop once they have received all events.
@@ -151,9 +152,6 @@ impl Cluster {
             + world.lock_clients
             + world.sticky_read_clients
             + overload::clients(&world)
-            + world.alarm_clients
-            + world.tenant_clients
-            + 2 * world.auth_clients
             + leases::lease_query_clients(&world)
             + lost_answer::CLIENTS * u64::from(world.coincidence_permille > 0)
             + operators;
@@ -170,8 +168,8 @@ impl Cluster {
             streams: RefCell::default(),
             position_reports: RefCell::default(),
             ownerships: RefCell::default(),
-            alarms: RefCell::default(),
-            alarm_rejections: RefCell::default(),
+            reference: RefCell::default(),
+            activity: RefCell::default(),
             faults_enabled: Cell::new(true),
             quiescent: Cell::new(false),
             round: Cell::new(0),

@@ -29,6 +29,8 @@ pub(crate) fn main() -> ExitCode {
 #[derive(Debug, Parser)]
 #[command(
     bin_name = "cargo x sim",
+    after_help = "`--inject NAME` runs any command with a mutant from sim/mutants. `cargo x sim coverage [SEEDS]` reports \
+                  which code the seeds execute, and `cargo x sim test` runs the simulator's own tests.",
     args_conflicts_with_subcommands = true,
     args_override_self = true,
     group = ArgGroup::new("limit").conflicts_with_all(["log", "story"])
@@ -69,10 +71,8 @@ enum Task {
     Meta(OneSeed),
     /// Shrink a failing seed, and print the smallest failing world as a scenario
     Shrink(OneSeed),
-    /// Run 300 seeds with their situations, and all injected faults
+    /// Run 300 seeds and print the situations that they reach
     Pr,
-    /// Inject each known fault. It must be found within its number of seeds
-    InjectedFaults,
     /// Measure latency and throughput in virtual time
     Perf {
         #[arg(default_value_t = 1)]
@@ -153,7 +153,6 @@ impl Task {
             Task::Meta(OneSeed { seed, options }) => seeds::meta(seed, &options),
             Task::Shrink(OneSeed { seed, options }) => shrink::shrink(seed, &options),
             Task::Pr => seeds::pull_request(),
-            Task::InjectedFaults => seeds::injected_faults(),
             Task::Perf { seed } => Ok(perf::perf(seed)),
             Task::Scenario { name, seed, output } => match (scenarios::named(&name), seed) {
                 (Some(scenario), Some(seed)) => Ok(scenario.run(seed, output.telling())),
@@ -215,7 +214,6 @@ fn fresh_seed() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::injected::InjectedFault;
 
     fn parse(words: &[&str]) -> Result<CommandLine, i32> {
         CommandLine::try_parse_from(["sim"].iter().chain(words)).map_err(|error| error.exit_code())
@@ -237,14 +235,6 @@ mod tests {
             (Telling::Full, Options::default())
         );
         assert_eq!(one(&["7", "--story"]), (Telling::Story, Options::default()));
-        let options = Options {
-            injected_fault: Some(InjectedFault::AckBeforeSync),
-            ..Options::default()
-        };
-        assert_eq!(
-            one(&["--inject", "ack-before-sync", "7"]),
-            (Telling::Brief, options)
-        );
         let task = |words: &[&str]| parse(words).ok()?.task;
         let meta = |options| Some(Task::Meta(OneSeed { seed: 1, options }));
         assert_eq!(task(&["meta", "1"]), meta(Options::default()));
@@ -255,7 +245,6 @@ mod tests {
             ..Options::default()
         };
         assert_eq!(task(&silent), meta(options));
-        assert_eq!(task(&["injected-faults"]), Some(Task::InjectedFaults));
         let limit = |option, number| {
             let line = parse(&[option, number, "--from", "3"]).expect("it is valid");
             assert_eq!(
@@ -315,7 +304,6 @@ mod tests {
     #[test]
     fn the_arguments_of_options_parse_to_the_same_options() {
         let options = Options {
-            injected_fault: InjectedFault::named("leader-restore"),
             silent_loss: true,
             fixed: true,
             members: Some(5),

@@ -22,8 +22,6 @@ use crate::story::event::Kind;
 
 pub(crate) mod coincidences;
 pub(crate) mod divergence;
-pub(crate) mod effects;
-pub(crate) mod injected;
 pub(crate) mod lost_answer;
 pub(crate) mod maintenance;
 pub(crate) mod schedule;

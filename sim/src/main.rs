@@ -20,6 +20,8 @@ mod faults;
 #[cfg(madsim)]
 mod perf;
 #[cfg(madsim)]
+mod reference;
+#[cfg(madsim)]
 mod runner;
 #[cfg(madsim)]
 mod scenarios;

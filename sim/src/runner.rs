@@ -12,6 +12,7 @@ mod full_store;
 pub(crate) mod hung_disk;
 pub(crate) mod majority;
 pub(crate) mod overload;
+pub(crate) mod panics;
 pub(crate) mod parameters;
 pub(crate) mod recovery;
 pub(crate) mod rng;

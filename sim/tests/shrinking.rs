@@ -1,14 +1,23 @@
-//! Runs the simulator binary to shrink injected faults. The result must be smaller and still fail, and its story must
+//! Runs the simulator binary to shrink the failures of mutants. The result must be smaller and still fail, and its story must
 //! show the cause.
 
 #![cfg(madsim)]
 
 use std::process::{Command, Output};
 
+/// Runs the simulator as `cargo x sim` does. That command also builds the binary with the mutants.
 fn sim(words: &[&str]) -> Output {
-    let program = env!("CARGO_BIN_EXE_metastore-sim");
-    let ended = Command::new(program).args(words).output();
-    ended.expect("the simulator can be started")
+    let program =
+        std::env::var("METASTORE_MUTANTS").expect("run this test with `cargo x sim test`");
+    let (mut command, mut words) = (Command::new(program), words.to_vec());
+    if let Some(at) = words.iter().position(|it| *it == "--inject") {
+        command.env("MUTANT", words[at + 1]);
+        words.drain(at..at + 2);
+    }
+    command
+        .args(words)
+        .output()
+        .expect("the simulator can be started")
 }
 
 fn text(output: &Output) -> String {
@@ -16,7 +25,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn a_shrunk_injected_fault_is_smaller_and_still_fails() {
+fn a_shrunk_failure_is_smaller_and_still_fails() {
     let output = sim(&["shrink", "1", "--inject", "vote-not-durable"]);
     assert_eq!(output.status.code(), Some(1));
     let report = text(&output);

@@ -8,6 +8,7 @@ mod command;
 mod fuzz;
 mod mutants;
 mod python;
+mod sim;
 mod tools;
 mod verbs;
 
@@ -77,8 +78,8 @@ const VERBS: &[Verb] = &[
     verb("cluster", "[--dev] [flag…]", "run a local three-member cluster until Ctrl-C, with its data in target/cluster", cluster::cluster),
     verb("compare", "[option…]", "benchmark release builds of etcd and MetaStore side by side", verbs::compare),
     verb("clients", "[name]", "run the test suites of all real clients, or the named one, against MetaStore (minutes)", clients::clients),
-    verb("sim", "[test|argument…]", "run the simulator or its tests; see `cargo x sim --help`", verbs::sim),
-    verb("mutants", "[--seeds N] [--every N] [name…]", "patch bugs into a copy of the code and report which ones the simulator finds (minutes)", mutants::mutants),
+    verb("sim", "[test|coverage|argument…]", "run the simulator, its tests or its coverage; see `cargo x sim --help`", sim::sim),
+    verb("mutants", "[--seeds N] [--every N] [--draw SEED] [name…]", "patch bugs into a copy of the code and report which ones the simulator finds (minutes)", mutants::mutants),
     verb("fuzz", "NAME|core|all [time]", "run one fuzz target, the core's, or all; the time per target is SECONDS or --minutes N", fuzz::fuzz),
     verb("fmt", "", "check that the code is formatted", verbs::fmt),
     verb("lint", "", "run clippy on all workspaces, with warnings as errors", verbs::lint),

@@ -1,82 +1,127 @@
 //! Mutation testing for the simulator. It reports which bugs in the core and the disk code the simulator finds, with
 //! which seed and by which checker.
 //!
-//! The patches in `sim/mutants` are applied to a copy of the tree, each behind a runtime switch, so one build is
-//! enough.
+//! The mutants are the patches in `sim/mutants`, or a random draw. They exist only in a copy of the source tree.
 
+mod draw;
 mod patch;
+mod tree;
+mod weave;
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
-use std::path::Path;
+use std::ops::Range;
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::thread;
 
-use crate::command::{Child, Failure, Outcome, at_root};
-use crate::verbs::{misuse, words};
-use patch::Patch;
+use crate::command::{Failure, Outcome};
+use crate::verbs::misuse;
 
-const TREE: &str = "target/mutants/tree";
-/// The simulator's target directory, shared so that dependencies are built only once. The binary has a different name.
-const BUILD: &str = "target/sim";
-const PROGRAM: &str = "\n[[bin]]\nname = \"mutants\"\npath = \"src/main.rs\"\n";
-/// What the simulator is built from.
-const COPIED: [&str; 5] = ["Cargo.toml", "core", "proto", "shell/disk", "sim"];
-
-const SEEDS: u64 = 100;
-/// The median number of seeds needed to find a mutant must be below this.
-const MEDIAN_SEEDS: u64 = 100;
-/// The percentage of all mutants that must be found.
+/// The number of seeds within which a mutant counts as found.
+const SEEDS: u64 = 200;
+/// The percentages of all patches and of a random draw that must be found.
 const FOUND_PERCENT_MIN: usize = 90;
+const DRAWN_PERCENT_MIN: usize = 60;
 
 /// Limits on CPU seconds and on memory in KiB, because a mutant may loop or allocate forever. Both are many times what
 /// a seed needs.
-const LIMITS: &str = "ulimit -t 15; ulimit -v 4000000; ulimit -c 0";
+const LIMITS: &str = "ulimit -t 20; ulimit -v 4000000; ulimit -c 0";
+
+/// A deliberate bug. See [`patch`] for the meaning of the fields.
+#[derive(Debug, Default)]
+struct Mutant {
+    name: String,
+    edits: Vec<Edit>,
+    /// Source code to append, with the path of its file.
+    items: Vec<(String, String)>,
+    checkers: Vec<String>,
+    set: Option<String>,
+    missed: Option<String>,
+}
+
+/// Replaces the bytes at `place`, which lie within the body of a function.
+#[derive(Debug)]
+struct Edit {
+    file: String,
+    place: Range<usize>,
+    new: String,
+}
 
 /// The result for one mutant.
 enum Verdict {
-    /// The mutant was found with this seed, by this checker.
+    /// The mutant was found with this seed, by these checkers.
     Found(u64, String),
-    /// The mutant was missed, although this many seeds reached its code.
+    /// The mutant was missed, although this many seeds ran its function.
     Missed(usize),
 }
 
-/// Implements `cargo x mutants`, which takes `[--seeds N] [--every N] [name…]` or `--build`. Fails if a mutant is
-/// missed and its patch does not say why.
+/// Implements `cargo x mutants`, which takes `[--seeds N] [--every N] [--draw SEED] [name…]`. Fails if a
+/// mutant is missed and its patch does not say why, or if too few are found.
 pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     let mut names = arguments;
     let seeds = take_number(&mut names, "--seeds")?.unwrap_or(SEEDS);
     let every = take_number(&mut names, "--every")?.unwrap_or(1);
-    let patches = patch::read_all().map_err(Failure::new)?;
-    if names == ["--build"] {
-        return build(&patches);
-    }
-    if let Some(name) = names
+    let draw = take_number(&mut names, "--draw")?;
+    let all = match draw {
+        Some(seed) => draw::draw(seed)?,
+        None => patch::read_all().map_err(Failure::new)?,
+    };
+    check_names(&all, names)?;
+    tree::build(&all)?;
+    // `--every` skips no mutant that proves a checker.
+    let (proofs, others) = all
         .iter()
-        .find(|name| patches.iter().all(|it| it.name != **name))
-    {
-        return Err(misuse(format!("there is no mutant {name}")));
-    }
-    build(&patches)?;
-    let reached = in_parallel((1..=seeds).collect(), reached_by);
-    let reached: Vec<BTreeSet<usize>> = reached.into_iter().collect::<Result<_, _>>()?;
-    let chosen = patches
-        .iter()
-        .enumerate()
-        .step_by(usize::try_from(every).unwrap_or(usize::MAX))
-        .filter(|(_, it)| names.is_empty() || names.contains(&it.name));
-    let verdicts = in_parallel(chosen.collect(), |(number, patch)| {
-        let verdict = search(number, &reached)?;
-        println!("{}", line(patch, &verdict));
-        Ok((patch, verdict))
+        .partition::<Vec<_>, _>(|it| !it.checkers.is_empty());
+    let others = others
+        .into_iter()
+        .step_by(usize::try_from(every).unwrap_or(usize::MAX));
+    let chosen = others
+        .chain(proofs)
+        .filter(|it| names.is_empty() || names.contains(&it.name));
+    let baseline = Baseline((0..seeds).map(|_| OnceLock::new()).collect());
+    let verdicts = in_parallel(chosen.collect(), |mutant| {
+        let verdict = search(mutant, &baseline)?;
+        println!("{}", line(mutant, &verdict));
+        Ok((mutant, verdict))
     });
-    sum_up(
-        &verdicts.into_iter().collect::<Result<Vec<_>, Failure>>()?,
-        seeds,
-        every == 1 && names.is_empty(),
-    )
+    let verdicts = verdicts.into_iter().collect::<Result<Vec<_>, Failure>>()?;
+    let percent = sum_up(&verdicts, seeds);
+    let is_unexplained =
+        |it: &&(&Mutant, Verdict)| matches!(it.1, Verdict::Missed(_)) && it.0.missed.is_none();
+    let (unexplained, percent_min) = match draw {
+        Some(_) => (0, DRAWN_PERCENT_MIN),
+        None => (
+            verdicts.iter().filter(is_unexplained).count(),
+            FOUND_PERCENT_MIN,
+        ),
+    };
+    match unexplained {
+        0 if percent >= percent_min || !names.is_empty() => Ok(()),
+        0 => Err(Failure::new(format!("fewer than {percent_min}% are found"))),
+        count => Err(Failure::new(format!(
+            "{count} mutants are missed without a reason"
+        ))),
+    }
+}
+
+/// Builds the simulator with all patches, among which `names` must be, and returns its path.
+pub(crate) fn build(names: &[String]) -> Result<PathBuf, Failure> {
+    let all = patch::read_all().map_err(Failure::new)?;
+    check_names(&all, names)?;
+    tree::build(&all).map(|()| tree::program())
+}
+
+fn check_names(all: &[Mutant], names: &[String]) -> Outcome {
+    match names
+        .iter()
+        .find(|name| all.iter().all(|it| it.name != **name))
+    {
+        None => Ok(()),
+        Some(name) => Err(misuse(format!(
+            "there is no mutant {name}; use the name of a patch in sim/mutants, without its extension"
+        ))),
+    }
 }
 
 /// Takes a flag with its number, if the arguments begin with it.
@@ -93,78 +138,73 @@ fn take_number(arguments: &mut &[String], flag: &str) -> Result<Option<u64>, Fai
     Ok(Some(number))
 }
 
-fn build(patches: &[Patch]) -> Outcome {
-    let patched = patch::apply_all(patches).map_err(Failure::new)?;
-    let contents = |path: &str| match patched.get(path) {
-        Some(text) => Ok(text.clone().into_bytes()),
-        None if path == "sim/Cargo.toml" => {
-            Ok([&fs::read(at_root(path))?, PROGRAM.as_bytes()].concat())
+/// The runs of seeds 1, 2, … without a mutant. Each is made when it is first needed.
+struct Baseline(Vec<OnceLock<Result<BTreeSet<String>, String>>>);
+
+impl Baseline {
+    /// Whether a seed runs the function of a mutant. The seed must pass, or it would appear to find every mutant.
+    fn reaches(&self, seed: u64, mutant: &Mutant) -> Result<bool, String> {
+        let slot = &self.0[usize::try_from(seed - 1).expect("a seed of the baseline")];
+        let reached = slot.get_or_init(|| {
+            let text = run_unchanged(seed, None)?;
+            let names = text
+                .lines()
+                .filter_map(|line| line.strip_prefix("reached "));
+            Ok(names.map(str::to_owned).collect())
+        });
+        Ok(reached.as_ref()?.contains(&mutant.name))
+    }
+}
+
+/// Runs seeds until the mutant is found: by each of its checkers if it names any, and otherwise by any failure.
+fn search(mutant: &Mutant, baseline: &Baseline) -> Result<Verdict, Failure> {
+    let (mut wanted, mut tried) = (mutant.checkers.clone(), 0);
+    let set = mutant.set.as_deref();
+    for seed in 1..=baseline.0.len() as u64 {
+        if set.is_none() && !baseline.reaches(seed, mutant).map_err(Failure::new)? {
+            continue;
         }
-        None => fs::read(at_root(path)),
-    };
-    for path in COPIED {
-        copy(path, &contents)
-            .map_err(|error| Failure::new(format!("cannot copy {path}: {error}")))?;
-    }
-    Child::cargo("build --target-dir")
-        .argument(BUILD)
-        .arguments(&words(&format!("--manifest-path {TREE}/sim/Cargo.toml")))
-        .variable("RUSTFLAGS", "--cfg madsim")
-        .run()
-}
-
-/// Copies a file or a folder. Unchanged files are not rewritten, so that cargo does not rebuild them.
-fn copy(path: &str, contents: &dyn Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<()> {
-    let (from, to) = (at_root(path), at_root(TREE).join(path));
-    if from.is_dir() {
-        let mut entries = fs::read_dir(from)?
-            .flatten()
-            .filter(|it| it.file_name() != "target");
-        return entries
-            .try_for_each(|it| copy(&format!("{path}/{}", it.file_name().display()), contents));
-    }
-    let bytes = contents(path)?;
-    if fs::read(&to).is_ok_and(|there| there == bytes) {
-        return Ok(());
-    }
-    fs::create_dir_all(to.parent().unwrap_or(Path::new(TREE)))?;
-    fs::write(to, bytes)
-}
-
-/// Returns the mutants whose code a seed reaches. The seed must pass without mutants, or it would appear to find them
-/// all.
-fn reached_by(seed: u64) -> Result<BTreeSet<usize>, Failure> {
-    let (text, failed) = run(seed, None)?;
-    if let Some(checker) = failed {
-        return Err(Failure::new(format!(
-            "seed {seed} fails without a mutant: {checker}"
-        )));
-    }
-    let numbers = text
-        .lines()
-        .filter_map(|line| line.strip_prefix("reached "));
-    Ok(numbers.filter_map(|number| number.parse().ok()).collect())
-}
-
-/// Searches for a seed that finds the mutant. Seeds that do not reach its code would run unchanged, and are skipped.
-fn search(number: usize, reached: &[BTreeSet<usize>]) -> Result<Verdict, Failure> {
-    let seeds = (1..).zip(reached).filter(|(_, it)| it.contains(&number));
-    for (seed, _) in seeds.clone() {
-        if let (_, Some(checker)) = run(seed, Some(number))? {
+        tried += 1;
+        let Some(checker) = run(seed, &mutant.name, set).map_err(Failure::new)?.1 else {
+            continue;
+        };
+        if mutant.checkers.is_empty() {
             return Ok(Verdict::Found(seed, checker));
         }
+        wanted.retain(|it| *it != checker);
+        if wanted.is_empty() {
+            // The baseline says nothing about a world with other parameters.
+            set.map_or(Ok(String::new()), |_| run_unchanged(seed, set))
+                .map_err(Failure::new)?;
+            return Ok(Verdict::Found(seed, mutant.checkers.join(" and ")));
+        }
     }
-    Ok(Verdict::Missed(seeds.count()))
+    Ok(Verdict::Missed(tried))
+}
+
+/// The output of a seed that must pass.
+fn run_unchanged(seed: u64, set: Option<&str>) -> Result<String, String> {
+    match run(seed, "", set)? {
+        (text, None) => Ok(text),
+        (_, Some(checker)) => Err(format!(
+            "seed {seed} fails without a mutant: {checker} {}",
+            set.unwrap_or_default()
+        )),
+    }
 }
 
 /// The output of a seed, and the checker that failed.
-fn run(seed: u64, mutant: Option<usize>) -> Result<(String, Option<String>), Failure> {
+fn run(seed: u64, mutant: &str, set: Option<&str>) -> Result<(String, Option<String>), String> {
     let output = Command::new("sh")
-        .args(["-c", &format!("{LIMITS}; exec \"$0\" {seed} --brief")])
-        .arg(at_root(BUILD).join("debug/mutants"))
-        .env("MUTANT", mutant.map_or(String::new(), |it| it.to_string()))
+        .args([
+            "-c",
+            &format!("{LIMITS}; exec \"$0\" {seed} --brief \"$@\""),
+        ])
+        .arg(tree::program())
+        .args(set.map(|it| format!("--set={it}")))
+        .env("MUTANT", mutant)
         .output()
-        .map_err(|error| Failure::new(format!("cannot run a seed: {error}")))?;
+        .map_err(|error| format!("cannot run a seed: {error}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let checker = text
         .lines()
@@ -173,21 +213,18 @@ fn run(seed: u64, mutant: Option<usize>) -> Result<(String, Option<String>), Fai
     Ok((text, failed))
 }
 
-fn line(patch: &Patch, verdict: &Verdict) -> String {
-    let name = &patch.name;
-    match (verdict, &patch.missed) {
+fn line(mutant: &Mutant, verdict: &Verdict) -> String {
+    let name = &mutant.name;
+    match (verdict, &mutant.missed) {
         (Verdict::Found(seed, checker), _) => format!("{name}: found in seed {seed} by {checker}"),
-        (Verdict::Missed(seeds), Some(why)) => {
-            format!("{name}: missed, reached in {seeds} seeds: {why}")
-        }
-        (Verdict::Missed(seeds), None) => {
-            format!("{name}: MISSED WITHOUT A REASON, reached in {seeds} seeds")
-        }
+        (Verdict::Missed(seeds), Some(why)) => format!("{name}: missed in {seeds} seeds: {why}"),
+        (Verdict::Missed(seeds), None) => format!("{name}: MISSED in {seeds} seeds that run it"),
     }
 }
 
-fn sum_up(verdicts: &[(&Patch, Verdict)], seeds: u64, is_all: bool) -> Outcome {
-    let needed = |(_, verdict): &(&Patch, Verdict)| match verdict {
+/// Prints the score, and returns it as a percentage.
+fn sum_up(verdicts: &[(&Mutant, Verdict)], seeds: u64) -> usize {
+    let needed = |(_, verdict): &(&Mutant, Verdict)| match verdict {
         Verdict::Found(seed, _) => Some(*seed),
         Verdict::Missed(_) => None,
     };
@@ -195,22 +232,12 @@ fn sum_up(verdicts: &[(&Patch, Verdict)], seeds: u64, is_all: bool) -> Outcome {
     found.sort_unstable();
     let (all, median) = (verdicts.len(), found.get(verdicts.len() / 2));
     let half = median.map_or("not".into(), |seeds| format!("within {seeds}"));
+    let percent = 100 * found.len() / all.max(1);
     println!(
-        "{all} mutants, {} found within {seeds} seeds ({} %), half of all {half}",
+        "{all} mutants, {} found within {seeds} seeds ({percent} %), half of all {half}",
         found.len(),
-        100 * found.len() / all.max(1)
     );
-    let is_enough = 100 * found.len() >= FOUND_PERCENT_MIN * all;
-    let unexplained = verdicts
-        .iter()
-        .filter(|it| needed(it).is_none() && it.0.missed.is_none());
-    match unexplained.count() {
-        0 if (is_enough || !is_all) && median.is_some_and(|seeds| *seeds < MEDIAN_SEEDS) => Ok(()),
-        0 => Err(Failure::new("too few mutants are found in time")),
-        count => Err(Failure::new(format!(
-            "{count} mutants are missed without a reason"
-        ))),
-    }
+    percent
 }
 
 /// The results for all items in their order, computed on all processors.

@@ -22,6 +22,12 @@ pub(crate) const CARGO_FUZZ: Tool = Tool {
     version: "0.13.2",
 };
 
+/// Lists the mutants from which `cargo x mutants --draw` chooses.
+pub(crate) const CARGO_MUTANTS: Tool = Tool {
+    name: "cargo-mutants",
+    version: "27.1.0",
+};
+
 impl Tool {
     /// Returns the path of the tool, and installs it first if the pinned version is missing.
     pub(crate) fn path(&self) -> Result<PathBuf, Failure> {

@@ -1,6 +1,7 @@
 //! The implementations of the verbs, most of which run a sequence of child processes.
 
 use crate::command::{Child, Failure, Outcome, at_root};
+use crate::sim::{SIM, in_sim, no_foreign_flags, sim};
 use crate::tools;
 
 pub(crate) fn check(arguments: &[String]) -> Outcome {
@@ -42,15 +43,17 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
 pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     none(arguments)?;
     sim(&words("--seeds 10000"))?;
-    crate::mutants::mutants(&words("--seeds 300"))?;
+    sim(&words("coverage"))?;
+    crate::mutants::mutants(&[])?;
+    let seed = std::process::id();
+    println!("the seed of the drawn mutants and of the certificate chains is {seed}");
+    crate::mutants::mutants(&words(&format!("--draw {seed}")))?;
     tools::etcd()?;
     Child::cargo("test --workspace --exclude x --test differential --test crash --test chaos -- --include-ignored --nocapture")
         .variable("METASTORE_TEST_OPS", "100000")
         .variable("METASTORE_TEST_CRASHES", "100")
         .variable("METASTORE_TEST_CHAOS_SECONDS", "600")
         .run()?;
-    let seed = std::process::id();
-    println!("the seed of the certificate chains is {seed}");
     Child::cargo(
         "test --workspace --exclude x --test integration -- --ignored --nocapture generated_chains",
     )
@@ -98,14 +101,6 @@ pub(crate) fn compare(arguments: &[String]) -> Outcome {
         .run()
 }
 
-pub(crate) fn sim(arguments: &[String]) -> Outcome {
-    no_foreign_flags(&|name| std::env::var_os(name).is_some())?;
-    match arguments {
-        [test, filter @ ..] if test == "test" => in_sim("test").arguments(filter).run(),
-        arguments => in_sim("run").argument("--").arguments(arguments).run(),
-    }
-}
-
 pub(crate) fn fmt(arguments: &[String]) -> Outcome {
     none(arguments)?;
     Child::cargo("fmt --all --check").run()?;
@@ -121,7 +116,7 @@ pub(crate) fn lint(arguments: &[String]) -> Outcome {
     none(arguments)?;
     lint_workspace()?;
     no_foreign_flags(&|name| std::env::var_os(name).is_some())?;
-    in_sim("clippy")
+    in_sim("clippy", SIM)
         .arguments(&["--all-targets", "--", "-D", "warnings"].map(str::to_owned))
         .run()?;
     Child::cargo("clippy --features server --target-dir target/fuzz --manifest-path")
@@ -240,27 +235,6 @@ fn lint_workspace() -> Outcome {
     Child::cargo("clippy --workspace --all-targets -- -D warnings").run()
 }
 
-/// Prepares a cargo call for the simulator. It has a separate workspace, target directory and `--cfg madsim`, so that
-/// its simulated libraries never end up in a build of the product.
-fn in_sim(verb: &str) -> Child {
-    Child::cargo(verb)
-        .arguments(&words("--target-dir target/sim --manifest-path"))
-        .argument(SIM)
-        .variable("RUSTFLAGS", "--cfg madsim")
-}
-
-/// Fails if the caller has set compiler flags. They would either be dropped silently or replace `--cfg madsim`, which
-/// the simulator needs.
-fn no_foreign_flags(is_set: &dyn Fn(&str) -> bool) -> Outcome {
-    match FOREIGN_FLAGS.iter().find(|name| is_set(name)) {
-        None => Ok(()),
-        Some(name) => Err(misuse(format!(
-            "{name} is set. The simulator is built with flags of its own, and yours would be \
-             lost or would undo them: unset {name} and try again"
-        ))),
-    }
-}
-
 fn none(arguments: &[String]) -> Outcome {
     match arguments.first() {
         None => Ok(()),
@@ -279,31 +253,13 @@ pub(crate) fn words(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-const SIM: &str = "sim/Cargo.toml";
 const FUZZ: &str = "fuzz/Cargo.toml";
 /// The workspaces beside the main one.
 const OTHERS: [&str; 2] = [SIM, FUZZ];
-/// Every variable by which cargo takes compiler flags.
-const FOREIGN_FLAGS: [&str; 3] = [
-    "RUSTFLAGS",
-    "CARGO_ENCODED_RUSTFLAGS",
-    "CARGO_BUILD_RUSTFLAGS",
-];
 
 #[cfg(test)]
 mod tests {
-    use super::{FOREIGN_FLAGS, no_foreign_flags, none, words};
-
-    #[test]
-    fn the_simulator_refuses_flags_of_the_caller_by_name() {
-        assert_eq!(no_foreign_flags(&|_| false), Ok(()));
-        for name in FOREIGN_FLAGS {
-            let refused = no_foreign_flags(&|asked| asked == name);
-            let failure = refused.expect_err("flags would be lost");
-            assert_eq!(failure.code, 2);
-            assert!(failure.reason.starts_with(name), "{failure}");
-        }
-    }
+    use super::{none, words};
 
     #[test]
     fn an_argument_where_none_belongs_is_refused() {

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use metastore_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use crate::api::error::KvError;
@@ -84,11 +84,6 @@ pub fn delete_range(request: &DeleteRangeRequest, _limits: &TxnLimits) -> Result
     } else {
         Ok(())
     }
-}
-
-/// Accepts every compaction request, because its revision can only be checked against the state.
-pub fn compaction(_request: &CompactionRequest, _limits: &TxnLimits) -> Result<(), KvError> {
-    Ok(())
 }
 
 /// Checks a transaction: first the operations of both branches at all depths, then duplicate keys.

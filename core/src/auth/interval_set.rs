@@ -6,6 +6,7 @@ use crate::api::key::{KeyRange, Keys};
 
 /// An immutable set of keys. A lookup takes logarithmic time and mostly compares integers instead of byte strings.
 #[derive(Default)]
+#[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
 pub(super) struct IntervalSet {
     intervals: Vec<Interval>,
     /// What the starts of all intervals begin with.
@@ -18,6 +19,7 @@ pub(super) struct IntervalSet {
     innermost: Vec<Range<Box<[u8]>>>,
 }
 
+#[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
 struct Interval {
     start: Box<[u8]>,
     /// The first key after the interval. `None` if there is none.

@@ -15,8 +15,9 @@ use crate::api::key::KeyRange;
 /// The name of the role that has all permissions, and of the user who must have that role while auth is enabled.
 pub const ROOT: &str = "root";
 
-/// All users and roles. Cloning is O(1). It does not implement `Debug`, because it holds password hashes.
+/// All users and roles. Cloning is O(1). Only simulations get `Debug`, because it holds password hashes.
 #[derive(Clone)]
+#[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
 pub struct AuthStore {
     pub(super) enabled: bool,
     pub(super) revision: u64,
@@ -30,6 +31,7 @@ pub struct AuthStore {
 pub(super) type Role = OrdMap<(Vec<u8>, Vec<u8>), i32>;
 
 #[derive(Clone, Default)]
+#[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
 pub(super) struct User {
     pub(super) password_hash: Option<Vec<u8>>,
     /// The auth revision after the user was added or got a new password. Earlier logins are invalid.
@@ -40,6 +42,7 @@ pub(super) struct User {
 
 /// The merged permissions of some roles.
 #[derive(Default)]
+#[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
 pub(super) struct Permissions {
     pub(super) is_root: bool,
     pub(super) read: IntervalSet,

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::{BackupFile, Object, Position, SeriesId, first_conflict, point_in_time, verified};
-use crate::failpoint::{Failpoint, Failpoints};
 
 /// The listing of one folder of backups.
 #[derive(Clone, Debug, Default)]
@@ -132,16 +131,15 @@ pub enum SelectError {
 /// All series in a location.
 pub struct Catalog {
     series: Vec<Series>,
-    failpoints: Failpoints,
 }
 
 impl Catalog {
     /// Builds the catalog. It omits files that cannot be restored: those without a marker, and incremental files
     /// without a snapshot.
-    pub fn new(folders: &[Folder], failpoints: Failpoints) -> Self {
+    pub fn new(folders: &[Folder]) -> Self {
         let mut series = Vec::new();
         for folder in folders {
-            let files = verified(&folder.objects, failpoints);
+            let files = verified(&folder.objects);
             for files in files.chunk_by(|earlier, later| !starts_over(earlier, later)) {
                 let end = first_conflict(files).unwrap_or(files.len());
                 let Some(start) = files[..end].iter().position(BackupFile::is_snapshot) else {
@@ -158,7 +156,7 @@ impl Catalog {
                 });
             }
         }
-        Self { series, failpoints }
+        Self { series }
     }
 
     /// All series, in the order of their folders.
@@ -211,10 +209,7 @@ impl Catalog {
         if name.is_some() && series.is_empty() {
             return Err(SelectError::UnknownSeries);
         }
-        if series.len() > 1
-            && !self.has_one_history()
-            && !self.failpoints.is(Failpoint::RestoresAnyHistory)
-        {
+        if series.len() > 1 && !self.has_one_history() {
             return Err(SelectError::SeveralHistories);
         }
         let selected = match point {
@@ -224,7 +219,7 @@ impl Catalog {
             }
             RecoveryPoint::Revision(revision) => self.at_revision(&series, revision),
             RecoveryPoint::Time { time_ms, now_ms } => {
-                point_in_time::select(&series, time_ms, now_ms, self.failpoints)?
+                point_in_time::select(&series, time_ms, now_ms)?
             }
         };
         selected.ok_or(SelectError::NotReached)
@@ -236,9 +231,7 @@ impl Catalog {
             let files = &series.files;
             let first = files.partition_point(|it| it.position.revision < revision);
             let end = files.partition_point(|it| it.position.revision <= revision);
-            if first < end && self.failpoints.is(Failpoint::RestoresFirstFileOfRevision) {
-                exact.push(series.up_to(first));
-            } else if first < end {
+            if first < end {
                 // Users and leases change without a revision, so several files can have it.
                 exact.push(series.up_to(end - 1));
             } else if end < files.len() {

@@ -4,7 +4,6 @@
 //! which of them is wrong, so the result is an error rather than a guess.
 
 use super::{BackupFile, SelectError, Selected, Series};
-use crate::failpoint::{Failpoint, Failpoints};
 
 /// The clocks of two machines may differ by this much before one of them counts as wrong.
 const CLOCK_TOLERANCE_MS: i64 = 5000;
@@ -28,15 +27,11 @@ pub(super) fn select<'a>(
     all: &[&'a Series],
     time_ms: i64,
     now_ms: i64,
-    failpoints: Failpoints,
 ) -> Result<Option<Selected<'a>>, SelectError> {
     let query = Query { time_ms, now_ms };
     let last_of = |series: &Series| series.files.iter().rposition(|it| it.time_ms <= time_ms);
     let candidates = all.iter().filter_map(|it| Some(it.up_to(last_of(it)?)));
     let selected = candidates.max_by_key(Selected::progress);
-    if failpoints.is(Failpoint::RestoresByWrongClock) {
-        return Ok(selected);
-    }
     for series in all {
         // Whatever its times are, a series that ends before the selected file has no better answer.
         let is_overtaken = selected.is_some_and(|it| is_before(series.newest(), it.newest()));

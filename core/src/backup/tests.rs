@@ -53,7 +53,7 @@ fn folder(member: &str, series: u64, history_id: u64, files: &str) -> Folder {
 }
 
 fn revisions(folders: &[Folder], point: RecoveryPoint) -> Result<Vec<i64>, SelectError> {
-    let catalog = Catalog::new(folders, Failpoints::default());
+    let catalog = Catalog::new(folders);
     let files = catalog.select(point, None)?.files;
     Ok(files.iter().map(|it| it.position.revision).collect())
 }
@@ -135,7 +135,7 @@ fn a_restore_asks_unless_the_series_are_of_one_history() {
             expected,
             "{folders:?}"
         );
-        let catalog = Catalog::new(&folders, Failpoints::default());
+        let catalog = Catalog::new(&folders);
         for series in catalog.series() {
             let named = catalog.select(RecoveryPoint::Newest, Some(&series.name));
             assert_eq!(named.unwrap().newest(), series.newest());
@@ -202,7 +202,7 @@ fn writer(bookmark: Option<Bookmark>, objects: &[Object]) -> Writer {
         writes_changes: true,
         retention: 1,
     };
-    let mut writer = Writer::new(policy, bookmark, Failpoints::default());
+    let mut writer = Writer::new(policy, bookmark);
     writer.observe(objects, NOW);
     writer
 }

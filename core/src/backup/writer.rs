@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::{BackupFile, Object, Position, SeriesId, digest_of, first_conflict, verified};
 use crate::etcd_snapshot::Contents;
-use crate::failpoint::{Failpoint, Failpoints};
 use crate::mvcc::{Record, View};
 use crate::state::StateView;
 
@@ -133,7 +132,6 @@ struct SnapshotTime {
 /// Plans the backups of one member during one run of its process.
 pub struct Writer {
     policy: Policy,
-    failpoints: Failpoints,
     /// `None` if the member has no series that it may continue.
     bookmark: Option<Bookmark>,
     /// Why there is no bookmark.
@@ -150,12 +148,10 @@ pub struct Writer {
 
 impl Writer {
     /// Creates a writer from the stored `bookmark`. If there is one, call [`Writer::observe`] next.
-    pub fn new(policy: Policy, bookmark: Option<Bookmark>, failpoints: Failpoints) -> Self {
-        let by_flags = failpoints.is(Failpoint::ContinuesAnyBackups);
+    pub fn new(policy: Policy, bookmark: Option<Bookmark>) -> Self {
         Self {
             policy,
-            failpoints,
-            bookmark: bookmark.or(by_flags.then(Bookmark::default)),
+            bookmark,
             reason: NewSeries::NoBookmark,
             is_compared: false,
             files: Vec::new(),
@@ -185,11 +181,11 @@ impl Writer {
         let Some(bookmark) = &mut self.bookmark else {
             return;
         };
-        let files = verified(objects, self.failpoints);
+        let files = verified(objects);
         if let Some(newest) = files.last().map(Mark::of) {
             let is_own = [bookmark.verified, bookmark.begun].contains(&newest)
                 && first_conflict(&files).is_none();
-            if !is_own && !self.failpoints.is(Failpoint::ContinuesAnyBackups) {
+            if !is_own {
                 return self.leave_series(NewSeries::OtherFiles);
             }
             bookmark.verified = newest;
@@ -207,7 +203,7 @@ impl Writer {
     fn date_by_name(&self, file: &BackupFile, now: Clocks) -> Option<SnapshotTime> {
         let age_ms = now.wall_ms.saturating_sub(file.time_ms);
         let taken_ms = now.monotonic_ms.saturating_sub(age_ms);
-        (age_ms >= 0 || self.failpoints.is(Failpoint::TrustsBackupTimes)).then(|| SnapshotTime {
+        (age_ms >= 0).then(|| SnapshotTime {
             number: file.number,
             taken_ms,
             next_due_ms: taken_ms.saturating_add(self.interval_ms()),
@@ -221,7 +217,7 @@ impl Writer {
     fn leave_series(&mut self, reason: NewSeries) {
         *self = Self {
             reason,
-            ..Self::new(self.policy, None, self.failpoints)
+            ..Self::new(self.policy, None)
         };
     }
 
@@ -264,7 +260,6 @@ impl Writer {
         if let Some(Mark { position, .. }) = self.bookmark.and_then(|it| it.begun)
             && !self.is_compared
             && contradicts(state, position)
-            && !self.failpoints.is(Failpoint::ContinuesAnyBackups)
         {
             self.leave_series(NewSeries::OtherHistory);
         }
@@ -281,12 +276,7 @@ impl Writer {
             .and_then(|file| records_after(file.position.revision, member));
         let file = BackupFile {
             number: bookmark.verified.map_or(0, |it| it.number) + 1,
-            time_ms: match self.newest() {
-                Some(newest) if self.failpoints.is(Failpoint::TrustsBackupTimes) => {
-                    now.wall_ms.max(newest.time_ms + 1)
-                }
-                _ => now.wall_ms,
-            },
+            time_ms: now.wall_ms,
             position: Position::of(state),
             contents: match changes {
                 Some(_) => Contents::Changes,

@@ -23,7 +23,6 @@ use std::time::Duration;
 use super::context::Context;
 use super::kept::Kept;
 use crate::api::error::RequestError;
-use crate::failpoint::Failpoint;
 use crate::raft::message::{MessageKind, PeerMessage};
 use crate::raft::metrics::{self, RaftStatus};
 use crate::raft::types::Vote;
@@ -139,8 +138,7 @@ impl CheckQuorum {
             return false;
         };
         let timeouts = (cx.now - since).as_nanos() / cx.config.election_timeout.as_nanos();
-        let is_injected = cx.config.failpoints().is(Failpoint::LeadsWithoutQuorum);
-        SILENT.contains(&(timeouts % PERIOD)) && !is_injected
+        SILENT.contains(&(timeouts % PERIOD))
     }
 
     /// Adds the per-member state of this protocol to `kept`.

@@ -24,7 +24,6 @@ use crate::api::command::Command;
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
-use crate::failpoint::Failpoint;
 use crate::member::Output;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::message::{Body, Forwarded, LeaseResponses, PeerMessage};
@@ -139,9 +138,6 @@ impl Context {
     /// Forgets the request numbers of members that were removed, or whose addition was truncated from the log. `leader`
     /// is the leader according to raft.
     pub(super) fn forget_removed_senders(&mut self, leader: Option<u64>) {
-        if self.config.failpoints().is(Failpoint::KeepsRemovedSenders) {
-            return;
-        }
         let (state_machine, published) = (self.state_machine.borrow(), &self.published);
         self.request_numbers
             .forget(state_machine.state.removed(), leader);

@@ -43,6 +43,12 @@ impl Member {
         self.cx.state_machine.borrow().state.hash()
     }
 
+    /// Every field of the replicated state.
+    #[cfg(feature = "simulation")]
+    pub fn whole_state(&self) -> crate::state::whole::WholeState {
+        self.cx.state_machine.borrow().state.whole()
+    }
+
     /// Whether an entry that deletes many keys is being applied.
     pub fn is_deleting(&self) -> bool {
         self.cx.state_machine.borrow().is_deleting

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use super::context::Context;
-use crate::failpoint::Failpoint;
 
 /// The pause before each attempt.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -21,8 +20,7 @@ pub(super) struct LearnerPromotion {
 impl LearnerPromotion {
     /// Returns the learners to try now.
     pub(super) fn poll(&mut self, cx: &Context) -> Vec<u64> {
-        let is_broken = cx.config.failpoints().is(Failpoint::NeverPromotesLearners);
-        let is_enabled = cx.config.auto_promote_learners && cx.is_leader() && !is_broken;
+        let is_enabled = cx.config.auto_promote_learners && cx.is_leader();
         if !is_enabled || started_learners(cx).next().is_none() {
             self.next_attempt = None;
             return Vec::new();

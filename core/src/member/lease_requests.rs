@@ -9,8 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use metastore_proto::etcdserverpb::LeaseRevokeRequest;
-
 use super::context::{Client, Context, NOT_LEADER_PAUSE, RESEND_INTERVAL};
 use super::kept::Kept;
 use super::lessor::{Lessor, LessorProposal, Renewal};
@@ -20,7 +18,6 @@ use crate::api::key::Keys;
 use crate::api::lease::{LeaseRequest, LeaseRequestKind, LeaseResponse, LeaseStatus};
 use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
-use crate::failpoint::Failpoint;
 use crate::raft::message::{Forwarded, LeaseResponses};
 use crate::raft::request_id::first_request_id;
 
@@ -85,8 +82,6 @@ impl LeaseRequests {
             self.ready.push(request);
         } else if cx.published.reads_need_no_quorum || cx.is_leader() {
             self.confirm(cx, request);
-        } else if cx.config.failpoints().is(Failpoint::FollowersRenewLeases) {
-            self.renew_without_leader(cx, request);
         } else {
             self.forward(cx, request);
         }
@@ -174,12 +169,7 @@ impl LeaseRequests {
         if cx.state_machine.borrow().state.cluster().stops_writes() {
             self.lessor.postpone_expiries(cx.now);
         }
-        let mut proposals = self.lessor.take_proposals(cx.now);
-        if cx.config.failpoints().is(Failpoint::RevokesReusedLease) {
-            for (_, request) in &mut proposals {
-                revoke_instead_of_expire(request);
-            }
-        }
+        let proposals = self.lessor.take_proposals(cx.now);
         for renewal in self.lessor.take_unconfirmed() {
             self.confirm(cx, renewal.into());
         }
@@ -266,19 +256,6 @@ impl LeaseRequests {
         }
     }
 
-    /// An injected fault.
-    fn renew_without_leader(&mut self, cx: &mut Context, request: PendingLeaseRequest) {
-        let LeaseRequestKind::Renew(id) = request.kind else {
-            return self.forward(cx, request);
-        };
-        let ttl_seconds = {
-            let state_machine = cx.state_machine.borrow();
-            let lease = state_machine.state.kv().leases().get(id);
-            lease.map_or(0, |lease| lease.ttl_seconds)
-        };
-        cx.respond_to_lease_request(request.client, Ok(LeaseResponse::Renewed { ttl_seconds }));
-    }
-
     /// Sends the forwarded requests that are due, and all of them to a new leader.
     fn send_forwarded(&mut self, cx: &mut Context) {
         let known = (cx.term(), cx.leader());
@@ -353,10 +330,7 @@ impl LeaseRequests {
         let applied_term = state_machine
             .last_applied
             .map(|id| id.committed_leader_id().term);
-        let followers_count = cx.config.failpoints().is(Failpoint::FollowersRevokeLeases);
-        let term = leader_term
-            .or(applied_term.filter(|_| followers_count))
-            .filter(|term| applied_term == Some(*term));
+        let term = leader_term.filter(|term| applied_term == Some(*term));
         self.lessor.update_term(term, leases, cx.now);
         for id in changed {
             self.lessor.handle_change(id, leases, cx.now);
@@ -475,11 +449,4 @@ impl From<Renewal> for PendingLeaseRequest {
 fn reject(cx: &mut Context, request: &PendingLeaseRequest) {
     let leader = cx.leader().filter(|leader| *leader != cx.id);
     cx.respond_to_lease_request(request.client, Err(RequestError::NotLeader { leader }));
-}
-
-/// An injected fault: the proposal also ends a lease that was granted again.
-fn revoke_instead_of_expire(request: &mut Request) {
-    if let Request::LeaseExpire(expiry) = request {
-        *request = Request::LeaseRevoke(LeaseRevokeRequest { id: expiry.id });
-    }
 }

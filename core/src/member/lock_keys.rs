@@ -24,7 +24,6 @@ use crate::api::command::{Command, Request};
 use crate::api::error::RequestError;
 use crate::api::lock::{LockCallEnd, LockRequest, LockResponse};
 use crate::api::response::{ClientResponse, CommandResponse};
-use crate::failpoint::Failpoint;
 use crate::state::concurrency;
 
 /// The Lock and Campaign calls on this member, and their keys.
@@ -165,11 +164,7 @@ impl LockKeys {
         let cleanup = key_use(&mut self.keys, &key).cleanup.as_mut();
         let cleanup = cleanup.expect("a key is due only while it has a cleanup");
         cleanup.attempts += 1;
-        let mut delete = concurrency::delete_unchanged_key(&key, cleanup.modified);
-        let failpoints = cx.config.failpoints();
-        if failpoints.is(Failpoint::DeletesRewrittenLockKeys) {
-            delete.compare.clear();
-        }
+        let delete = concurrency::delete_unchanged_key(&key, cleanup.modified);
         // The client may have lost its permissions, but its key would still block all others.
         let command = Command::new(Request::Txn(delete), Caller::Server);
         Some((LockProposal::Cleanup(key), command))
@@ -266,8 +261,7 @@ impl LockKeys {
         if key_use.calls > 0 || key_use.cleanup.is_some() {
             return;
         }
-        let failpoints = cx.config.failpoints();
-        if !key_use.is_unused || failpoints.is(Failpoint::KeepsAbandonedLockKeys) {
+        if !key_use.is_unused {
             self.keys.remove(&key);
             return;
         }

@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::kept::Kept;
-use crate::failpoint::Failpoint;
 use crate::raft::message::Body;
 use crate::raft::metrics;
 use crate::raft::network::{Reply, Request};
@@ -93,8 +92,7 @@ impl MemberDiscovery {
 
     /// Answers another member's request for the member list with the last applied membership.
     pub(super) fn handle_members_request(&self, cx: &Context, from: u64, call: u64) {
-        let is_ignored = cx.config.failpoints().is(Failpoint::VotesForRemovedMembers);
-        let reply = if is_removed(cx, from) && !is_ignored {
+        let reply = if is_removed(cx, from) {
             Reply::Removed
         } else {
             let state_machine = cx.state_machine.borrow();
@@ -231,9 +229,7 @@ impl MemberDiscovery {
     /// Whether `id` is a known member, whose messages are processed. The caller checks for removal separately.
     pub(super) fn knows(&self, cx: &Context, id: u64) -> bool {
         // Almost always true: the newest membership is published.
-        cx.published.members.iter().any(|member| member.id == id)
-            || cx.config.failpoints().is(Failpoint::AcceptsNonMembers)
-            || self.is_listed(cx, id)
+        cx.published.members.iter().any(|member| member.id == id) || self.is_listed(cx, id)
     }
 
     /// Whether at least one member has reported that this member was removed.
@@ -245,7 +241,6 @@ impl MemberDiscovery {
     /// while there is no leader: a member restarted with `--force-new-cluster` reports all others as removed, although
     /// they may still form a working cluster.
     pub(super) fn is_removed(&self, cx: &Context, is_raft_leader: bool) -> bool {
-        let is_ignored = cx.config.failpoints().is(Failpoint::IgnoresRemoval);
         // A later entry may make it a new cluster.
         let is_forced = || {
             cx.newest_membership()
@@ -255,7 +250,7 @@ impl MemberDiscovery {
         };
         let by_own_log = is_removed(cx, cx.id) && !is_raft_leader && !is_forced();
         let by_others = || cx.leader().is_none() && self.is_removed_by_majority(cx);
-        !is_ignored && (by_own_log || by_others())
+        by_own_log || by_others()
     }
 
     /// Whether a majority of the other voters that this member last knew say that it was removed. One of two is enough: the
@@ -318,8 +313,5 @@ pub(super) fn is_removed(cx: &Context, id: u64) -> bool {
 pub(super) fn is_from_removed(cx: &Context, from: u64, body: &Body) -> bool {
     let asks_for_votes = matches!(body, Body::Request(Request::Vote(_) | Request::PreVote(_)));
     let is_leader = metrics::leader(&cx.raft) == Some(from) && !asks_for_votes;
-    let asks_for_members = matches!(body, Body::Request(Request::ListMembers));
-    let is_ignored = (asks_for_votes || asks_for_members)
-        && cx.config.failpoints().is(Failpoint::VotesForRemovedMembers);
-    !is_leader && !is_ignored && is_removed(cx, from)
+    !is_leader && is_removed(cx, from)
 }

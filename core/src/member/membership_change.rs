@@ -20,8 +20,6 @@ use super::publish::list_members;
 use crate::api::error::{MembershipError, RequestError};
 use crate::api::membership::MembershipChange;
 use crate::api::response::{ClientResponse, MemberInfo};
-use crate::config::MemberConfig;
-use crate::failpoint::Failpoint;
 use crate::raft::membership::{MembershipConfig, MembershipStep, is_unfinished, joining_voters};
 use crate::raft::message::Forwarded;
 use crate::raft::metrics::{self, Progress};
@@ -157,13 +155,7 @@ impl MembershipChanges {
         // `poll` has run before this, and would have started to leave a joint membership.
         let membership = cx.state_machine.borrow().membership.membership().clone();
         let change = MembershipChange::Promote { id };
-        let failpoints = cx.config.failpoints();
-        let is_allowed = match check(cx, &change, &membership, &cx.followers()) {
-            Err(MembershipError::NotInSync) => {
-                failpoints.is(Failpoint::AutoPromotesLaggingLearners)
-            }
-            checked => checked.is_ok(),
-        };
+        let is_allowed = check(cx, &change, &membership, &cx.followers()).is_ok();
         if is_allowed {
             let (client, learner) = (None, Some(id));
             let step = MembershipStep::of(change, &membership);
@@ -380,7 +372,7 @@ impl MembershipChanges {
     ) -> bool {
         while let Some(request) = self.queue.pop_front() {
             match check(cx, &request.change, membership, followers) {
-                Err(error) if !is_ignored(&cx.config, &request.change, error) => {
+                Err(error) => {
                     respond(cx, request.client, Err(RequestError::Membership(error)));
                 }
                 Ok(Allowed::Later) => {
@@ -499,18 +491,4 @@ pub(super) fn remaining_members(cx: &Context, index: u64) -> Option<Arc<[MemberI
     let view = cx.state_machine.borrow().state.view();
     let all = list_members(membership, &view.members).into_iter();
     Some(all.filter(|member| member.id != cx.id).collect())
-}
-
-/// Whether an injected fault makes the leader ignore this error.
-fn is_ignored(config: &MemberConfig, change: &MembershipChange, error: MembershipError) -> bool {
-    let failpoints = config.failpoints();
-    match change {
-        MembershipChange::Promote { .. } => {
-            failpoints.is(Failpoint::PromotesEarly) && error == MembershipError::NotInSync
-        }
-        MembershipChange::Add { .. } => {
-            failpoints.is(Failpoint::ReusesMemberIds) && error == MembershipError::NotFound
-        }
-        _ => false,
-    }
 }

@@ -8,10 +8,9 @@ use super::context::Context;
 use super::divergence::{Leader, check_append};
 use super::member_discovery::{is_from_removed, is_removed};
 use super::read_index;
-use crate::failpoint::Failpoint;
 use crate::member::Output;
 use crate::raft::disk_op::DiskOp;
-use crate::raft::message::{Body, Forwarded, MessageKind, PeerMessage};
+use crate::raft::message::{Body, Forwarded, PeerMessage};
 use crate::raft::network::{Reply, Request};
 use crate::raft::outbox::OutgoingMessage;
 use crate::raft::snapshot_send::Chunk;
@@ -79,14 +78,6 @@ impl Member {
         // The sender takes it for lost.
         if self.wal_stall.is_hung(self.cx.now) && waits_for_disk(&message.body) {
             return;
-        }
-        let is_injected = self
-            .cx
-            .config
-            .failpoints()
-            .is(Failpoint::TrustsOneRemovalNotice);
-        if is_injected && message.kind() == MessageKind::RemovalNotice {
-            return self.stop(Output::Removed);
         }
         self.snapshot_check.handle_message(&self.cx, from);
         let PeerMessage { call, body } = message;
@@ -184,11 +175,9 @@ impl Member {
     }
 
     fn sender(&self, id: u64) -> Leader {
-        let failpoints = self.cx.config.failpoints();
-        let disputed = self.peer_directories.disputed_with(id);
         Leader {
             id,
-            disputed: disputed.filter(|_| !failpoints.is(Failpoint::TruncatesDisputedEntries)),
+            disputed: self.peer_directories.disputed_with(id),
         }
     }
 

@@ -22,7 +22,6 @@ use super::Output;
 use super::context::Context;
 use super::kept::Kept;
 use super::member_discovery::is_removed;
-use crate::failpoint::Failpoint;
 use crate::raft::PeerMessage;
 use crate::raft::metrics;
 use crate::storage::directories::Directories;
@@ -90,8 +89,7 @@ pub(super) struct PeerDirectories {
 impl PeerDirectories {
     /// `saved` holds the ids recovered from this member's disk.
     pub(super) fn new(cx: &mut Context, saved: Directories) -> Self {
-        let is_injected = cx.config.failpoints().is(Failpoint::IgnoresDirectories);
-        let has_id = cx.config.version >= REQUIRED_FROM_VERSION && !is_injected;
+        let has_id = cx.config.version >= REQUIRED_FROM_VERSION;
         let mut this = Self {
             own: if has_id { cx.config.directory_id } else { 0 },
             check: DirectoryCheck::default(),
@@ -243,12 +241,10 @@ impl PeerDirectories {
         if known == self.check.known {
             return;
         }
-        if !cx.config.failpoints().is(Failpoint::ForgetsDirectories) {
-            let ticket = cx.outbox.borrow_mut().write_directories(known.clone());
-            let is_new = |(id, it): &(&u64, &u64)| self.check.known.get(id) != Some(it);
-            let new = known.iter().filter(is_new);
-            self.unsaved.extend(new.map(|(id, _)| (*id, ticket)));
-        }
+        let ticket = cx.outbox.borrow_mut().write_directories(known.clone());
+        let is_new = |(id, it): &(&u64, &u64)| self.check.known.get(id) != Some(it);
+        let new = known.iter().filter(is_new);
+        self.unsaved.extend(new.map(|(id, _)| (*id, ticket)));
         self.check.known = known;
         self.announce(cx);
     }

@@ -27,7 +27,6 @@ use crate::api::auth::Caller;
 use crate::api::command::{Command, MemberAttributes, Origin, Request};
 use crate::api::error::RequestError;
 use crate::api::response::{ClientResponse, CommandResponse};
-use crate::failpoint::Failpoint;
 use crate::raft::message::{Forwarded, ForwardedResult};
 use crate::raft::outbox::ProposalResult;
 
@@ -123,10 +122,6 @@ impl Proposals {
             state: ProposalState::InRaft,
             awaits_result: false,
         });
-        if cx.config.failpoints().is(Failpoint::FollowersRevokeLeases) {
-            // Forwards it as if a client had proposed it.
-            return self.queue.push_back(number);
-        }
         cx.propose(cx.term(), number, command);
     }
 
@@ -151,11 +146,7 @@ impl Proposals {
         term: u64,
         proposals: Vec<(u64, Command)>,
     ) {
-        let accepts_duplicates = cx
-            .config
-            .failpoints()
-            .is(Failpoint::AcceptsDuplicateProposals);
-        if !cx.request_numbers.receive(from, request) && !accepts_duplicates {
+        if !cx.request_numbers.receive(from, request) {
             return;
         }
         let error = cx.error_for_leader_of(term);
@@ -476,7 +467,7 @@ impl Proposals {
 
     /// Once an entry of a new term is applied, the log tells the results of all proposals that were sent in earlier terms.
     fn resolve_earlier_terms(&mut self, cx: &mut Context) {
-        let (applied_term, has_installed_snapshot) = {
+        let (term, has_installed_snapshot) = {
             let mut state_machine = cx.state_machine.borrow_mut();
             let last = state_machine.last_applied;
             let term = last.map_or(0, |id| id.committed_leader_id().term);
@@ -485,12 +476,7 @@ impl Proposals {
                 std::mem::take(&mut state_machine.replaced_by_snapshot),
             )
         };
-        let retries_early = cx.config.failpoints().is(Failpoint::RetriesEarly);
-        let term = match retries_early && cx.leader().is_some() {
-            true => cx.term(),
-            false => applied_term,
-        };
-        if has_installed_snapshot && !cx.config.failpoints().is(Failpoint::RetriesBehindSnapshot) {
+        if has_installed_snapshot {
             self.unknown_before = self.pending.next_number();
         }
         if term <= self.applied_term {

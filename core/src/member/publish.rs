@@ -8,18 +8,16 @@ use super::Member;
 use crate::api::command::MemberAttributes;
 use crate::api::error::RequestError;
 use crate::api::response::MemberInfo;
-use crate::failpoint::Failpoint;
 use crate::member::Output;
-use crate::mvcc::Store;
 use crate::mvcc::leases::Leases;
 use crate::mvcc::store::LEASE_QUOTA_BYTES;
 use crate::raft::membership::{MembershipConfig, learners};
 use crate::raft::metrics::RaftStatus;
 use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::StoredMembership;
+use crate::state::State;
 use crate::state::published::Published;
 use crate::state::quota::{CHECKED_AT_APPLY_SINCE, Limit, Limits, Usage};
-use crate::state::{State, StateView};
 
 /// The published facts that do not come from the keys.
 #[derive(PartialEq, Eq)]
@@ -61,7 +59,7 @@ impl Member {
         let has_new_revision = kv.compact_revision() != old.view.compact_revision()
             || kv.revision() != old.view.revision();
         // Background compaction lowers the size.
-        let bytes_in_use = self.counted_bytes(kv);
+        let bytes_in_use = kv.bytes_in_use() + LEASE_QUOTA_BYTES * kv.leases().len() as u64;
         let has_compacted =
             !self.background_compaction.is_running() && bytes_in_use != old.bytes_in_use;
         let has_discovered = self.member_discovery.take_changed();
@@ -69,7 +67,7 @@ impl Member {
         if is_same && status == Status::of(old) {
             return;
         }
-        let view = self.visible_state(&state_machine);
+        let view = state_machine.state.view();
         let list = |it: &StoredMembership| list_members(it.membership(), &view.members);
         let mut newest = list(&raft.membership);
         let is_complete = !self.add_discovered(&mut newest, &view.removed);
@@ -114,15 +112,9 @@ impl Member {
     /// Adds the members that others have named and the log does not list. Returns whether there are any.
     fn add_discovered(&self, members: &mut Vec<MemberInfo>, removed: &BTreeSet<u64>) -> bool {
         let listed = members.len();
-        let is_injected = self
-            .cx
-            .config
-            .failpoints()
-            .is(Failpoint::ListsRemovedMembers);
         for (id, urls) in self.member_discovery.discovered() {
             // The discovery forgets a removed member only later in this step.
-            let is_removed = removed.contains(id) && !is_injected;
-            if !is_removed && members.iter().all(|member| member.id != *id) {
+            if !removed.contains(id) && members.iter().all(|member| member.id != *id) {
                 members.push(MemberInfo {
                     id: *id,
                     name: String::new(),
@@ -146,31 +138,6 @@ impl Member {
             limits.backend = (bytes > 0).then_some(Limit { member, bytes });
         }
         limits
-    }
-
-    /// The size of the store on this member.
-    fn counted_bytes(&self, kv: &Store) -> u64 {
-        let counted = kv.bytes_in_use() + LEASE_QUOTA_BYTES * kv.leases().len() as u64;
-        match self
-            .cx
-            .config
-            .failpoints()
-            .is(Failpoint::CountsCompactedBytes)
-        {
-            true => counted.max(self.cx.published.bytes_in_use),
-            false => counted,
-        }
-    }
-
-    /// The state that clients see.
-    fn visible_state(&self, state_machine: &StateMachineData) -> StateView {
-        match (state_machine.last_applied, self.cx.config.failpoints()) {
-            (Some(last), failpoints) if failpoints.is(Failpoint::ShowsUncommitted) => {
-                let entries = self.log_compaction.entries_after(last.index());
-                state_machine.with_entries(last.index(), &entries).view()
-            }
-            _ => state_machine.state.view(),
-        }
     }
 
     fn status(

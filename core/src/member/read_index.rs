@@ -19,7 +19,6 @@ use super::kept::Kept;
 use super::lease_requests::PendingLeaseRequest;
 use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
-use crate::failpoint::Failpoint;
 use crate::raft::message::Forwarded;
 use crate::raft::read_index::read_index;
 use crate::raft::request_id::first_request_id;
@@ -37,8 +36,6 @@ pub(super) struct ReadIndex {
     request: Option<ReadIndexRequest>,
     /// Have a read index that this member has yet to apply.
     applying: VecDeque<WaitForApply>,
-    /// The last valid read index, and when it came.
-    last: Option<(Leader, u64, Duration)>,
     /// What came of requests: from raft on this leader, before the quorum check, or from another member.
     results: Rc<RefCell<VecDeque<NumberedResult>>>,
     /// The number of the next request. Earlier incarnations of this member have used different ones.
@@ -104,7 +101,6 @@ impl ReadIndex {
             reads: 0,
             request: None,
             applying: VecDeque::new(),
-            last: None,
             results: Rc::default(),
             next_number: first_request_id(incarnation) + 1,
             retry_at: Duration::ZERO,
@@ -234,11 +230,6 @@ impl ReadIndex {
             quorum_check: None,
             resend_at: cx.now + RESEND_INTERVAL,
         };
-        if let Some((index, at)) = self.reused_index(cx, leader) {
-            self.wait_for_apply(cx, request, index);
-            self.last = Some((leader, index, at));
-            return;
-        }
         self.request = Some(request);
         if leader.id != cx.id {
             return cx.send(leader.id, number, Forwarded::ReadIndexRequest);
@@ -370,7 +361,6 @@ impl ReadIndex {
     fn wait_for_apply(&mut self, cx: &mut Context, request: ReadIndexRequest, index: u64) {
         let leader = request.leader;
         self.retry_pause = RETRY_PAUSE_MIN;
-        self.last = Some((leader, index, cx.now));
         let mut waiters = request.waiters;
         waiters.retain(|waiter| {
             let ReadClient::Member { member, number } = waiter.client else {
@@ -482,14 +472,6 @@ impl ReadIndex {
                 cx.respond_to_lease_request(request.client, Err(error))
             }
         }
-    }
-
-    /// An old read index and when it came. The failpoint uses it again.
-    fn reused_index(&self, cx: &Context, leader: Leader) -> Option<(u64, Duration)> {
-        let is_enabled = cx.config.failpoints().is(Failpoint::ReusesReadIndex);
-        let (of, index, at) = self.last.filter(|_| is_enabled)?;
-        let is_fresh = leader.id == cx.id || cx.now < at + RESEND_INTERVAL;
-        (of == leader && is_fresh).then_some((index, at))
     }
 }
 

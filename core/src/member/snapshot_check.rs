@@ -14,7 +14,6 @@ use std::time::Duration;
 use super::Output;
 use super::context::Context;
 use super::corruption_check::Comparison;
-use crate::failpoint::Failpoint;
 use crate::raft::metrics;
 use crate::raft::outbox::SnapshotRequest;
 
@@ -109,8 +108,7 @@ impl SnapshotCheck {
 }
 
 fn is_checked(cx: &Context) -> bool {
-    let failpoints = cx.config.failpoints();
-    cx.config.comparison_interval.is_some() && !failpoints.is(Failpoint::SendsUncheckedSnapshots)
+    cx.config.comparison_interval.is_some()
 }
 
 /// The voters, as far as they matter for one snapshot.

@@ -23,10 +23,9 @@ pub(super) struct SnapshotInstall {
 
 impl SnapshotInstall {
     pub(super) fn new(cx: &Context) -> Self {
-        let failpoints = cx.config.failpoints();
         Self {
             incoming: IncomingSnapshot::new(cx.config.election_timeout),
-            installer: Installer::new(&cx.raft, &cx.outbox, &cx.log, &cx.state_machine, failpoints),
+            installer: Installer::new(&cx.raft, &cx.outbox, &cx.log, &cx.state_machine),
         }
     }
 

@@ -13,7 +13,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::config::MemberConfig;
-use crate::failpoint::Failpoint;
 use crate::storage::wal::Record;
 
 /// A leader hands over if it has waited this many times as long as a quorum without it. If all disks are equally slow,
@@ -36,7 +35,6 @@ pub(super) struct WalStall {
     /// The ticket of the newest vote among them.
     vote: Option<u64>,
     handed_over_at: Option<Duration>,
-    keeps_leading: bool,
 }
 
 struct UnsyncedWrite {
@@ -57,7 +55,6 @@ impl WalStall {
             committed_writes: 0,
             vote: None,
             handed_over_at: None,
-            keeps_leading: config.failpoints().is(Failpoint::LeadsWithHungDisk),
         }
     }
 
@@ -143,7 +140,7 @@ impl WalStall {
             false => self.step(),
         };
         let is_slower = self.waited(now) >= least.max(others * TIMES_SLOWER);
-        (is_slower || self.is_hung(now)) && !self.keeps_leading
+        is_slower || self.is_hung(now)
     }
 
     /// Records that this leader has handed over because of its disk.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, LeaseRevokeResponse};
 use metastore_proto::mvccpb::KeyValue;
 
-use super::keyspace::Keyspace;
 use super::record::RecordPacker;
 use super::{Record, Store, header, range};
 use crate::api::key::{Key, KeyRange, Keys};
@@ -126,11 +125,6 @@ pub(crate) enum BulkDeleteResponse {
 impl BulkDelete {
     pub(crate) fn is_done(&self) -> bool {
         self.next.is_none()
-    }
-
-    /// The keyspace with the deletes so far.
-    pub(crate) fn keyspace(&self) -> &Keyspace {
-        &self.store.view.keyspace
     }
 
     /// Deletes about `keys_max` more keys and returns their tombstones.

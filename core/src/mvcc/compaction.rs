@@ -14,7 +14,7 @@ use super::{CompactionProgress, Store};
 /// exactly at the old compact revision, which were kept. If the pass has reached them, it goes back and visits them
 /// again.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CompactionCursor {
+pub(crate) struct CompactionCursor {
     revision: i64,
     index: usize,
     /// The compact revision of the current pass.

@@ -12,7 +12,7 @@ impl View {
     ///
     /// Members with the same revision and compact revision have the same retained records, regardless of the progress
     /// of their background compaction.
-    pub(crate) fn retained(&self) -> impl Iterator<Item = &Record> {
+    pub fn retained(&self) -> impl Iterator<Item = &Record> {
         let histories = self.keyspace.histories(KeyRange::ALL);
         histories.flat_map(|history| history.retained(self.compact_revision))
     }

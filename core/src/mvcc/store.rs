@@ -27,13 +27,13 @@ use crate::mvcc::leases::Leases;
 pub struct Store {
     pub(crate) view: View,
     pub(crate) bytes_in_use: u64,
-    pub(super) removed_bytes: u64,
-    pub(super) usage: Usage,
+    pub(crate) removed_bytes: u64,
+    pub(crate) usage: Usage,
     pub(crate) packer: RecordPacker,
-    pub(super) cursor: CompactionCursor,
+    pub(crate) cursor: CompactionCursor,
     pub(crate) leases: Leases,
     /// The last compactions since this store was created, oldest first. Not part of the replicated state.
-    pub(super) compactions: Arc<[Compaction]>,
+    pub(crate) compactions: Arc<[Compaction]>,
 }
 
 /// Number of compactions kept in [`Store::compactions`].

@@ -10,6 +10,7 @@ use crate::api::error::KvError;
 use crate::mvcc::work::Work;
 use crate::mvcc::write::{Write, count_delete, count_put};
 use crate::mvcc::{Changes, Store, View, header, range};
+use crate::sizes::Size;
 
 mod compare;
 
@@ -99,6 +100,7 @@ impl Store {
             }
             Err(error) => {
                 if let Some((savepoint, length)) = before {
+                    Size::EntryWork.counted(true);
                     self.roll_back(savepoint);
                     changes.truncate(length);
                 }

@@ -27,7 +27,7 @@ pub(super) struct Amount {
 
 /// The usage of a store. It depends only on the retained records.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     pub(super) total: Amount,
     queue: GarbageQueue,
     pub(super) prefix_sizes: PrefixSizes,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::api::error::KvError;
+use crate::sizes::Size;
 
 /// A counter that adds up costs and enforces a limit on the total.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ impl Work {
     /// 0.2 s (65,000 puts or deletes) of CPU time in a test build.
     ///
     /// This limit and all costs must be the same on all members, or their states would diverge.
-    pub const ENTRY_MAX: u64 = 1 << 21;
+    pub const ENTRY_MAX: u64 = ENTRY_UNITS_MAX as u64;
 
     /// Cost of one key in a scanned range.
     pub(crate) const SCAN: u64 = 1;
@@ -41,7 +42,7 @@ impl Work {
 
     /// A counter with the limit for log entries.
     pub(crate) fn for_entry() -> Self {
-        Self::at_most(Self::ENTRY_MAX)
+        Self::at_most(Size::EntryWork.or(ENTRY_UNITS_MAX) as u64)
     }
 
     /// A counter without a limit.
@@ -89,6 +90,8 @@ impl Work {
         bytes / BYTES_PER_UNIT
     }
 }
+
+const ENTRY_UNITS_MAX: usize = 1 << 21;
 
 /// Number of bytes that cost one unit.
 pub const BYTES_PER_UNIT: u64 = 32;

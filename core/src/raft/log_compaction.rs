@@ -8,7 +8,7 @@
 use super::log_storage::LogStorage;
 use super::retention::SharedLogRetention;
 use super::runtime::Executor;
-use super::types::{Entry, Raft};
+use super::types::Raft;
 use crate::config::{MemberConfig, MemberLimits};
 
 /// Monitors the size of the log and tells openraft when to purge entries.
@@ -61,11 +61,6 @@ impl LogCompaction {
             is_too_large: false,
             purged: 0,
         }
-    }
-
-    /// The entries in memory after this index.
-    pub(crate) fn entries_after(&self, index: u64) -> Vec<Entry> {
-        self.log.entries_from(index + 1)
     }
 
     /// The approximate size of the entries in memory, in bytes.

@@ -43,6 +43,8 @@ pub enum MessageKind {
     Proposals,
     /// A request for a read index.
     ReadIndexRequest,
+    /// The request with which a leader confirms a read index.
+    LeadershipCheck,
     /// The reply to a read index request from a member that is not the leader.
     NoReadIndex,
     /// A membership change for the leader.
@@ -106,7 +108,7 @@ pub(crate) struct ForwardedResult {
     pub(crate) result: Result<(), RequestError>,
 }
 
-#[cfg(any(test, feature = "failpoints"))]
+#[cfg(any(test, feature = "simulation"))]
 impl Body {
     /// A heartbeat, a vote request and a rejection that carry this vote.
     pub(crate) fn with_vote(vote: super::types::Vote) -> [Self; 3] {
@@ -142,7 +144,7 @@ impl Body {
     }
 }
 
-#[cfg(feature = "failpoints")]
+#[cfg(feature = "simulation")]
 impl PeerMessage {
     /// Messages with which a non-member could harm a member, for the simulator. They claim that `to` was removed, and
     /// that `from` leads in `term`.
@@ -197,6 +199,7 @@ impl PeerMessage {
             }
             Body::Forwarded(Forwarded::Proposals { .. }) => MessageKind::Proposals,
             Body::Forwarded(Forwarded::ReadIndexRequest) => MessageKind::ReadIndexRequest,
+            Body::Forwarded(Forwarded::LeadershipCheck { .. }) => MessageKind::LeadershipCheck,
             Body::Forwarded(Forwarded::NoReadIndex) => MessageKind::NoReadIndex,
             Body::Forwarded(Forwarded::Change { .. }) => MessageKind::Change,
             Body::Request(_) | Body::Reply(_) | Body::Forwarded(_) => MessageKind::Other,

@@ -5,7 +5,6 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 use crate::config::MemberConfig;
-use crate::failpoint::Failpoint;
 
 /// The part of an election timeout that a heartbeat and its reply may take. Operators are told to set the election
 /// timeout to ten round trips.
@@ -46,7 +45,7 @@ pub(crate) fn openraft_config(member: &MemberConfig) -> Config {
         allow_log_reversion: Some(true),
         // A leader may lose its unsynced entries in a crash. If it led the same term again, it would write other
         // entries at indexes that its followers already have.
-        enable_leader_restore: Some(member.failpoints().is(Failpoint::LeaderRestore)),
+        enable_leader_restore: Some(false),
         ..Config::default()
     };
     config

@@ -27,7 +27,6 @@ use super::runtime::Mutex;
 use super::snapshot_receive::snapshot_reply;
 use super::state_machine::{StateMachineData, checkpoint_from};
 use super::types::{LogId, Raft, Snapshot, TypeConfig, Vote};
-use crate::failpoint::{Failpoint, Failpoints};
 
 /// The pause before a failed write of a snapshot is repeated. The disk may have room again soon.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -44,8 +43,6 @@ pub(crate) struct Installer {
     newest: Rc<Cell<u64>>,
     /// The newest snapshot while it waits for the lock. It replaces earlier ones.
     waiting: Rc<RefCell<Option<Snapshot>>>,
-    /// Whether to wait for the disk. False only for an injected fault.
-    waits_for_disk: bool,
 }
 
 impl Installer {
@@ -54,7 +51,6 @@ impl Installer {
         outbox: &SharedOutbox,
         log: &LogStorage,
         data: &Rc<RefCell<StateMachineData>>,
-        failpoints: Failpoints,
     ) -> Self {
         Self {
             raft: raft.clone(),
@@ -64,7 +60,6 @@ impl Installer {
             lock: Rc::new(Mutex::new(())),
             newest: Rc::default(),
             waiting: Rc::default(),
-            waits_for_disk: !failpoints.is(Failpoint::InstallsEarly),
         }
     }
 
@@ -121,9 +116,6 @@ impl Installer {
             let state = (*snapshot.snapshot.view).clone();
             let checkpoint = checkpoint_from(&snapshot.meta, state, index);
             let written = self.outbox.borrow_mut().write_checkpoint(checkpoint);
-            if !self.waits_for_disk {
-                return Ok(());
-            }
             match written.await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(_)) => TypeConfig::sleep(PAUSE).await,

@@ -16,12 +16,11 @@ use serde::{Deserialize, Serialize};
 use super::membership::{self, MembershipConfig};
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::api::auth::{Caller, Login};
+use crate::api::auth::Login;
 use crate::api::command::{Command, Origin, Request};
 use crate::api::lease::{self};
 use crate::auth::AuthStore;
 use crate::config::{MemberConfig, MemberLimits};
-use crate::failpoint::{Failpoint, Failpoints};
 use crate::mvcc::work::Work;
 use crate::mvcc::{Store, txn};
 use crate::raft::request_id::first_request_id;
@@ -56,8 +55,6 @@ pub(crate) struct StateMachineData {
     /// Hashes at indexes that are the same on every member, oldest first.
     digests: VecDeque<StateDigest>,
     hasher: RefCell<StateHasher>,
-    /// The injected faults. They outlive the installation of a snapshot.
-    pub(crate) failpoints: Failpoints,
 }
 
 /// The state at one index: the content of a snapshot in memory.
@@ -95,7 +92,6 @@ impl StateMachineData {
             wanted_digest: None,
             digests: VecDeque::new(),
             hasher: RefCell::default(),
-            failpoints: Failpoints::default(),
         }
     }
 
@@ -166,27 +162,6 @@ impl StateMachineData {
         ))
     }
 
-    /// The state after uncommitted entries. An injected fault.
-    pub(crate) fn with_entries(&self, last: u64, entries: &[Entry]) -> State {
-        let mut ahead = State::from_view(&self.state.view(), last);
-        for (entry, index) in entries.iter().zip(last + 1..) {
-            if entry.index() != index {
-                break;
-            }
-            match &entry.payload {
-                // A compact revision ahead of the state would make background compaction run forever.
-                EntryPayload::Normal(command)
-                    if matches!(command.request(), Request::Compact(_)) =>
-                {
-                    break;
-                }
-                EntryPayload::Normal(command) => drop(ahead.apply_without_response(index, command)),
-                EntryPayload::Blank | EntryPayload::Membership(_) => ahead.skip(index),
-            }
-        }
-        ahead
-    }
-
     fn record_digest(&mut self, index: u64) {
         let interval = Size::DigestInterval.or(DIGEST_INTERVAL) as u64;
         let is_wanted = self.wanted_digest == Some(index);
@@ -203,10 +178,7 @@ impl StateMachineData {
     }
 
     fn compared_hash(&self) -> u32 {
-        match self.failpoints.is(Failpoint::ComparesOnlyEffects) {
-            true => self.state.digest().value(),
-            false => self.hasher.borrow_mut().hash(&self.state),
-        }
+        self.hasher.borrow_mut().hash(&self.state)
     }
 
     /// The hash at the applied index, even if no member stores a hash at that index. Idle members have the same applied
@@ -301,9 +273,6 @@ pub struct StateMachine {
     /// Whether openraft has built or installed a snapshot. It does not matter which one, because a newer one serves as
     /// well. Keeping an old root would keep everything alive that was replaced since.
     has_snapshot: Rc<Cell<bool>>,
-    failpoints: Failpoints,
-    /// Whether the next entry is the first one after a checkpoint or a snapshot.
-    is_restored: bool,
     limits: MemberLimits,
     /// The memory that this member has for the state, in bytes.
     memory_bytes_max: u64,
@@ -332,15 +301,12 @@ impl StateMachine {
         outbox: SharedOutbox,
     ) -> Self {
         let has_snapshot = data.borrow().last_applied.is_some();
-        data.borrow_mut().failpoints = config.failpoints();
         Self {
             id: config.id,
             incarnation: config.incarnation,
             data,
             outbox,
             has_snapshot: Rc::new(Cell::new(has_snapshot)),
-            failpoints: config.failpoints(),
-            is_restored: has_snapshot,
             limits: config.limits,
             memory_bytes_max: config
                 .attributes
@@ -372,9 +338,6 @@ impl StateMachine {
             delete
         };
         while delete.delete_some(keys) {
-            if self.failpoints.is(Failpoint::ShowsPartialDeletes) {
-                self.data.borrow_mut().state.expose_partial_delete(&delete);
-            }
             self.pause().await;
         }
         self.data.borrow_mut().is_deleting = false;
@@ -434,17 +397,9 @@ impl StateMachine {
                 let index = log_id.index();
                 let response = match deleted {
                     Some(deleted) => data.state.finish_large_delete(index, deleted),
-                    None if self.failpoints.is(Failpoint::SkipsAuthAtApply) => data.state.apply(
-                        index,
-                        &Command::new(command.request().clone(), Caller::Server),
-                    ),
                     None if with_response => data.state.apply(index, command),
                     None => data.state.apply_without_response(index, command),
                 };
-                if self.is_restored && self.failpoints.is(Failpoint::AppliesTwice) {
-                    data.state.apply_again(log_id.index(), command);
-                }
-                self.is_restored = false;
                 let affected_lease = lease::affected_lease(command.request());
                 data.affected_leases.extend(affected_lease);
                 match command.request() {
@@ -560,11 +515,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             replaced_by_snapshot: true,
             installed: Some(index),
             is_started: true,
-            failpoints: self.failpoints,
             ..StateMachineData::at(State::from_view(&data.view, index), meta.clone())
         };
         self.has_snapshot.set(true);
-        self.is_restored = true;
         Ok(())
     }
 

@@ -44,11 +44,6 @@ impl State {
         })
     }
 
-    /// Makes the unfinished delete visible. An injected fault.
-    pub(crate) fn expose_partial_delete(&mut self, large: &LargeDelete) {
-        self.kv.view.keyspace = large.delete.keyspace().clone();
-    }
-
     /// Applies a complete delete as the entry at `index`. The resulting state is the same as after [`State::apply`].
     ///
     /// # Panics

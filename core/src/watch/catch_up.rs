@@ -5,7 +5,6 @@ use super::event::{Event, previous_of};
 use super::large_revision::{LargeRevisions, Selection};
 use super::response::Parts;
 use super::watcher::Watcher;
-use crate::failpoint::Failpoint;
 use crate::mvcc::{Record, View};
 use crate::sizes::Size;
 
@@ -31,8 +30,6 @@ pub(super) fn read(
     );
     let mut batch = Batch {
         bytes_max: settings.stream_share(streams),
-        newest_as_previous: settings.failpoints().is(Failpoint::NewestAsPrevious),
-        forgets_previous: settings.failpoints().is(Failpoint::OmitsPrevious),
         ..Batch::default()
     };
     let next = match &watcher.range.end {
@@ -113,9 +110,6 @@ struct Batch {
     ends: Vec<usize>,
     revisions: usize,
     bytes_max: usize,
-    /// Injected faults.
-    newest_as_previous: bool,
-    forgets_previous: bool,
 }
 
 impl Batch {
@@ -133,12 +127,6 @@ impl Batch {
             .previous
             .then(|| previous_of(view, record))
             .flatten();
-        let newest = || Some(view.keyspace.get(record.key())?.newest());
-        let previous = match previous {
-            Some(_) if self.newest_as_previous => newest(),
-            Some(_) if self.forgets_previous => None,
-            previous => previous,
-        };
         let event = Event { record, previous };
         self.reserve(event.entry_len());
         event.encode(&mut self.bytes);

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::failpoint::Failpoints;
-
 /// Copying this many bytes counts as one change towards the limit of a step.
 pub(super) const BYTES_PER_CHANGE: usize = 512;
 
@@ -25,9 +23,6 @@ pub struct HubConfig {
     /// The maximum number of events that one revision may queue, summed over all watchers. Beyond it, the watchers read
     /// the revision from the history instead, which bounds the memory needed for many changes with many watchers.
     pub events_per_revision_max: usize,
-    /// The injected fault.
-    #[cfg(feature = "failpoints")]
-    pub failpoints: Failpoints,
 }
 
 impl HubConfig {
@@ -40,8 +35,6 @@ impl HubConfig {
             hub_bytes_max: 64 << 20,
             changes_per_step: 4096,
             events_per_revision_max: 1 << 18,
-            #[cfg(feature = "failpoints")]
-            failpoints: Failpoints::default(),
         }
     }
 
@@ -61,17 +54,5 @@ impl HubConfig {
             true => self.stream_bytes_max,
             false => (self.hub_bytes_max / streams).max(1),
         }
-    }
-
-    /// The failpoints of this hub.
-    #[cfg(feature = "failpoints")]
-    pub(super) fn failpoints(&self) -> Failpoints {
-        self.failpoints
-    }
-
-    /// The failpoints of this hub.
-    #[cfg(not(feature = "failpoints"))]
-    pub(super) fn failpoints(&self) -> Failpoints {
-        Failpoints::default()
     }
 }

@@ -18,7 +18,6 @@ use super::stream::Stream;
 use super::watcher::{WatchOptions, Watcher, range_of};
 use crate::api::error::AuthError;
 use crate::api::key::KeyRange;
-use crate::failpoint::Failpoint;
 use crate::mvcc::View;
 
 /// Serves watch streams from published views.
@@ -109,7 +108,11 @@ impl Hub {
             .streams
             .iter()
             .flat_map(|(_, it)| it.unsynced_watchers());
-        let watchers = keys.filter_map(|key| self.watchers.get(key as usize));
+        let watchers = keys.filter_map(|(key, serial)| {
+            self.watchers
+                .get(key as usize)
+                .filter(|it| it.serial == serial)
+        });
         watchers
             .filter(|it| it.unsynced)
             .map(|it| self.tail + 1 - it.next)
@@ -193,12 +196,7 @@ impl Hub {
         let open = &mut self.streams[stream.0];
         if let Some(&watcher) = open.watchers.get(&watch_id) {
             self.remove(watcher);
-        } else if !open.compacted_ids.remove(&watch_id)
-            || self
-                .settings
-                .failpoints()
-                .is(Failpoint::CancelsCompactedSilently)
-        {
+        } else if !open.compacted_ids.remove(&watch_id) {
             return;
         }
         self.respond(stream, watch_id, Content::Canceled);
@@ -303,14 +301,13 @@ impl Hub {
     }
 
     fn send_progress(&mut self, stream: StreamKey) {
-        let too_early = self.settings.failpoints().is(Failpoint::ProgressTooEarly);
         let mut notified_ids = Vec::new();
         for &watcher in self.streams[stream.0].watchers.values() {
             let watcher = &mut self.watchers[watcher as usize];
             if !watcher.options.progress {
                 continue;
             }
-            let caught_up = !watcher.unsynced && watcher.start <= self.tail || too_early;
+            let caught_up = !watcher.unsynced && watcher.start <= self.tail;
             if std::mem::replace(&mut watcher.quiet, true) && caught_up {
                 notified_ids.push(watcher.id);
             }
@@ -340,11 +337,7 @@ impl Hub {
             id if open.uses(id) => return Err(DUPLICATE_ID),
             id => id,
         };
-        let early = self.settings.failpoints().is(Failpoint::StartsEarly);
-        let start = match request.start_revision {
-            ahead if ahead > self.tail && early => 0,
-            start => start,
-        };
+        let start = request.start_revision;
         let options = WatchOptions::of(request);
         self.serial += 1;
         let entry = self.watchers.vacant_entry();
@@ -456,9 +449,6 @@ impl Hub {
         let watcher = watcher.filter(|it| it.serial == serial)?;
         let id = watcher.id;
         let compact_revision = view.compact_revision();
-        if self.settings.failpoints().is(Failpoint::SkipsCompacted) {
-            watcher.next = watcher.next.max(compact_revision);
-        }
         if watcher.next < compact_revision {
             self.remove(key);
             // For clients the id is in use until they cancel the watcher.
@@ -502,13 +492,6 @@ impl Hub {
         {
             let rest = Response::new(response.watch_id, response.revision, Content::Events(rest));
             self.streams[stream.0].put_back(rest);
-            if self
-                .settings
-                .failpoints()
-                .is(Failpoint::InterruptsFragments)
-            {
-                self.streams[stream.0].allow_interruption();
-            }
         }
         Next::Response(response)
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::response::{Content, Response};
+use super::response::Response;
 
 /// The watchers of a stream and its queued responses.
 #[derive(Debug)]
@@ -87,21 +87,6 @@ impl Stream {
         self.queue.push_front(response);
     }
 
-    /// Lets the history come before the rest of a fragmented response. An injected fault.
-    pub(super) fn allow_interruption(&mut self) {
-        self.continues_last = false;
-    }
-
-    /// Swaps the last response with the events of another watcher before it. An injected fault.
-    pub(super) fn overtake_other_watcher(&mut self) {
-        if let Some(at) = self.queue.len().checked_sub(2).filter(|at| *at > 0)
-            && matches!(self.queue[at].content, Content::Events(_))
-            && self.queue[at].watch_id != self.queue[at + 1].watch_id
-        {
-            self.queue.swap(at, at + 1);
-        }
-    }
-
     /// Takes the next queued response. Returns `None` if there is none, or if an unsynced watcher goes first.
     pub(super) fn take(&mut self) -> Option<Response> {
         if self.history_is_next && !self.continues_last && self.may_read_history() {
@@ -142,9 +127,12 @@ impl Stream {
         self.history.push_back((watcher, serial, self.taken));
     }
 
-    /// The keys of the unsynced watchers. Removed watchers may be included.
-    pub(super) fn unsynced_watchers(&self) -> impl Iterator<Item = u32> {
-        self.history.iter().map(|(watcher, ..)| *watcher)
+    /// The keys and serial numbers of the unsynced watchers. Removed watchers may be included, and their keys may have
+    /// been given to new ones.
+    pub(super) fn unsynced_watchers(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.history
+            .iter()
+            .map(|(watcher, serial, ..)| (*watcher, *serial))
     }
 
     /// Whether a watch id is in use.

@@ -15,7 +15,6 @@ use crate::api::auth::Caller;
 use crate::api::error::AuthError;
 use crate::api::key::KeyRange;
 use crate::auth::{Access, AuthStore};
-use crate::failpoint::Failpoint;
 use crate::mvcc::View;
 use crate::mvcc::leases::Leases;
 use crate::state::published::Published;
@@ -65,7 +64,7 @@ impl Readers {
     }
 
     /// Adopts the permissions of a view and cancels the watchers that they deny, before the hub gets the view's events.
-    fn update(&mut self, hub: &mut Hub, published: &Published, settings: &HubConfig) {
+    fn update(&mut self, hub: &mut Hub, published: &Published) {
         if published.auth.is_newer_than(&self.auth) {
             let before = std::mem::replace(&mut self.auth, Arc::clone(&published.auth));
             // While auth was disabled no client could log in, whatever name its certificate has.
@@ -76,9 +75,7 @@ impl Readers {
                     AuthError::UserEmpty
                 }
             };
-            if !settings.failpoints().is(Failpoint::KeepsDeniedWatchers) {
-                hub.cancel_denied(|stream, range| self.authorize(stream, range).map_err(reason));
-            }
+            hub.cancel_denied(|stream, range| self.authorize(stream, range).map_err(reason));
         }
     }
 }
@@ -241,21 +238,18 @@ impl<S: ViewSource> WatchStreams<S> {
         let published = self.source.newest();
         let queued = self.source.take();
         for published in &queued {
-            self.readers.update(hub, published, &self.settings);
+            self.readers.update(hub, published);
             hub.advance(&published.view);
         }
-        self.readers.update(hub, &published, &self.settings);
+        self.readers.update(hub, &published);
         let newest: &Arc<Published> = match queued.last() {
             Some(last) if is_newer(&last.view, &published.view) => last,
             _ => &published,
         };
         let result = act(hub, newest, &self.readers);
-        let is_injected = self.settings.failpoints().is(Failpoint::LosesWakeUps);
-        let loses = is_injected && newest.view.revision() % 7 == 0;
         // This call has taken the views for all streams of the thread, so it must wake the other streams.
         for ready in hub.take_ready() {
-            let waker = self.wakers[ready.index()].take();
-            if let Some(waker) = waker.filter(|_| !loses) {
+            if let Some(waker) = self.wakers[ready.index()].take() {
                 waker.wake();
             }
         }

@@ -10,7 +10,6 @@ use anyhow::{Context, Result, bail};
 use chrono::{DateTime, Utc};
 use futures_util::TryStreamExt;
 use metastore_core::backup::{BackupFile, Catalog, Object};
-use metastore_core::failpoint::Failpoints;
 use metastore_disk::directories;
 use metastore_disk::files::{FILE_MODE, Files, RealFiles};
 use object_store::local::LocalFileSystem;
@@ -85,7 +84,7 @@ impl Location {
     pub async fn catalog(&self) -> Result<Catalog> {
         let paths = self.store.list(None).map_ok(|it| it.location.to_string());
         let paths: Vec<_> = paths.try_collect().await.map_err(flatten)?;
-        Ok(Catalog::new(&names::folders(&paths), Failpoints::default()))
+        Ok(Catalog::new(&names::folders(&paths)))
     }
 
     /// Lists the objects directly inside a folder.

@@ -169,7 +169,7 @@ impl Driver {
     fn report_ready(&mut self) {
         if self.has_published_attributes
             && self.ready.is_some()
-            && self.member.votes_if_it_should()
+            && self.member.has_finished_joining()
             && let Some(ready) = self.ready.take()
         {
             // The start may have stopped waiting.

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use metastore_core::state::published::Published;
 
-pub mod alarms;
-pub mod auth;
 pub mod backup_histories;
 pub mod backups;
 pub mod bank;
@@ -30,13 +28,9 @@ pub mod memberships;
 pub mod model;
 pub mod monotonic;
 pub mod monotonic_reads;
-pub mod prefix_quota;
 pub mod quorums;
-pub mod quota;
 pub mod registers;
 pub mod revision_history;
-pub mod space;
-pub mod state_hashes;
 pub mod stream_order;
 pub mod waste;
 pub mod watches;
@@ -46,8 +40,6 @@ use memberships::Memberships;
 use monotonic::LastPublished;
 use quorums::Quorums;
 use revision_history::RevisionHistory;
-use space::Space;
-use state_hashes::StateHashes;
 
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,10 +69,7 @@ pub struct ViewCheckers {
     pub memberships: Memberships,
     /// Checks that applied entries are durable on a quorum.
     pub quorums: Quorums,
-    /// The state hashes, by applied index.
-    pub states: StateHashes,
     leaders: Leaders,
-    space: Space,
 }
 
 impl ViewCheckers {
@@ -89,7 +78,6 @@ impl ViewCheckers {
     pub fn forget(&mut self) {
         self.revision_history.forget();
         self.memberships.forget();
-        self.states.forget();
         self.leaders.forget();
     }
 
@@ -115,8 +103,6 @@ impl ViewCheckers {
             return Err(Failure::new("durable", details));
         }
         self.revision_history
-            .learn(before.revision + 1, published, now)?;
-        self.space.observe(published)?;
-        self.states.compare(&before, published)
+            .learn(before.revision + 1, published, now)
     }
 }

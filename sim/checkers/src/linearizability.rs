@@ -22,6 +22,10 @@ mod unknown_writes;
 
 use compactions::Compactions;
 
+/// Revisions that change only keys with this prefix need no request in the history. The simulator's general workload
+/// writes these keys, and is checked against the committed log instead.
+pub const UNCHECKED_PREFIX: &[u8] = b"~";
+
 /// Checks the whole client history. Returns the revisions that only the expiry of a lease can explain.
 pub fn check_history(
     history: &[Record],

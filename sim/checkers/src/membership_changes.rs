@@ -149,9 +149,10 @@ fn refused(
     change: &MembershipChange,
     error: MembershipError,
 ) -> Result<(), Failure> {
+    // As in a member list, the initial membership needs no commit.
     let mut known = memberships
         .committed()
-        .take_while(|committed| committed.shown <= end_of(record));
+        .take_while(|it| it.shown <= end_of(record) || it.configuration.index == 0);
     let is_member =
         |committed: &Committed, id: u64| committed.configuration.members.contains_key(&id);
     let left = |committed: &Committed, id: u64| committed.step == Step::Removed { id };

@@ -421,22 +421,33 @@ fn step_between(from: &Configuration, to: &Configuration) -> Result<Step, String
     if let Some(id) = to.members.keys().find(demoted) {
         return Err(format!("m{id} voted and does no more"));
     }
-    if let Some(id) = first {
-        return Ok(match (from.members.get(&id), to.members.get(&id)) {
-            (_, None) => Step::Removed { id },
-            (None, Some(peer)) => Step::Added {
-                id,
-                peer: peer.clone(),
-            },
-            (Some(_), Some(peer)) => Step::Updated {
-                id,
-                urls: peer.urls.clone(),
-            },
-        });
+    // A member that was added as a voter begins to vote without a request.
+    let is_promoted = |id: &&u64| {
+        let was_learner =
+            !from.is_voter(**id) && from.members.get(id).is_none_or(|it| !it.added_as_voter);
+        was_learner && to.is_voter(**id)
+    };
+    let mut promoted = to.members.keys().filter(is_promoted).copied();
+    let step = match first.map(|id| (id, from.members.get(&id), to.members.get(&id))) {
+        None => promoted.next().map(|id| Step::Promoted { id }),
+        Some((id, _, None)) => Some(Step::Removed { id }),
+        Some((id, None, Some(peer))) => Some(Step::Added {
+            id,
+            peer: peer.clone(),
+        }),
+        Some((id, Some(before), Some(peer))) => {
+            let urls = peer.urls.clone();
+            let mut expected = before.clone();
+            expected.urls.clone_from(&urls);
+            if *peer != expected {
+                return Err(format!("more than the URLs of m{id} changed"));
+            }
+            Some(Step::Updated { id, urls })
+        }
+    };
+    if let Some(id) = promoted.next() {
+        return Err(format!("m{id} was promoted along with another change"));
     }
-    let promoted = |id: &&u64| !from.is_voter(**id) && !from.members[*id].added_as_voter;
-    let mut promoted = to.voters.iter().flatten().filter(promoted);
-    let step = promoted.next().map(|id| Step::Promoted { id: *id });
     Ok(step.unwrap_or(Step::Internal))
 }
 

@@ -1,7 +1,7 @@
 //! The errors of requests.
 
 use std::borrow::Cow;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 
 /// The error of a request. Errors are identified by etcd's message text, as they are in clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,6 +11,12 @@ impl Error {
     /// Converts an error of the real store, so that it can be compared with an error of the model.
     pub fn of(error: impl Display) -> Self {
         Self(error.to_string().into())
+    }
+}
+
+impl Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
     }
 }
 

@@ -1,7 +1,9 @@
 //! A store that keeps all keys of every revision.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
+use im::OrdMap;
 use metastore_proto::etcdserverpb::request_op::Request;
 use metastore_proto::etcdserverpb::{
     CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -15,19 +17,23 @@ use crate::keys::{KeyChange, Keys, apply};
 use crate::{Error, RangeResult, Transaction, error, header};
 
 /// The model of the store. It starts empty, at revision 1. It does not [`validate`](crate::validate) requests.
+/// Cloning is cheap.
+#[derive(Clone)]
 pub struct Model {
-    /// The keys and the events, indexed by revision. Index 0 is unused.
-    revisions: Vec<(Keys, Vec<Event>)>,
+    /// The keys and the events of each revision.
+    revisions: OrdMap<i64, Rc<(Keys, Vec<Event>)>>,
     compact_revision: i64,
-    leases: BTreeSet<i64>,
+    leases: Rc<BTreeSet<i64>>,
 }
 
 impl Default for Model {
     fn default() -> Self {
         Self {
-            revisions: vec![Default::default(); 2],
+            revisions: (0..=1)
+                .map(|it: i64| (it, Rc::<(Keys, Vec<Event>)>::default()))
+                .collect(),
             compact_revision: -1,
-            leases: BTreeSet::new(),
+            leases: Rc::default(),
         }
     }
 }
@@ -35,7 +41,7 @@ impl Default for Model {
 impl Model {
     /// The newest revision.
     pub fn revision(&self) -> i64 {
-        self.revisions.len() as i64 - 1
+        self.revisions.get_max().map_or(1, |(newest, _)| *newest)
     }
 
     /// The compact revision. -1 before the first compaction.
@@ -45,7 +51,7 @@ impl Model {
 
     /// The keys at a revision. The model keeps them even after a compaction.
     pub fn keys(&self, revision: i64) -> &Keys {
-        &self.revisions[index(revision)].0
+        &self.revisions[&revision].0
     }
 
     /// The keys of the newest revision.
@@ -55,7 +61,7 @@ impl Model {
 
     /// The changes of a revision, in order. The previous record of a change may be from the same revision.
     pub fn changes(&self, revision: i64) -> &[Event] {
-        &self.revisions[index(revision)].1
+        &self.revisions[&revision].1
     }
 
     /// The changes of a revision as watch events. Previous records that have since been compacted are omitted.
@@ -118,7 +124,7 @@ impl Model {
 
     /// Grants a lease.
     pub fn grant(&mut self, lease: i64) -> Result<(), Error> {
-        match self.leases.insert(lease) {
+        match Rc::make_mut(&mut self.leases).insert(lease) {
             true => Ok(()),
             false => Err(error::LEASE_EXISTS),
         }
@@ -126,7 +132,7 @@ impl Model {
 
     /// Revokes a lease and deletes its keys. Returns the store's revision afterwards.
     pub fn revoke(&mut self, lease: i64) -> Result<i64, Error> {
-        if !self.leases.remove(&lease) {
+        if !Rc::make_mut(&mut self.leases).remove(&lease) {
             return Err(error::LEASE_NOT_FOUND);
         }
         let mut transaction = self.begin();
@@ -145,6 +151,21 @@ impl Model {
         Ok(CompactionResponse {
             header: header(self.revision()),
         })
+    }
+
+    /// Drops the compacted revisions, except those that wrote a value which is live at the compact revision. This
+    /// bounds the memory of a long run.
+    pub fn forget_compacted(&mut self) {
+        let oldest = self.compact_revision.max(1);
+        let live: BTreeSet<i64> = self
+            .keys(oldest)
+            .values()
+            .map(|kv| kv.mod_revision)
+            .collect();
+        let all = std::mem::take(&mut self.revisions).into_iter();
+        self.revisions = all
+            .filter(|(it, _)| *it >= oldest || live.contains(it))
+            .collect();
     }
 
     fn begin(&self) -> Transaction<'_> {
@@ -172,7 +193,8 @@ impl Model {
                 prev_kv: apply(&mut keys, change).as_deref().cloned(),
             });
         }
-        self.revisions.push((keys, events));
+        self.revisions
+            .insert(self.revision() + 1, Rc::new((keys, events)));
     }
 
     fn check_revision(&self, revision: i64) -> Result<(), Error> {
@@ -210,8 +232,4 @@ impl Model {
         }
         Ok(())
     }
-}
-
-fn index(revision: i64) -> usize {
-    usize::try_from(revision).expect("revisions are positive")
 }

@@ -3,6 +3,7 @@
 
 mod continuity;
 mod forks;
+mod partial;
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor};
@@ -21,17 +22,17 @@ use metastore_core::storage::checkpoint;
 use self::continuity::Continuity;
 use crate::clients::client::Client;
 use crate::clients::disaster_recovery;
+use crate::cluster::Cluster;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
-use crate::faults::injected::InjectedFault;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 
 /// Runs until the fault phase ends.
 pub(crate) async fn run(mut client: Client) {
-    // A snapshot, the files with the changes after it, and the revision that they reach.
-    let (mut files, mut reached) = (Vec::new(), 0);
+    // A snapshot, the files with the changes after it, and the revision that each of them reaches.
+    let (mut files, mut revisions) = (Vec::new(), Vec::new());
     let (mut turn, mut continuity) = (0, Continuity::default());
     let mut fork_rng = Rng::new(client.cluster.world.seed, "forked backups");
     while client.is_active() {
@@ -49,20 +50,19 @@ pub(crate) async fn run(mut client: Client) {
             continue;
         };
         let (revision, compacted) = (state.kv.revision(), state.kv.compact_revision());
+        let reached = revisions.last().copied().unwrap_or(0);
         let continues = !files.is_empty() && (compacted..revision).contains(&reached);
         if continues && client.rng.permille(800) {
-            let mut records: Vec<Record> = (reached + 1..=revision)
+            let records: Vec<Record> = (reached + 1..=revision)
                 .flat_map(|it| state.kv.records(it))
                 .cloned()
                 .collect();
-            if cluster.world.injected_fault == Some(InjectedFault::BackupLosesRecord) {
-                records.pop();
-            }
             files.push(bytes_of(Export::changes(&state, &records)));
         } else {
             files = vec![bytes_of(Export::snapshot(&state, LeaseTime::Remaining))];
+            revisions.clear();
         }
-        reached = revision;
+        revisions.push(revision);
         let some = &cluster.sometimes;
         some.saw_if(compacted > 0, Situation::RestoredCompacted);
         some.saw_if(files.len() > 1, Situation::RestoredChanges);
@@ -74,6 +74,14 @@ pub(crate) async fn run(mut client: Client) {
                 forks::run(cluster, state.clone(), &mut fork_rng)?;
             }
             let rng = &mut client.rng;
+            if turn % 3 == 0 {
+                partial::check(&files, &revisions, history, rng)
+                    .and_then(|()| partial::check_full_disk(&state, checkpoint.len(), rng))
+                    .map_err(|it| Failure::new("backups", it))?;
+            }
+            if turn % 3 == 1 {
+                tamper_with_disk(cluster, process.id, rng)?;
+            }
             let rehearsed = match rng.index(6) {
                 0 => disaster_recovery::start_restored(cluster, checkpoint, state.kv, rng),
                 1 | 2 => disaster_recovery::force(cluster, process.id, rng),
@@ -93,6 +101,20 @@ pub(crate) async fn run(mut client: Client) {
     }
 }
 
+fn tamper_with_disk(cluster: &Cluster, id: u64, rng: &mut Rng) -> Result<(), Failure> {
+    let disk = cluster.disk(id);
+    if !disk.borrow_mut().is_damaged() {
+        let refused = disk
+            .borrow()
+            .check_tampering(rng)
+            .map_err(|it| Failure::new("disk-damage", it))?;
+        cluster
+            .sometimes
+            .saw_times(Situation::TamperingRefused, refused);
+    }
+    Ok(())
+}
+
 fn bytes_of(export: Export<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     export.write(&mut bytes).expect("memory takes all bytes");
@@ -110,17 +132,17 @@ fn check(
     turn: u64,
 ) -> Result<Vec<u8>, Failure> {
     let failed = |error| Failure::new("backups", format!("a restore fails: {error}"));
-    let (restored, checkpoint) = restore(files, |_| ()).map_err(failed)?;
+    let (restored, checkpoint) = restore(files, None, |_| ()).map_err(failed)?;
     backups::check(&restored.state, state, history)?;
     let other = match turn % 3 {
         0 => {
             let snapshot = bytes_of(Export::snapshot(state, LeaseTime::Remaining));
-            restore(&[snapshot], |_| ())
+            restore(&[snapshot], None, |_| ())
         }
-        1 => restore(files, |it| {
+        1 => restore(files, None, |it| {
             it.compact_revision = (it.compact_revision.max(0) + 1).min(state.kv.revision());
         }),
-        _ => restore(files, |it| it.leases.clear()),
+        _ => restore(files, None, |it| it.leases.clear()),
     };
     let (other, _) = other.map_err(failed)?;
     if turn % 3 == 2 {
@@ -134,9 +156,10 @@ fn check(
 /// checkpoint.
 fn restore(
     files: &[Vec<u8>],
+    to_revision: Option<i64>,
     change: impl FnOnce(&mut Metadata),
 ) -> io::Result<(Restored, Vec<u8>)> {
-    let (mut records, mut chain) = (Vec::new(), FileChain::new(None, true));
+    let (mut records, mut chain) = (Vec::new(), FileChain::new(to_revision, true));
     for file in files {
         chain.read(file, |record| {
             records.push(record);
@@ -153,7 +176,15 @@ fn restore(
         .try_for_each(|record| import.push(record))?;
     let fingerprint = import.fingerprint()?;
     let imported = import.finish(&BTreeMap::from([(1, Vec::new())]))?;
-    let decoded = checkpoint::decode(checkpoint.get_ref()).map_err(io::Error::other)?;
+    // A server reads a large checkpoint in pieces that end anywhere.
+    let mut decoder = checkpoint::Decoder::new();
+    let mut pieces = checkpoint
+        .get_ref()
+        .chunks(3 + checkpoint.get_ref().len() % 500);
+    let decoded = pieces
+        .try_for_each(|it| decoder.push(it))
+        .and_then(|()| decoder.finish())
+        .map_err(io::Error::other)?;
     let state = raft::replay(Some(decoded), RecoveredLog::default()).map_err(io::Error::other)?;
     state.validate();
     let restored = Restored {

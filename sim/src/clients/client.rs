@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use madsim::time::sleep;
-use metastore_core::api::auth::Caller;
 use metastore_core::api::error::KvError;
 use metastore_core::api::error::RequestError;
 
+use crate::clients::general::LEASE_IDS_END;
 use crate::cluster::channel::Channel;
 use crate::cluster::driver::Call;
 use crate::cluster::{Cluster, bump};
@@ -25,7 +25,6 @@ pub(crate) struct Client {
     pub(crate) cluster: Rc<Cluster>,
     pub(crate) number: u64,
     pub(crate) rng: Rng,
-    pub(crate) caller: Caller,
     /// The member it talks to.
     pub(crate) member: u64,
     /// The newest revision in any response that this client has received.
@@ -57,7 +56,6 @@ impl Client {
         let stalls = Rng::new(cluster.world.seed, &stream("standstills"));
         Self {
             stalls,
-            caller: Caller::Server,
             number,
             rng,
             member,
@@ -129,11 +127,7 @@ impl Client {
             None => Ending::Refused(RequestError::NotLeader { leader: None }),
             Some(process) => {
                 let answer = Channel::new();
-                process.inbox.push(Call::Client(
-                    op.clone(),
-                    self.caller.clone(),
-                    answer.clone(),
-                ));
+                process.inbox.push(Call::Client(op.clone(), answer.clone()));
                 // A process that ends fails the requests that it knows of. It may not have seen this one.
                 let ending = answer.recv_until(Some(asked + patience)).await;
                 ending.unwrap_or_else(|| {
@@ -168,7 +162,11 @@ impl Client {
             cluster.fail(failure);
         }
         self.follow_redirect(&ending);
-        let ended = (cluster.moment(ordinal), ending.clone());
+        let mut ended = (cluster.moment(ordinal), ending.clone());
+        // The history knows nothing of the general workload's leases.
+        if let Ending::Leases { ids, .. } = &mut ended.1 {
+            ids.retain(|id| *id >= LEASE_IDS_END);
+        }
         cluster.history.borrow_mut()[place].ended = Some(ended);
         ending
     }
@@ -192,7 +190,15 @@ impl Client {
     fn trace_response(&self, op: &Op, asked: u64, ending: &Ending) -> u64 {
         let (trace, client, member) = (&self.cluster.trace, self.number, self.member);
         let words = format_args!("client {client} gets from m{member}: {ending}");
-        let ordinal = trace.detail(words);
+        // Clients try a member without a leader again and again, which would push all else out of a report.
+        let ordinal = match ending {
+            Ending::Refused(error)
+                if !matches!(error, RequestError::NotLeader { leader: None }) =>
+            {
+                trace.note(words)
+            }
+            _ => trace.detail(words),
+        };
         trace.keep(member, || {
             let revision = ending.revision();
             (

@@ -16,7 +16,6 @@ use self::call::LockCall;
 use super::watch_client::WatchClient;
 use crate::clients::client::{Client, TIMEOUT};
 use crate::cluster::Process;
-use crate::faults::injected::InjectedFault;
 use crate::runner::rng::Rng;
 use crate::runner::trace::now;
 use crate::story::event::Kind;
@@ -197,14 +196,7 @@ impl Session {
                         call.end = LockCallEnd::AbandonedWhileWaiting;
                         let third = u64::try_from(self.ttl_seconds * 1000 / 3).unwrap_or(1000);
                         let timeout = Duration::from_millis(client.rng.between(100, third));
-                        let deleted =
-                            wait_for_deletion(client, &process, &claim, &before, timeout).await;
-                        let injected = client.cluster.world.injected_fault
-                            == Some(InjectedFault::OwnsLockTooEarly);
-                        if injected && deleted {
-                            call.end = LockCallEnd::Acquired;
-                            return Some(claim);
-                        }
+                        wait_for_deletion(client, &process, &claim, &before, timeout).await;
                     }
                 }
                 if !self.renew(client).await {
@@ -257,15 +249,14 @@ fn position(client: &Client, process: &Process, claim: &LockKey) -> QueuePositio
     position
 }
 
-/// Waits on a member until the key before or the client's own is deleted, at most until the timeout. Returns whether
-/// one was.
+/// Waits on a member until the key before or the client's own is deleted, at most until the timeout.
 async fn wait_for_deletion(
     client: &Client,
     process: &Rc<Process>,
     claim: &LockKey,
     before: &[u8],
     limit: Duration,
-) -> bool {
+) {
     let from = process.published.borrow().view.revision() + 1;
     let mut watch = WatchClient::open(client, process);
     for request in claim.watches(before, from) {
@@ -279,9 +270,8 @@ async fn wait_for_deletion(
         }
     };
     // In either case the position has to be read again.
-    let deleted = timeout(limit, deleted).await.is_ok();
+    let _ = timeout(limit, deleted).await;
     watch.close();
-    deleted
 }
 
 /// Owns the lock for a while and writes under it, and then releases it in one way or another.

@@ -18,7 +18,6 @@ use prost::Message as _;
 use crate::clients::client::Client;
 use crate::cluster::watch_streams::{DELAY_MAX, PROGRESS_MAX};
 use crate::cluster::{Cluster, Process, bump};
-use crate::faults::injected::InjectedFault;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use crate::story::sentences;
@@ -244,11 +243,6 @@ impl WatchClient {
         let counts = &self.cluster.counts;
         if !response.events.is_empty() {
             bump(&counts.events);
-            let lost =
-                self.cluster.world.injected_fault == Some(InjectedFault::LosesWatchResponses);
-            if lost && counts.events.get().is_multiple_of(50) {
-                return;
-            }
         }
         sentences::received(
             &self.cluster.trace,
@@ -274,7 +268,18 @@ impl WatchClient {
 fn decoded(response: &Response) -> WatchResponse {
     let stamp = ResponseHeader::default();
     let mut bytes = Vec::with_capacity(response.encoded_len(&stamp));
-    response.encode(&stamp, &mut bytes);
+    match response
+        .pieces(&stamp)
+        .filter(|_| response.revision % 2 == 0)
+    {
+        Some(pieces) => bytes.extend(pieces.flatten()),
+        None => response.encode(&stamp, &mut bytes),
+    }
+    assert_eq!(
+        bytes.len(),
+        response.encoded_len(&stamp),
+        "the announced length"
+    );
     WatchResponse::decode(bytes.as_slice()).expect("what the hub encodes can be decoded")
 }
 

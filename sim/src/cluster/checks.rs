@@ -89,33 +89,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Compares the full state of a member with that of the others.
-    pub(crate) fn check_state_hash(&self, process: &Process, member: &Member) {
-        if self.divergence.affects(process.id) {
-            return;
-        }
-        let mut last_checked = process.last_checked.get();
-        let applied = member.published().applied;
-        let states = &mut self.checkers.borrow_mut().states;
-        let checked = states.check(&mut last_checked, applied, || member.state_hash());
-        process.last_checked.set(last_checked);
-        self.fail_if(process, checked);
-    }
-
-    /// Records the full state of a member when its process ends.
-    pub(crate) fn record_final_state_hash(&self, process: &Process, member: &Member) {
-        if self.divergence.affects(process.id) {
-            return;
-        }
-        let (applied, hash) = (member.published().applied, member.state_hash());
-        let checked = self
-            .checkers
-            .borrow_mut()
-            .states
-            .incarnation_ended(applied, hash);
-        self.fail_if(process, checked);
-    }
-
     /// Checks a member's report that its background compaction is finished up to this revision.
     pub(crate) fn check_compacted(&self, process: &Process, member: &Member, revision: i64) {
         let checked = waste::check_compacted(&member.state_view().kv, revision);

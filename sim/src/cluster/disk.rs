@@ -32,6 +32,7 @@ mod page_cache;
 pub(crate) mod restarts;
 mod segment_queue;
 mod space;
+mod tampering;
 #[cfg(test)]
 mod tests;
 
@@ -83,6 +84,8 @@ struct OpenFiles {
 /// What the last recovery found.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Found {
+    /// Whether the disk has no trace of an earlier start. Only such a start is told the initial members.
+    pub(crate) is_empty: bool,
     pub(crate) torn_tail: bool,
     pub(crate) closed: bool,
     pub(crate) checkpoint_ahead: bool,
@@ -171,7 +174,8 @@ impl Disk {
         let files = Arc::clone(&self.files);
         let how = if self.rng.permille(300) {
             let error = ERRORS[self.rng.index(ERRORS.len())];
-            match files.fail(error, 300, || self.recover()) {
+            let permille = [30, 100, 300][self.rng.index(3)];
+            match files.fail(error, permille, || self.recover()) {
                 (Err(error), false) => return Err(error),
                 (Err(error), true) => error,
                 (Ok(_), _) => "it was just ready".to_owned(),
@@ -326,17 +330,20 @@ impl Disk {
             data.set_wal_dir(&self.wal_dir())
                 .map_err(|it| it.to_string())?;
         }
-        let identity = data.identity().cloned().unwrap_or_else(|| MemberIdentity {
+        let new = MemberIdentity {
             cluster_id: 1,
             member_id: self.member_id,
             name: format!("m{}", self.member_id),
             log_id: (self.files.nonce() >> 32) as u32,
-        });
+        };
+        data.expect(&new).map_err(|it| it.to_string())?;
+        let identity = data.identity().cloned().unwrap_or(new);
         self.directory_id = identity.directory_id();
         let opened = recovery::open(&mut data, &identity, self.settings.wal, Loading::Sequential);
         let opened = opened.map_err(|it| it.to_string())?;
         let covered = opened.recovered.log.purged.map(|at| at.index());
         self.found = Found {
+            is_empty: opened.has_empty_log(),
             torn_tail: opened.torn.is_some(),
             closed: opened.closed_cleanly,
             checkpoint_ahead: covered >= Some(opened.wal.next_index()),

@@ -4,12 +4,11 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use metastore_core::api::auth::Caller;
-use metastore_core::api::command::Request;
 use metastore_core::api::error::{RequestError, SpaceError};
 use metastore_core::api::lease::LeaseResponse;
 use metastore_core::api::lock::LockCallEnd;
-use metastore_core::api::response::{ClientResponse, CommandResponse};
+use metastore_core::api::request::ClientRequest;
+use metastore_core::api::response::ClientResponse;
 use metastore_core::member::Input;
 use metastore_core::member::Member;
 use metastore_core::member::Output;
@@ -25,12 +24,10 @@ use crate::cluster::requests::{inputs, no_space, read};
 use crate::cluster::storage::{LogOp, vote};
 use crate::cluster::{Cluster, PendingRequest, Process};
 use crate::faults::coincidences::{self, Trigger};
-use crate::faults::effects::corrupt_response;
-use crate::faults::injected::InjectedFault;
 use crate::faults::targeted;
-use crate::runner::coverage;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
+use crate::runner::{coverage, panics};
 use crate::story::sentences;
 use metastore_checkers::Failure;
 use metastore_checkers::bounds::{Load, TimerWakeups};
@@ -41,10 +38,9 @@ use metastore_checkers::model::Op;
 /// An item in a member's inbox.
 pub(crate) enum Call {
     /// A client's request, and where its response goes.
-    Client(Op, Caller, Channel<Ending>),
-    /// A command that is not recorded in the client history. It concerns users, roles or alarms, or is one that must be
-    /// rejected.
-    Command(Request, Channel<Result<ClientResponse, RequestError>>),
+    Client(Op, Channel<Ending>),
+    /// A request that is not recorded in the client history.
+    Request(ClientRequest, Channel<Result<ClientResponse, RequestError>>),
     /// The campaign with this id has ended.
     LockCallEnded(u64, LockCallEnd),
     /// Requests the state, for a backup.
@@ -99,8 +95,7 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
     let mut wakeups = TimerWakeups::default();
     let revision = member.published().view.revision();
     sentences::recovered(&cluster.trace, process.id, revision);
-    observe_membership(&cluster, &process, &member);
-    let mut removed = perform(&cluster, &process, &mut member);
+    let mut removed = step(&cluster, &process, &mut member, None);
     // It ends within `perform` if its release is too old.
     while process.alive.get() {
         if removed {
@@ -112,8 +107,7 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             calls.push(process.inbox.recv().await);
         }
         if !process.alive.get() || process.stopping.get() {
-            cluster.check_recording(&process, &member);
-            return cluster.record_final_state_hash(&process, &member);
+            return cluster.check_recording(&process, &member);
         }
         calls.extend(process.inbox.take_all());
         if let Err(mut failure) = wakeups.record(now(), calls.is_empty()) {
@@ -127,20 +121,17 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             calls.drain(..),
             &mut next_token,
         );
-        for input in inputs.into_iter().flatten() {
-            let applied = process.seen_membership.get().applied();
-            process.applied_membership.set(applied);
-            process.vote_candidate.set(asks_for_vote(&input));
-            let at = process.clock.at(now());
-            process.recording.borrow_mut().input(at, &input);
-            member.handle(at, input);
-            process.is_deleting.set(member.is_deleting());
-            observe_membership(&cluster, &process, &member);
-            removed |= perform(&cluster, &process, &mut member);
+        // A server reports the end of a step that took long. Here all steps are instantaneous, so some are picked.
+        let ended = cluster
+            .trace
+            .events()
+            .is_multiple_of(LONG_STEP_EVERY)
+            .then_some(Input::StepEnded);
+        for input in inputs.into_iter().flatten().chain(ended) {
+            removed |= step(&cluster, &process, &mut member, Some(input));
             if !process.alive.get() {
                 return;
             }
-            cluster.check_state_hash(&process, &member);
         }
         let load = Load {
             log_bytes: member.log_bytes(),
@@ -150,6 +141,32 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             cluster.fail(failure);
         }
     }
+}
+
+/// Passes an input to the member, unless it has just started, and performs the outputs. Returns whether it was removed.
+fn step(
+    cluster: &Rc<Cluster>,
+    process: &Rc<Process>,
+    member: &mut Member,
+    input: Option<Input>,
+) -> bool {
+    let activity = panics::enter(cluster, process.id, "handles an input");
+    if let Some(input) = input {
+        let applied = process.seen_membership.get().applied();
+        process.applied_membership.set(applied);
+        process.vote_candidate.set(asks_for_vote(&input));
+        let at = process.clock.at(now());
+        process.recording.borrow_mut().input(at, &input);
+        cluster.observe_input(process, &input);
+        member.handle(at, activity.describe(input));
+        process.is_deleting.set(member.is_deleting());
+    }
+    observe_membership(cluster, process, member);
+    let removed = perform(cluster, process, member);
+    if process.alive.get() {
+        cluster.observe_state(process, member);
+    }
+    removed
 }
 
 /// The candidate, if this input requests a vote.
@@ -165,6 +182,7 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
     let mut removed = false;
     while let Some(output) = member.poll_output() {
         process.recording.borrow_mut().output(&output);
+        cluster.observe_output(process, &output);
         match output {
             Output::Disk(op) => perform_disk(cluster, process, op),
             Output::Send { to, message } => {
@@ -304,6 +322,18 @@ fn observe_membership(cluster: &Rc<Cluster>, process: &Process, member: &Member)
         return;
     }
     let (applied, newest) = member.memberships();
+    let configuration = Configuration::of(&applied);
+    let own = configuration
+        .as_ref()
+        .and_then(|it| Some((it.members.get(&process.id)?, &it.voters)));
+    let has_joined = own.is_some_and(|(peer, voters)| {
+        !peer.added_as_voter || voters.iter().all(|it| it.contains(&process.id))
+    });
+    assert_eq!(
+        member.has_finished_joining(),
+        has_joined,
+        "a new voter is ready once it votes"
+    );
     let observation = Observation {
         id: process.id,
         term: published.term,
@@ -337,7 +367,7 @@ fn observe_membership(cluster: &Rc<Cluster>, process: &Process, member: &Member)
 fn ending(process: &Process, pending: &PendingRequest, response: ClientResponse) -> Ending {
     match response {
         ClientResponse::Applied(response) => Ending::Wrote(response),
-        ClientResponse::ReadIndexReached => read(process, &pending.op, &pending.caller),
+        ClientResponse::ReadIndexReached => read(process, &pending.op),
         ClientResponse::Lease(LeaseResponse::Renewed { ttl_seconds }) => {
             Ending::Renewed { ttl_seconds }
         }
@@ -350,36 +380,6 @@ fn ending(process: &Process, pending: &PendingRequest, response: ClientResponse)
         ClientResponse::LeaderTransferred => Ending::Transferred,
         ClientResponse::Lock(response) => Ending::Wrote(response.created),
     }
-}
-
-/// The response that the client gets. Some injected faults change it.
-fn altered(cluster: &Cluster, mut ending: Ending) -> Ending {
-    let asked_for = |id: i64| {
-        let history = cluster.history.borrow();
-        let mut grants = history.iter().rev().filter_map(|record| match record.op {
-            Op::Grant {
-                id: of,
-                ttl_seconds,
-            } if of == id => Some(ttl_seconds.max(1)),
-            _ => None,
-        });
-        grants.next().unwrap_or(0)
-    };
-    match (cluster.world.injected_fault, &mut ending) {
-        (
-            Some(InjectedFault::ShortensLeases),
-            Ending::Wrote(CommandResponse::LeaseGranted(answer)),
-        ) => {
-            answer.ttl = asked_for(answer.id);
-        }
-        (Some(InjectedFault::RenewalSaysLonger), Ending::Renewed { ttl_seconds })
-            if *ttl_seconds > 0 =>
-        {
-            *ttl_seconds += 1;
-        }
-        _ => {}
-    }
-    ending
 }
 
 /// An older release would have executed the entry.
@@ -407,29 +407,15 @@ fn respond(
     }
     let pending = process.pending.borrow_mut().remove(&token);
     let pending = pending.expect("one response per token, and only for a pending request");
-    if cluster.world.injected_fault == Some(InjectedFault::DropsResponses)
-        && token.is_multiple_of(50)
-    {
-        return;
-    }
     let result = result.map(|response| ending(process, &pending, response));
     let ending = result.unwrap_or_else(|error| match error {
         RequestError::NoSpace(error) => refused_at_apply(cluster, process, error),
         error => Ending::Refused(error),
     });
-    let ending = altered(cluster, ending);
-    let ending = {
-        let published = process.published.borrow();
-        corrupt_response(
-            cluster.world.injected_fault,
-            &published.view,
-            &pending.op,
-            ending,
-        )
-    };
     coverage::ended(cluster, process, &pending, &ending);
     pending.answer.push(ending);
 }
 
+const LONG_STEP_EVERY: u64 = 64;
 /// Entries between two checks of all invariants, which read the whole state.
 const VALIDATE_EVERY: u64 = 16;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use madsim::time::sleep;
+use metastore_core::api::error::RequestError;
 use metastore_core::member::Recovered;
 
 use super::disk::{Damage, DamageKind};
@@ -12,9 +13,8 @@ use super::driver::Call;
 use super::nodes::NodeState;
 use super::{Cluster, Process, bump, storage};
 use crate::faults::coincidences::{self, Trigger};
-use crate::faults::injected::InjectedFault;
-use crate::runner::coverage;
 use crate::runner::sometimes::Situation;
+use crate::runner::{coverage, panics};
 use crate::story::event::Kind;
 use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
@@ -50,6 +50,7 @@ impl Cluster {
     }
 
     fn start_process(self: &Rc<Self>, id: u64) {
+        let _activity = panics::enter(self, id, "starts");
         if self.crashes_during_start(id) {
             return;
         }
@@ -59,9 +60,6 @@ impl Cluster {
             *next += 1;
             *next
         };
-        if self.world.injected_fault == Some(InjectedFault::AcceptsTruncatedFiles) {
-            self.disk(id).borrow_mut().pad_files();
-        }
         let opened = self.disk(id).borrow_mut().open();
         let recovered = match opened {
             Ok(recovered) => recovered,
@@ -174,9 +172,6 @@ impl Cluster {
         };
         coverage::crashes(self, &process);
         let what = self.disk(id).borrow_mut().crash();
-        if self.world.injected_fault == Some(InjectedFault::LosesSyncedBatch) {
-            self.disk(id).borrow_mut().forget_last_batch();
-        }
         bump(&self.counts.crashes);
         self.trace.tell(
             id,
@@ -200,10 +195,7 @@ impl Cluster {
         let id = process.id;
         let kept = {
             let disk = self.disk(id);
-            match self.world.injected_fault {
-                Some(InjectedFault::StopsWithoutFlush) => drop(disk.borrow_mut().crash()),
-                _ => disk.borrow_mut().close(),
-            }
+            disk.borrow_mut().close();
             disk.borrow().last_index()
         };
         if kept < process.last_log_index.get() {
@@ -310,6 +302,9 @@ impl Cluster {
         process.connections.close();
         for (_, pending) in std::mem::take(&mut *process.pending.borrow_mut()) {
             pending.answer.push(Ending::Lost);
+        }
+        for (_, answer) in process.commands.take() {
+            answer.push(Err(RequestError::Stopped));
         }
         for other in self.nodes.borrow().all() {
             if other != id {

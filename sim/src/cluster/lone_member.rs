@@ -8,7 +8,7 @@ use metastore_core::api::command::{Command, Request};
 use metastore_core::api::error::RequestError;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
-use metastore_core::config::MemberConfig;
+use metastore_core::config::{AutoCompaction, MemberConfig};
 use metastore_core::member::{Input, Member, Output, Recovered};
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::storage::checkpoint::Encoder;
@@ -38,6 +38,7 @@ impl<'a> LoneMember<'a> {
     ) -> Result<Self, String> {
         let settings = MemberConfig {
             known_members: Default::default(),
+            auto_compaction: AutoCompaction::Off,
             directory_id: disk.directory_id(),
             ..cluster.settings(id, 1, seed, false)
         };

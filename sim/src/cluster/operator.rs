@@ -12,7 +12,6 @@ use metastore_core::state::cluster::VERSION;
 use metastore_core::state::published::Published;
 
 use super::{Cluster, Process};
-use crate::faults::injected::InjectedFault;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 
@@ -49,11 +48,11 @@ impl Cluster {
             (0, quota * 5),
             (0, 0),
         ];
-        let (backend_quota_bytes, memory_quota_bytes) = match world.injected_fault {
-            Some(InjectedFault::QuotaHalved) => (quota / 2, 0),
-            _ if rng.permille(world.other_quota_permille) => changed[rng.index(changed.len())],
-            _ => (quota, 0),
-        };
+        let (backend_quota_bytes, memory_quota_bytes) =
+            match rng.permille(world.other_quota_permille) {
+                true => changed[rng.index(changed.len())],
+                false => (quota, 0),
+            };
         let attributes = MemberAttributes {
             member_id: id,
             name: format!("m{id}"),

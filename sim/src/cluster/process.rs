@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::task::spawn_local;
-use metastore_core::api::auth::Caller;
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
@@ -25,8 +24,8 @@ use super::recording::Recording;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
 use super::{Cluster, storage};
 use crate::faults;
-use crate::faults::injected::InjectedFault;
 use crate::faults::schedule::DiskError;
+use crate::reference::Observed;
 use crate::runner::recovery;
 use crate::runner::rng::Rng;
 use crate::runner::trace::now;
@@ -35,7 +34,6 @@ use metastore_checkers::history::Ending;
 use metastore_checkers::memberships::{Configuration, SeenMembership};
 use metastore_checkers::model::Op;
 use metastore_checkers::monotonic::LastPublished;
-use metastore_checkers::state_hashes::LastChecked;
 
 /// The time between two corruption checks.
 pub(crate) const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,8 +54,8 @@ pub(crate) struct Process {
     pub(super) connections: Connections,
     pub(crate) published: PublishedViews,
     pub(crate) last_published: RefCell<LastPublished>,
+    pub(crate) observed: RefCell<Observed>,
     pub(crate) seen_membership: Cell<SeenMembership>,
-    pub(crate) last_checked: Cell<LastChecked>,
     /// Whether it considers itself the leader, and the last term in which it did.
     pub(crate) leads: Cell<bool>,
     pub(crate) last_led_term: Cell<u64>,
@@ -101,7 +99,6 @@ pub(crate) struct Process {
 /// A client's request without a response.
 pub(crate) struct PendingRequest {
     pub(crate) op: Op,
-    pub(crate) caller: Caller,
     pub(crate) answer: Channel<Ending>,
     /// The leader that the member knew when the request arrived.
     pub(crate) leader: Option<u64>,
@@ -111,11 +108,10 @@ pub(crate) struct PendingRequest {
 
 impl PendingRequest {
     /// Records a request that is arriving at a member now.
-    pub(crate) fn new(process: &Process, op: Op, caller: Caller, answer: Channel<Ending>) -> Self {
+    pub(crate) fn new(process: &Process, op: Op, answer: Channel<Ending>) -> Self {
         let published = process.published.borrow();
         Self {
             op,
-            caller,
             answer,
             leader: published.leader,
             last_published: published.view.revision(),
@@ -131,7 +127,7 @@ impl Cluster {
         if faults::is_suspended(self, id) {
             clock.suspend(now());
         }
-        let bootstraps = id <= self.world.members && is_blank(&recovered);
+        let bootstraps = id <= self.world.members && self.disk(id).borrow().found().is_empty;
         // In quiescence a restart must not change the state.
         let publishes = !self.quiescent.get() || incarnation == 1;
         let attributes = publishes.then(|| self.draw_attributes(id, incarnation));
@@ -147,6 +143,7 @@ impl Cluster {
         let compacted = compacted.map_or(0, |(store, _)| store.compact_revision());
         let last = recovered.log.entries.last();
         let replays = (compacted, last.map_or(0, |entry| entry.log_id.index()));
+        let observed = Observed::new(&recovered.log.entries);
         let started = clock.at(now());
         let recording = self.recording(&settings, &recovered, started);
         let member = match Member::new(settings, recovered, started) {
@@ -166,8 +163,8 @@ impl Cluster {
             watch_streams: WatchStreams::new(published.clone(), &self.world),
             published,
             last_published: RefCell::default(),
+            observed: RefCell::new(observed),
             seen_membership: Cell::default(),
-            last_checked: Cell::default(),
             leads: Cell::default(),
             last_led_term: Cell::default(),
             applied_membership: Cell::default(),
@@ -201,13 +198,17 @@ impl Cluster {
             Rc::clone(self),
             Rc::clone(&process),
         ));
-        if self.world.watch_clients + self.world.watch_resume_clients + self.world.lock_clients > 0
+        let world = &self.world;
+        if world.watch_clients
+            + world.watch_resume_clients
+            + world.lock_clients
+            + world.general_clients
+            > 0
         {
             spawn_local(watch_streams::run(Rc::clone(self), process, rng));
         }
     }
 
-    /// A replay knows nothing of injected faults, so worlds with one record nothing.
     fn recording(
         &self,
         settings: &MemberConfig,
@@ -215,7 +216,7 @@ impl Cluster {
         now: Duration,
     ) -> Recording {
         let mut recording = Recording::default();
-        if self.world.flight_recorder > 0 && self.world.injected_fault.is_none() {
+        if self.world.flight_recorder > 0 {
             recording.begin_segment(Base::at_start(settings, recovered, now));
         }
         recording
@@ -246,7 +247,10 @@ impl Cluster {
             catch_up_entries: self.world.catch_up_entries,
             checkpoint_wal_bytes: self.world.checkpoint_wal_bytes,
             checkpoint_entries: self.world.checkpoint_entries(),
-            auto_compaction: AutoCompaction::Off,
+            auto_compaction: match self.world.retention_ms {
+                0 => AutoCompaction::Off,
+                ms => AutoCompaction::Periodic(Duration::from_millis(ms)),
+            },
             learners_max: 1,
             auto_promote_learners: self.world.auto_promote_learners > 0,
             strict_reconfiguration: true,
@@ -257,13 +261,6 @@ impl Cluster {
             // Random, as on a server, which does not count its starts.
             incarnation: u32::try_from(Rng::new(seed, "incarnation").between(0, u32::MAX.into()))
                 .unwrap_or(incarnation),
-            failpoints: InjectedFault::for_core(self.world.injected_fault),
         }
     }
-}
-
-/// Whether a disk has no trace of an earlier start. Only such a start is told the initial members, as on a server.
-fn is_blank(recovered: &Recovered) -> bool {
-    let log = &recovered.log;
-    recovered.checkpoint.is_none() && log.vote.is_none() && log.entries.is_empty()
 }

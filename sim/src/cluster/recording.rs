@@ -6,7 +6,7 @@ use std::time::Duration;
 use metastore_checkers::Failure;
 use metastore_core::flight_recorder::{
     Base, BaseDecoder, Event, RecordingError, Replay, Status, frame_len, record_entries,
-    record_input,
+    record_gap, record_input, record_panic,
 };
 use metastore_core::member::{Input, Member, Output};
 
@@ -54,6 +54,10 @@ impl Recording {
         let status = Status::of(member, self.outputs);
         status.record(&mut segment.events);
         if segment.events.len() > SEGMENT_BYTES || status.installed != self.installed {
+            // The recorder of a server drops events when its disk is too slow, and continues with a new base.
+            if segment.events.len().is_multiple_of(8) {
+                record_gap(&mut segment.events);
+            }
             self.installed = status.installed;
             self.begin_segment(Base::of(member, now));
         }
@@ -78,6 +82,8 @@ impl Recording {
             );
             return Err(Failure::new("recording", details));
         }
+        let last = self.segments.last().map_or(Ok(()), Segment::check_text);
+        last.map_err(|why| Failure::new("recording", format!("m{}: {why}", member.id())))?;
         Ok(count)
     }
 
@@ -107,6 +113,24 @@ impl Segment {
         replay.load(decoder.finish()?)
     }
 
+    /// Operators attach the printed events to bug reports, so these must not show any key. A torn event must be refused.
+    fn check_text(&self) -> Result<(), String> {
+        for event in self.events().flatten().map(|it| it.to_string()) {
+            if event.contains(['~', '\n']) || event.contains("key: ") {
+                return Err(format!("an event is printed as {event}"));
+            }
+        }
+        let first = self.events.first_chunk().map_or(0, |head| frame_len(*head));
+        let torn = &self.events[..self.events.len() % usize::try_from(first.max(1)).unwrap_or(1)];
+        match Event::decode(torn) {
+            Err(RecordingError::Torn) => Ok(()),
+            other => Err(format!(
+                "a torn event yields {:?}",
+                other.map(|it| it.to_string()).map_err(|it| it.to_string())
+            )),
+        }
+    }
+
     fn events(&self) -> impl Iterator<Item = Result<Event, RecordingError>> {
         let mut events = self.events.as_slice();
         std::iter::from_fn(move || {
@@ -128,7 +152,9 @@ fn replay_panic(segment: &Segment) -> Result<Option<(Option<Position>, Position)
     };
     let mut replay = Replay::to_index(status.applied);
     segment.load(&mut replay)?;
-    let panic = Event::Panic(String::new());
+    let mut frame = Vec::new();
+    record_panic(&mut frame, "on purpose");
+    let panic = Event::decode(&frame)?;
     for event in events.into_iter().take(place).chain([panic]) {
         replay.step(event, drop)?;
     }

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
-use metastore_core::api::error::{KvError, RequestError, SpaceError};
+use metastore_core::api::error::{KvError, MembershipError, RequestError, SpaceError};
 use metastore_core::api::lock::LockRequest;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::api::validate::TxnLimits;
-use metastore_core::member::admission::{
-    self, Admission, AdmissionError, AdmissionLimits, Operation,
-};
+use metastore_core::member::admission::{Admission, AdmissionError, AdmissionLimits, Operation};
+use metastore_core::member::membership_rules::{self, Contact};
 use metastore_core::member::{Input, InputBatch, Member};
 use metastore_core::mvcc::View;
 use metastore_core::mvcc::work::Work;
@@ -23,8 +22,6 @@ use prost::Message as _;
 use super::channel::Channel;
 use super::driver::{Call, StateSummary};
 use super::{Cluster, PendingRequest, Process, bump};
-use crate::faults::effects::evaluate_guards_early;
-use crate::faults::injected::InjectedFault;
 use crate::runner::coverage;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
@@ -39,8 +36,18 @@ impl Cluster {
         id: u64,
         request: Request,
     ) -> Option<Result<ClientResponse, RequestError>> {
+        let command = Command::new(request, Caller::Server);
+        self.request(id, ClientRequest::Propose(command)).await
+    }
+
+    /// Like [`Cluster::command`], for any request of any caller.
+    pub(crate) async fn request(
+        &self,
+        id: u64,
+        request: ClientRequest,
+    ) -> Option<Result<ClientResponse, RequestError>> {
         let answer = Channel::new();
-        let call = Call::Command(request, answer.clone());
+        let call = Call::Request(request, answer.clone());
         self.process(id)?.inbox.push(call);
         answer.recv_until(Some(now() + COMMAND_TIMEOUT)).await
     }
@@ -77,33 +84,25 @@ pub(super) fn inputs(
                 message,
                 reason: "the network lost it".into(),
             }),
-            Call::Client(op, caller, answer) => {
+            Call::Client(op, answer) => {
                 *next_token += 1;
                 enqueue(
                     cluster,
                     process,
                     &mut batch,
                     *next_token,
-                    PendingRequest::new(process, op, caller, answer),
+                    PendingRequest::new(process, op, answer),
                 );
             }
-            Call::Command(request, answer) => {
+            Call::Request(request, answer) => {
                 *next_token += 1;
                 process.commands.borrow_mut().insert(*next_token, answer);
-                batch.request(
-                    *next_token,
-                    ClientRequest::Propose(Command::new(request, Caller::Server)),
-                );
+                batch.push(Input::Requests(vec![(*next_token, request)]));
             }
             Call::StepDown(answer) => {
                 *next_token += 1;
                 let token = *next_token;
-                let pending = PendingRequest::new(
-                    process,
-                    Op::Transfer { to: process.id },
-                    Caller::Server,
-                    answer,
-                );
+                let pending = PendingRequest::new(process, Op::Transfer { to: process.id }, answer);
                 process.pending.borrow_mut().insert(token, pending);
                 batch.request(token, ClientRequest::StepDown);
             }
@@ -114,7 +113,7 @@ pub(super) fn inputs(
             }
             Call::LockCallEnded(call, end) => batch.push(Input::LockCallEnded { call, end }),
             Call::State(answer) => answer.push(member.state_view()),
-            Call::Nothing => {}
+            Call::Nothing => batch.push(Input::Tick),
         }
     }
     batch.into_inputs()
@@ -130,14 +129,10 @@ fn enqueue(
 ) {
     let op = &pending.op;
     if let Some(request) = op.request() {
-        let command = Command::new(request.clone(), Caller::Server);
+        let command = Command::new(request, Caller::Server);
         if let Err(ending) = admit(cluster, process, Operation::Command(&command)) {
             return pending.answer.push(ending);
         }
-        let command = Command::new(
-            with_injected_fault(cluster, process, request),
-            pending.caller.clone(),
-        );
         match op {
             Op::Campaign {
                 call,
@@ -158,18 +153,16 @@ fn enqueue(
         }
     } else if let Some(kind) = op.lease_query() {
         batch.request(token, ClientRequest::Lease(kind));
+    } else if let Err(error) = check_contacts(cluster, process, op, token) {
+        return pending
+            .answer
+            .push(Ending::Refused(RequestError::Membership(error)));
     } else if let Some(request) = cluster_request(op) {
         batch.request(token, request);
-        respond_to_change_early(cluster, process, &pending);
     } else if let Some(rejection) = process.published.borrow().rejection.clone() {
         return pending.answer.push(Ending::Refused(rejection));
     } else if skips_read_index(cluster, process, op) {
-        let older = cluster.world.injected_fault == Some(InjectedFault::ReadsOlderView)
-            && token.is_multiple_of(5);
-        let ending = match older {
-            true => read_before(process, op),
-            false => read(process, op, &pending.caller),
-        };
+        let ending = read(process, op);
         coverage::read_at_once(cluster, op, &ending);
         coverage::listed_at_once(cluster, process, op);
         return pending.answer.push(ending);
@@ -179,8 +172,7 @@ fn enqueue(
     process.pending.borrow_mut().insert(token, pending);
 }
 
-/// What an operation needs, or how it ends for want of space. Rights are not checked here, as if this member were far
-/// behind: the later checks have to be enough.
+/// What an operation needs, or how it ends for want of space.
 fn admit(
     cluster: &Cluster,
     process: &Process,
@@ -190,7 +182,7 @@ fn admit(
         request_bytes_max: u64::MAX,
         shape: TxnLimits::default(),
     };
-    let admitted = admission::admit(operation, &process.published.borrow(), &limits);
+    let admitted = cluster.admit(process, operation, &limits);
     admitted.map_err(|error| match error {
         AdmissionError::NoSpace(error) => no_space(cluster, error),
         error => panic!("a valid request is rejected: {operation:?}: {error:?}"),
@@ -200,38 +192,12 @@ fn admit(
 /// The outcome of a request that was rejected for lack of space, at admission or when it was applied.
 pub(super) fn no_space(cluster: &Cluster, error: SpaceError) -> Ending {
     bump(&cluster.counts.full);
-    if error == SpaceError::Alarm {
-        cluster.alarm_rejections.borrow_mut().push(now());
-        cluster.sometimes.saw(Situation::StoppedByNoSpace);
-    }
-    match error {
-        // The tenant checks these itself.
-        SpaceError::Prefix(_) => Ending::Refused(RequestError::NoSpace(error)),
-        _ => Ending::NoSpace,
-    }
-}
-
-fn with_injected_fault(cluster: &Cluster, process: &Process, request: Request) -> Request {
-    match (cluster.world.injected_fault, request) {
-        (Some(InjectedFault::ShortensLeases), Request::LeaseGrant(mut grant)) => {
-            grant.ttl = (grant.ttl / 2).max(1);
-            Request::LeaseGrant(grant)
-        }
-        (Some(InjectedFault::GuardsTooEarly), Request::Txn(txn)) => {
-            evaluate_guards_early(&process.published.borrow().view, txn)
-        }
-        (_, request) => request,
-    }
+    let some = &cluster.sometimes;
+    some.saw_if(error == SpaceError::Alarm, Situation::StoppedByNoSpace);
+    Ending::NoSpace
 }
 
 fn skips_read_index(cluster: &Cluster, process: &Process, op: &Op) -> bool {
-    let published = process.published.borrow();
-    let injected = match cluster.world.injected_fault {
-        Some(InjectedFault::ReadWithoutReadIndex) => true,
-        Some(InjectedFault::ListWithoutReadIndex) => matches!(op, Op::List { .. }),
-        Some(InjectedFault::StaleLeaderRead) => published.leader == Some(process.id),
-        _ => false,
-    };
     let serializable = op.is_serializable();
     let txn = op
         .read_txn()
@@ -242,16 +208,34 @@ fn skips_read_index(cluster: &Cluster, process: &Process, op: &Op) -> bool {
         (_, Some(range)) => Operation::Range(range, &Caller::Server),
         _ => Operation::Read { serializable },
     };
-    injected || matches!(admit(cluster, process, operation), Ok(Admission::View))
+    matches!(admit(cluster, process, operation), Ok(Admission::View))
 }
 
-/// An injected fault: responds to a change before it is made. The real response is dropped.
-fn respond_to_change_early(cluster: &Cluster, process: &Process, pending: &PendingRequest) {
-    let published = process.published.borrow();
-    let injected = cluster.world.injected_fault == Some(InjectedFault::AcksChangesEarly);
-    if injected && published.leader == Some(process.id) && matches!(pending.op, Op::Change(_)) {
-        let members = Arc::clone(&published.committed_members);
-        pending.answer.push(Ending::Changed(members));
+/// A server first checks a membership change against its own connections. Here only some changes are checked, because
+/// the leader's rules have to be enough.
+fn check_contacts(
+    cluster: &Cluster,
+    process: &Process,
+    op: &Op,
+    token: u64,
+) -> Result<(), MembershipError> {
+    let members = &process.published.borrow().committed_members;
+    let contact = |id| match cluster.process(id) {
+        Some(peer) if cluster.network.borrow().is_open((process.id, id)) => {
+            match peer.incarnation {
+                1 => Contact::Lasting,
+                _ => Contact::Fresh,
+            }
+        }
+        _ => Contact::None,
+    };
+    match op {
+        Op::Change(change)
+            if token.is_multiple_of(5) && cluster.faults_enabled.get() && !members.is_empty() =>
+        {
+            membership_rules::check_contacts(change, members, process.id, contact)
+        }
+        _ => Ok(()),
     }
 }
 
@@ -264,7 +248,7 @@ fn cluster_request(op: &Op) -> Option<ClientRequest> {
     }
 }
 
-pub(super) fn read(process: &Process, op: &Op, caller: &Caller) -> Ending {
+pub(super) fn read(process: &Process, op: &Op) -> Ending {
     if let Op::List { .. } = op {
         return Ending::Listed(Arc::clone(&process.published.borrow().committed_members));
     }
@@ -273,15 +257,12 @@ pub(super) fn read(process: &Process, op: &Op, caller: &Caller) -> Ending {
         return Ending::ReadTxnDone(view.txn_read_only(&read_txn));
     }
     let range = op.range().expect("only reads wait for a read index");
-    match Operation::Range(&range, caller).authorize(&process.published.borrow()) {
-        Ok(()) => Ending::Read(range_as_sent(view, &range)),
-        Err(error) => Ending::Refused(RequestError::Auth(error)),
-    }
+    Ending::Read(range_as_sent(view, &range))
 }
 
 /// The response to a range as its client decodes it. At every other revision it is encoded piece by piece, as a large one is
 /// on a server.
-fn range_as_sent(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
+pub(crate) fn range_as_sent(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
     let selection = view.select_range(range, &mut Work::at_most(u64::MAX))?;
     let decoded = match view.revision() % 2 {
         0 => RangeResponse::decode(selection.into_message()),
@@ -293,21 +274,4 @@ fn range_as_sent(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvE
         }
     };
     Ok(decoded.expect("what the store encodes can be decoded"))
-}
-
-/// An injected fault: reads the revision before the newest, if there is one.
-fn read_before(process: &Process, op: &Op) -> Ending {
-    let view = process.published.borrow().view.clone();
-    let (newest, oldest) = (view.revision(), view.compact_revision().max(1));
-    match op.range() {
-        Some(range) if range.revision == 0 && newest > oldest => {
-            let revision = newest - 1;
-            let answer = view.range(&RangeRequest { revision, ..range });
-            Ending::Read(answer.map(|mut answer| {
-                answer.header.get_or_insert_default().revision = revision;
-                answer
-            }))
-        }
-        _ => read(process, op, &Caller::Server),
-    }
 }

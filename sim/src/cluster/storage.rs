@@ -14,8 +14,7 @@ use metastore_core::storage::wal::Record;
 
 use crate::cluster::driver::Call;
 use crate::cluster::{Cluster, Process, bump};
-use crate::faults::effects::omit_from_checkpoint;
-use crate::faults::injected::InjectedFault;
+use crate::faults::schedule::DiskError;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use crate::story::event::Kind;
@@ -67,7 +66,6 @@ pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) -> Opt
                 records,
                 sync,
             }) => {
-                let records = records_to_write(&cluster, records);
                 votes.extend(records.iter().filter_map(vote));
                 disk.borrow_mut().write(now(), ticket, records, sync);
                 let is_due = disk.borrow().writer().deadline() <= Some(now());
@@ -79,8 +77,7 @@ pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) -> Opt
             Some(LogOp::Directories(directories)) => disk.borrow_mut().set_directories(directories),
             Some(LogOp::DropCovered { index }) => drop_covered(&cluster, &process, index),
             Some(LogOp::Stop { down }) => {
-                let hasty = cluster.world.injected_fault == Some(InjectedFault::StopsWithoutFlush);
-                if deadline.is_some() && !hasty {
+                if deadline.is_some() {
                     commit(&cluster, &process, &mut votes).await?;
                     cluster.sometimes.saw(Situation::DrainedAtStop);
                 }
@@ -131,13 +128,6 @@ async fn commit(cluster: &Rc<Cluster>, process: &Rc<Process>, votes: &mut Vec<Vo
         return None;
     }
     disk.borrow_mut().begin_commit();
-    let up_to = disk.borrow().writer().last_ticket();
-    // Votes that are not durable are a separate injected fault.
-    let early =
-        cluster.world.injected_fault == Some(InjectedFault::AckBeforeSync) && votes.is_empty();
-    if early {
-        process.inbox.push(Call::Written { up_to });
-    }
     wait_for_sync(cluster, process).await?;
     let fault = process.log_fault.get();
     let fault = fault.filter(|(_, over)| now() < *over && cluster.faults_enabled.get());
@@ -145,7 +135,8 @@ async fn commit(cluster: &Rc<Cluster>, process: &Rc<Process>, votes: &mut Vec<Vo
     let up_to = match committed {
         Ok(ticket) => ticket.expect("a write waited"),
         Err(error) => {
-            let (_, over) = fault.unwrap_or_else(|| panic!("no operation has failed: {error}"));
+            let (cause, over) = fault.unwrap_or_else(|| panic!("no operation has failed: {error}"));
+            assert_eq!(error.is_out_of_space(), cause == DiskError::Full, "{error}");
             cluster.sometimes.saw(Situation::DiskRefused);
             cluster.crash(
                 id,
@@ -165,9 +156,7 @@ async fn commit(cluster: &Rc<Cluster>, process: &Rc<Process>, votes: &mut Vec<Vo
     if crash_at(cluster, process, CrashPoint::After, after) {
         return None;
     }
-    if !early {
-        process.inbox.push(Call::Written { up_to });
-    }
+    process.inbox.push(Call::Written { up_to });
     Some(())
 }
 
@@ -225,17 +214,12 @@ async fn write_checkpoint(
         description,
         awaited: _,
     } = checkpoint;
-    let description =
-        omit_from_checkpoint(cluster.world.injected_fault, &view, description.encode());
     let pieces = cluster.world.limits().chunk_bytes;
-    let frames = Encoder::with_frames(view, &description, pieces);
+    let frames = Encoder::with_frames(view, &description.encode(), pieces);
     let bytes = frames.collect::<Vec<_>>().concat();
     let length = bytes.len() as u64;
     let disk = cluster.disk(process.id);
     disk.borrow_mut().begin_checkpoint(index, bytes);
-    if cluster.world.injected_fault == Some(InjectedFault::DropsLogEarly) {
-        disk.borrow_mut().drop_at_once(index);
-    }
     let takes = cluster
         .fault_rng
         .borrow_mut()
@@ -300,22 +284,6 @@ fn slowness(cluster: &Cluster, id: u64) -> u64 {
         .get(&id)
         .and_then(|node| node.slow.iter().max());
     slow.copied().unwrap_or(1)
-}
-
-/// The records that reach the disk. Some injected faults drop records.
-fn records_to_write(cluster: &Cluster, mut records: Vec<Record>) -> Vec<Record> {
-    let lost: fn(&Record) -> bool = match cluster.world.injected_fault {
-        Some(InjectedFault::VoteNotDurable) => |record| matches!(record, Record::Vote(_)),
-        Some(InjectedFault::TruncationNotDurable) => {
-            |record| matches!(record, Record::TruncateFrom { .. })
-        }
-        _ => return records,
-    };
-    for record in records.iter_mut().filter(|record| lost(record)) {
-        // Something has to be written, and this record has no meaning.
-        *record = Record::Opened;
-    }
-    records
 }
 
 /// Sometimes crashes the member now.

@@ -17,11 +17,10 @@ use metastore_core::watch::{
 use metastore_proto::etcdserverpb::WatchCreateRequest;
 
 use crate::cluster::{Cluster, Process};
-use crate::faults::injected::InjectedFault;
-use crate::runner::constants;
 use crate::runner::rng::Rng;
 use crate::runner::trace::now;
 use crate::runner::world::World;
+use crate::runner::{constants, panics};
 use metastore_checkers::{Failure, bounds};
 
 /// What a process has published, and the views that its watch streams have not taken yet.
@@ -123,9 +122,22 @@ impl WatchStreams {
         self.0.borrow_mut().poll_next(stream, cx)
     }
 
-    /// Checks the size of a stream's buffer.
+    /// Checks the size of a stream's buffer, and what the hub reports about its watchers for metrics and the console.
     pub(crate) fn is_bounded(&self, stream: StreamKey) -> Result<(), Failure> {
-        let bytes = self.0.borrow().waiting_bytes(stream);
+        let streams = self.0.borrow();
+        if let Some(hub) = streams.active_hub() {
+            let is_listed = hub.list().any(|it| it.0 == stream);
+            let lag: i64 = hub.list().map(|it| it.2).sum();
+            assert_eq!(
+                (hub.watchers(), hub.has_watchers(stream), hub.lags().sum()),
+                (hub.list().count(), is_listed, lag)
+            );
+            assert!(
+                !is_listed || streams.watcher_bytes(stream) > 0,
+                "watchers count against the memory of their stream"
+            );
+        }
+        let bytes = streams.waiting_bytes(stream);
         bounds::check_stream_buffer(bytes, STREAM_BYTES_MAX)
     }
 
@@ -166,6 +178,7 @@ pub(crate) async fn run(cluster: Rc<Cluster>, process: Rc<Process>, mut rng: Rng
             return;
         }
         process.views.take_all();
+        let _activity = panics::enter(&cluster, process.id, "passes views to its watchers");
         process.watch_streams.turn(process.clock.at(now()));
     }
 }
@@ -181,7 +194,6 @@ fn settings(world: &World) -> HubConfig {
         hub_bytes_max: 2 * STREAM_BYTES_MAX,
         changes_per_step: changes.unwrap_or(16),
         events_per_revision_max: events.unwrap_or(12),
-        failpoints: InjectedFault::for_core(world.injected_fault),
     }
 }
 

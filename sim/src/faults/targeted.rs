@@ -1,5 +1,5 @@
-//! Targeted faults, which strike at the moment a snapshot is sent or installed. Scheduled faults rarely hit such
-//! moments.
+//! Targeted faults, which strike while a run is in a dangerous window: a snapshot is on its way, a read index is not
+//! confirmed, or an entry about a lease or a compaction is not applied. Scheduled faults rarely hit such moments.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -7,13 +7,19 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use madsim::time::sleep;
+use metastore_core::api::command::{Command, Request};
+use metastore_core::raft::MessageKind;
+use metastore_core::raft::replica::command_of;
+use metastore_core::raft::types::Entry;
 
 use crate::clients::client::Client;
-use crate::cluster::Cluster;
 use crate::cluster::network::Route;
+use crate::cluster::{Cluster, Process};
 use crate::faults;
 use crate::faults::schedule::{Fault, FaultKind};
 use crate::runner::rng::Rng;
+use crate::runner::sometimes::Situation;
+use crate::runner::trace::now;
 use metastore_checkers::model::Op;
 
 /// The state of the targeted faults.
@@ -55,6 +61,17 @@ impl TargetedFaults {
             self.count.set(self.count.get() + 1);
         }
         triggers
+    }
+
+    /// Like [`TargetedFaults::triggers`], for moments that are so frequent that they would leave no faults to others.
+    fn triggers_one_in(&self, moments: u64, cluster: &Cluster) -> bool {
+        self.between(1, moments) == 1 && self.triggers(cluster)
+    }
+
+    /// Ends a fault after a pause in which the cluster gets something done.
+    async fn rest(&self) {
+        sleep(Duration::from_secs(2)).await;
+        self.busy.set(false);
     }
 
     fn between(&self, low: u64, high: u64) -> u64 {
@@ -131,9 +148,7 @@ pub(crate) fn installed(cluster: &Rc<Cluster>, id: u64) {
 /// arrives before it finishes. Returns the delay.
 pub(crate) fn checkpoint_begins(cluster: &Rc<Cluster>, id: u64) -> Duration {
     let targeted_faults = &cluster.targeted_faults;
-    // Checkpoints are frequent. Most of the targeted faults are left to snapshots.
-    if targeted_faults.between(1, CHECKPOINTS_PER_MOMENT) > 1 || !targeted_faults.triggers(cluster)
-    {
+    if !targeted_faults.triggers_one_in(CHECKPOINTS_PER_MOMENT, cluster) {
         return Duration::ZERO;
     }
     let duration = Duration::from_millis(targeted_faults.between(500, 4000));
@@ -143,6 +158,141 @@ pub(crate) fn checkpoint_begins(cluster: &Rc<Cluster>, id: u64) -> Duration {
         cluster.targeted_faults.busy.set(false);
     });
     duration + 4 * SOON
+}
+
+/// Called when a follower asks for a read index, or a leader asks a follower to confirm one. Sometimes keeps that read
+/// index unconfirmed until another leader has been elected and has acknowledged writes.
+pub(crate) fn read_index_begins(cluster: &Rc<Cluster>, (from, to): Route, kind: MessageKind) {
+    if !cluster
+        .targeted_faults
+        .triggers_one_in(READS_PER_MOMENT, cluster)
+    {
+        return;
+    }
+    let (leader, follower) = if kind == MessageKind::ReadIndexRequest {
+        (to, from)
+    } else {
+        (from, to)
+    };
+    let (choice, cluster) = (cluster.targeted_faults.between(0, 2), Rc::clone(cluster));
+    let duration = Duration::from_millis(
+        cluster.world.election_ms * cluster.targeted_faults.between(18, 28) / 10,
+    );
+    spawn_local(async move {
+        let term = cluster.coverage.newest_led.get();
+        // The confirmations arrive late in all three cases. A suspended leader does not even notice the delay.
+        match choice {
+            0 => run_now(&cluster, FaultKind::Suspend(leader), duration).await,
+            1 => run_now(&cluster, FaultKind::Split(vec![leader, follower]), duration).await,
+            _ => {
+                let (other, held) = (
+                    Rc::clone(&cluster),
+                    FaultKind::HoldMessages(follower, leader),
+                );
+                spawn_local(async move { run_now(&other, held, duration).await });
+                sleep(Duration::from_millis(cluster.world.message_ms_max)).await;
+                run_now(&cluster, FaultKind::Pause(leader), duration).await;
+            }
+        }
+        cluster.sometimes.saw_if(
+            cluster.coverage.newest_led.get() > term,
+            Situation::ReadIndexAcrossElection,
+        );
+        cluster.targeted_faults.rest().await;
+    });
+}
+
+/// Called when a member appends an entry that no member has applied yet.
+pub(crate) fn entry_appended(cluster: &Rc<Cluster>, process: &Process, entry: &Entry) {
+    let (targeted_faults, id) = (&cluster.targeted_faults, process.id);
+    match command_of(entry).map(Command::request) {
+        Some(Request::LeaseRemaining(_) | Request::LeaseExpire(_))
+            if process.leads.get() && targeted_faults.triggers(cluster) =>
+        {
+            spawn_local(change_leader_twice(Rc::clone(cluster), id));
+        }
+        Some(Request::Compact(_))
+            if targeted_faults.triggers_one_in(COMPACTIONS_PER_MOMENT, cluster) =>
+        {
+            spawn_local(disturb_compaction(
+                Rc::clone(cluster),
+                id,
+                entry.log_id.index(),
+            ));
+        }
+        _ => {}
+    }
+}
+
+/// Deposes a leader before or just after its entry is committed, and its successor as soon as it leads. Half of the
+/// time the first leader returns at once, so that it can lead again with what it remembers of its earlier term.
+async fn change_leader_twice(cluster: Rc<Cluster>, first: u64) {
+    let (targeted_faults, world) = (&cluster.targeted_faults, &cluster.world);
+    let (mut leader, mut changes) = (Some(first), 0);
+    while let Some(id) = leader.filter(|_| changes < 2 && cluster.faults_enabled.get()) {
+        sleep(Duration::from_millis(
+            targeted_faults.between(0, 2 * world.message_ms_max + world.sync_ms_max),
+        ))
+        .await;
+        let others: Vec<u64> = cluster
+            .serving_members()
+            .into_iter()
+            .filter(|it| *it != id)
+            .collect();
+        let kind = match (targeted_faults.between(0, 3), others.first()) {
+            (0, _) | (_, None) => FaultKind::PowerLoss(id),
+            (1, _) => FaultKind::Split(vec![id]),
+            (_, Some(&other)) => FaultKind::Transfer(if changes == 0 { other } else { first }),
+        };
+        let (term, deadline) = (
+            cluster.coverage.newest_led.get(),
+            now() + Duration::from_millis(3 * world.election_ms),
+        );
+        let (other, duration) = (
+            Rc::clone(&cluster),
+            Duration::from_millis(2 * world.election_ms),
+        );
+        spawn_local(async move { run_now(&other, kind, duration).await });
+        while cluster.coverage.newest_led.get() == term && now() < deadline {
+            sleep(Duration::from_millis(2)).await;
+        }
+        leader = cluster.leader().filter(|_| now() < deadline);
+        changes += u64::from(leader.is_some());
+    }
+    cluster
+        .sometimes
+        .saw_if(changes == 2, Situation::LeaseEntryAcrossLeaders);
+    targeted_faults.rest().await;
+}
+
+/// Stops or isolates a member around the time at which it applies a compaction. It then meets that compaction together
+/// with many later entries, in a replay, or in a snapshot.
+async fn disturb_compaction(cluster: Rc<Cluster>, id: u64, index: u64) {
+    let (targeted_faults, world) = (&cluster.targeted_faults, &cluster.world);
+    sleep(Duration::from_millis(
+        targeted_faults.between(0, 2 * world.message_ms_max + world.sync_ms_max),
+    ))
+    .await;
+    if cluster.faults_enabled.get() {
+        let is_unpublished = cluster
+            .process(id)
+            .is_some_and(|it| it.published.borrow().applied < index);
+        cluster
+            .sometimes
+            .saw_if(is_unpublished, Situation::FaultBeforeCompaction);
+        let kind = match targeted_faults.between(0, 2) {
+            0 => FaultKind::PowerLoss(id),
+            1 => FaultKind::Pause(id),
+            _ => FaultKind::Split(vec![id]),
+        };
+        run_now(
+            &cluster,
+            kind,
+            Duration::from_millis(targeted_faults.between(50, 1500)),
+        )
+        .await;
+    }
+    targeted_faults.rest().await;
 }
 
 async fn run_now(cluster: &Rc<Cluster>, kind: FaultKind, duration: Duration) {
@@ -155,7 +305,9 @@ async fn run_now(cluster: &Rc<Cluster>, kind: FaultKind, duration: Duration) {
     faults::run_fault(cluster, &fault).await;
 }
 
-/// One in this many checkpoints can trigger a fault.
+/// One in this many messages about reads, entries of compactions and checkpoints can trigger a fault.
+const READS_PER_MOMENT: u64 = 100;
+const COMPACTIONS_PER_MOMENT: u64 = 8;
 const CHECKPOINTS_PER_MOMENT: u64 = 8;
 /// How soon a member that is reachable again is sent what it lacks.
 const SOON: Duration = Duration::from_millis(600);

@@ -11,7 +11,6 @@ use metastore_core::api::command::Request;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::{MemberConfig, MemberLimits};
-use metastore_core::failpoint::Failpoints;
 use metastore_core::member::Output;
 use metastore_core::member::{Input, InputBatch};
 use metastore_core::member::{Member, Recovered};
@@ -444,7 +443,6 @@ fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
         lease_record_interval: None,
         seed,
         incarnation: 1,
-        failpoints: Failpoints::default(),
     }
 }
 

@@ -21,6 +21,7 @@ const ALL: [(Size, [usize; 3], Situation); SIZES] = [
     (Size::Digests, [1, 2, 8], Situation::DigestDropped),
     (Size::RangesBeforeCompaction, [0, 1, 2], Situation::TxnWaitedForCompaction),
     (Size::RequestNumbers, [1, 4, 16], Situation::RequestNumberDropped),
+    (Size::EntryWork, [5000, 6000, 8000], Situation::TxnRolledBack),
     (Size::LedTerms, [1, 2, 3], Situation::LedTermDropped),
 ];
 

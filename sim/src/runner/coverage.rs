@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use metastore_core::api::auth::{AuthChange, Caller};
+use metastore_core::api::command::Command;
 use metastore_core::api::error::KvError;
 use metastore_core::api::error::MembershipError;
 use metastore_core::api::error::RequestError;
@@ -18,6 +20,7 @@ use crate::cluster::network::Route;
 use crate::cluster::{Cluster, PendingRequest, Process};
 use crate::faults::coincidences::{self, Trigger};
 use crate::faults::targeted;
+use crate::reference::{Model, Outcome};
 use crate::runner::sometimes::Situation::*;
 use crate::runner::sometimes::Sometimes;
 use crate::runner::trace::now;
@@ -187,6 +190,29 @@ pub(crate) fn publishes(cluster: &Cluster, process: &Process, published: &Publis
     }
 }
 
+/// Called when the first member has applied an entry. `before` is the state before that entry.
+pub(crate) fn committed(
+    cluster: &Cluster,
+    before: Option<&Model>,
+    entry: Option<(&Command, &Outcome)>,
+) {
+    let (Some(before), Some((command, outcome)), some) = (before, entry, &cluster.sometimes) else {
+        return;
+    };
+    some.saw_if(before.cluster.alarms.len() > 1, SeveralAlarms);
+    let is_checked = before.auth.is_enabled && *command.caller() != Caller::Server;
+    match (command.request(), outcome) {
+        (_, Err(error)) => some.saw_if(error.to_string().contains("quota of prefix"), PrefixFull),
+        (_, Ok(CommandResponse::DeleteRange(it))) => {
+            some.saw_if(is_checked && it.deleted > 10, LargeDeleteByUser)
+        }
+        (request, _) => some.saw_if(
+            is_checked && *request == AuthChange::SetEnabled(false).into(),
+            AuthDisabled,
+        ),
+    }
+}
+
 /// Called when a member gains or loses leadership.
 pub(crate) fn leads(cluster: &Rc<Cluster>, process: &Process, term: u64, leads: bool) {
     let led = process.leads.replace(leads);
@@ -286,6 +312,9 @@ pub(crate) fn sends(cluster: &Rc<Cluster>, route: Route, message: &PeerMessage) 
             let is_new =
                 term.is_some_and(|term| cluster.coverage.handed_over_in.replace(term) != term);
             cluster.sometimes.saw_if(is_new, HandedOverStalled);
+        }
+        MessageKind::LeadershipCheck | MessageKind::ReadIndexRequest => {
+            targeted::read_index_begins(cluster, route, message.kind())
         }
         MessageKind::Change => cluster.sometimes.saw(ChangeForwarded),
         _ => {}

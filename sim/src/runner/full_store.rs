@@ -1,33 +1,24 @@
 //! Fills the store or a prefix using the request patterns that once bypassed a quota, and checks that Kubernetes can
 //! still free the space.
 //!
-//! The `space` checker sees every revision meanwhile. This module checks the writes that must succeed, and the
-//! properties that the checker cannot see.
+//! The reference checks each decision meanwhile. This module checks that the decisions add up to a way out.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use metastore_checkers::Failure;
-use metastore_checkers::history::Ending;
-use metastore_checkers::model::Op;
-use metastore_core::api::auth::{AuthChange, Caller, Credential, UserPassword};
 use metastore_core::api::command::Request;
 use metastore_core::api::error::RequestError;
-use metastore_core::auth::ROOT;
 use metastore_core::state::published::Published;
 use metastore_proto::etcdserverpb::request_op::Request as Operation;
 use metastore_proto::etcdserverpb::{
-    AuthUserGrantRoleRequest, CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp,
-    TxnRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest,
 };
 use metastore_proto::metastorepb::{PrefixQuota, Quotas};
 
 use super::rng::Rng;
 use super::sometimes::Situation;
-use super::trace::now;
 use crate::cluster::Cluster;
-use crate::cluster::channel::Channel;
-use crate::cluster::driver::Call;
 use crate::story::event::Kind;
 
 /// Why the steps end early.
@@ -92,11 +83,7 @@ impl Filler<'_> {
         self.repeat_grown_value(step).await?;
         self.empty().await?;
         self.fill_and_leave(step).await?;
-        self.empty().await?;
-        match published.limits.backend {
-            Some(limit) if limit.bytes <= LEASES_QUOTA_MAX => self.grant_leases(limit.bytes).await,
-            _ => Ok(()),
-        }
+        self.empty().await
     }
 
     /// Sends puts that keep the existing value. They are tiny at admission, but each rewrites a value that has since
@@ -158,51 +145,6 @@ impl Filler<'_> {
             [] => Ok(()),
             alarms => Err(Stop::Failed(format!("an empty store has {alarms:?}"))),
         }
-    }
-
-    /// A caller without any permission gets an eighth of the quota.
-    async fn grant_leases(&self, quota: u64) -> Result<(), Stop> {
-        let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
-        let root = UserPassword {
-            name: ROOT.into(),
-            ..UserPassword::default()
-        };
-        for change in [
-            AuthChange::UserAdd(root),
-            AuthChange::UserGrantRole(AuthUserGrantRoleRequest { user, role }),
-            AuthChange::SetEnabled(true),
-        ] {
-            // Root may exist already.
-            let result = self.cluster.command(self.leader, change.into()).await;
-            if !matches!(result, Some(Ok(_) | Err(RequestError::Auth(_)))) {
-                return Err(Stop::Unknown);
-            }
-        }
-        for id in (FIRST_LEASE..).take(1 + usize::try_from(quota / 8 / 64).expect("few")) {
-            let process = self.cluster.process(self.leader).ok_or(Stop::Unknown)?;
-            let caller = Caller::User(format!("visitor {id}").into(), Credential::Certificate);
-            let (grant, answer) = (
-                Op::Grant {
-                    id,
-                    ttl_seconds: 3600,
-                },
-                Channel::new(),
-            );
-            process
-                .inbox
-                .push(Call::Client(grant, caller, answer.clone()));
-            match answer
-                .recv_until(Some(now() + Duration::from_secs(4)))
-                .await
-            {
-                Some(Ending::Wrote(_)) => {}
-                Some(Ending::NoSpace) => return Ok(()),
-                _ => return Err(Stop::Unknown),
-            }
-        }
-        Err(Stop::Failed(
-            "callers without a permission get leases beyond their share".into(),
-        ))
     }
 
     async fn empty(&self) -> Result<(), Stop> {
@@ -278,6 +220,3 @@ const POD_BYTES: usize = 2500;
 const PREFIX_QUOTA: u64 = 13_000;
 /// Writes of a tenth of a quota: more than fit into it and its reserve.
 const STEPS_MAX: u64 = 14;
-/// A larger quota would need too many leases.
-const LEASES_QUOTA_MAX: u64 = 40_000;
-const FIRST_LEASE: i64 = 12_020_001;

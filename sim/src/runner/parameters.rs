@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 53] = [
+pub(crate) const ALL: [Parameter; 52] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -42,7 +42,8 @@ pub(crate) const ALL: [Parameter; 53] = [
     number!(watch_clients, Some(0)),
     number!(lock_clients, Some(0)),
     number!(sticky_read_clients, Some(0)),
-    number!(auth_clients, Some(0)),
+    number!(general_clients, Some(0)),
+    number!(retention_ms, Some(0)),
     number!(watch_resume_clients, Some(0)),
     number!(lease_clients, Some(0)),
     number!(transfer_clients, Some(0)),
@@ -66,11 +67,8 @@ pub(crate) const ALL: [Parameter; 53] = [
     number!(targeted_fault_permille, Some(0)),
     number!(hung_disk_ms, Some(0)),
     number!(coincidence_permille, Some(0)),
-    number!(alarm_clients, Some(0)),
     number!(backup_clients, Some(0)),
     number!(flight_recorder, Some(0)),
-    number!(invalid_clients, Some(0)),
-    number!(tenant_clients, Some(0)),
     number!(other_quota_permille, Some(0)),
     number!(older_release_permille, Some(0)),
     number!(measures_costs, Some(0)),
@@ -104,6 +102,7 @@ pub(crate) const ALL: [Parameter; 53] = [
     number!(slow_permille, Some(0)),
     number!(compaction_back_max, None),
     number!(fragment_bytes, None),
+    number!(skips_reference, None),
 ];
 
 /// The parameter of this name.

@@ -42,9 +42,7 @@ pub(crate) fn begin_next(cluster: &Rc<Cluster>) {
     cluster.streams.borrow_mut().clear();
     cluster.position_reports.borrow_mut().clear();
     cluster.ownerships.borrow_mut().clear();
-    cluster.alarm_rejections.borrow_mut().clear();
-    // A removed member may reject a request for an alarm of an earlier round only until it is discarded.
-    cluster.alarms.borrow_mut().clear();
+    cluster.reference.borrow_mut().forget();
     cluster.terms.borrow_mut().clear();
     // The runtime keeps a record of each finished task until it is asked for their number.
     let tasks = Handle::current().metrics().num_tasks();

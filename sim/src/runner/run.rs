@@ -5,14 +5,13 @@ use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 use std::rc::Rc;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use madsim::Config;
 use madsim::runtime::{Handle, Runtime};
 use madsim::time::sleep;
 
-use super::{constants, final_phase, hung_disk, majority, overload, rounds};
+use super::{constants, final_phase, hung_disk, majority, overload, panics, rounds};
 use crate::clients::client::Client;
 use crate::cluster::channel::Channel;
 use crate::cluster::disk::restarts;
@@ -27,30 +26,28 @@ use crate::runner::world::World;
 use crate::story::Story;
 use crate::story::event::Kind;
 use crate::{clients, faults};
-use metastore_checkers::history::{Ending, Record};
+use metastore_checkers::history::Ending;
 use metastore_checkers::linearizability::check_history;
 use metastore_checkers::model::Op;
 use metastore_checkers::{
-    Failure, alarms, fairness, leases, locks, membership_changes, quota, registers, stream_order,
-    waste, watches,
+    Failure, fairness, leases, locks, membership_changes, registers, stream_order, waste, watches,
 };
 
 /// Runs a world, printing the world first and the result last. Returns whether all checks passed. `replay` holds the
 /// arguments that reproduce the run.
 pub(crate) fn run(world: World, telling: Telling, replay: &str) -> bool {
     println!("{world}");
+    let replay = &mutant().map_or(replay.to_owned(), |name| {
+        format!("{replay} --inject {name}")
+    });
     constants::lower(world.constants_seed);
     let cluster = Cluster::new(world.clone(), telling);
-    keep_first_panic();
+    panics::keep_first();
     let runtime = Runtime::with_seed_and_config(world.seed, Config::default());
     let run_rounds = catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(begin(Rc::clone(&cluster)))
     }));
-    let (time, verdict) = run_rounds.unwrap_or_else(|_| {
-        let panic = PANIC.lock().ok().and_then(|panic| panic.clone());
-        let (time, details) = panic.expect("the hook keeps the message of every panic");
-        (time, Err(Failure::new("invariant", details)))
-    });
+    let (time, verdict) = run_rounds.unwrap_or_else(|_| panics::verdict(&cluster));
     // From here on a panic is a bug of the report, and is printed as usual.
     drop(std::panic::take_hook());
     cluster.trace.flush();
@@ -70,6 +67,11 @@ pub(crate) fn run(world: World, telling: Telling, replay: &str) -> bool {
         Err(failure) => report(&cluster, time, &failure, replay),
     }
     kept
+}
+
+/// The name of the mutant that `cargo x` has enabled in this build. It is used only in reports.
+pub(crate) fn mutant() -> Option<String> {
+    std::env::var("MUTANT").ok().filter(|name| !name.is_empty())
 }
 
 fn print_success(cluster: &Cluster, time: Duration) {
@@ -252,28 +254,7 @@ fn check(cluster: &Cluster) -> Result<(), Failure> {
     more(&counts.registers_cut, searched.cut);
     let found = Situation::OrderFound;
     cluster.sometimes.saw_times(found, searched.decided);
-    check_space(cluster)
-}
-
-/// Checks the requests that alarms and the quota have stopped, and those that they have not.
-fn check_space(cluster: &Cluster) -> Result<(), Failure> {
-    let (history, by_alarm) = (cluster.history.borrow(), cluster.alarm_rejections.borrow());
-    alarms::check(&history, &cluster.alarms.borrow(), &by_alarm)?;
-    // What needs no space stays in, since no alarm may reject it either.
-    let is_explained = |record: &&Record| match &record.ended {
-        Some((ended, Ending::NoSpace)) if record.op.quota_cost() > 0 => {
-            let first = by_alarm.partition_point(|at| *at < record.begun.time);
-            by_alarm.get(first).is_some_and(|at| *at <= ended.time)
-        }
-        _ => false,
-    };
-    let revisions = &cluster.checkers.borrow().revision_history;
-    let rest: Vec<Record> = history
-        .iter()
-        .filter(|it| !is_explained(it))
-        .cloned()
-        .collect();
-    quota::check(&rest, revisions, cluster.world.quota_bytes)
+    Ok(())
 }
 
 /// Checks each watcher, and each stream as a whole.
@@ -327,8 +308,8 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         let repaired = repair_membership(cluster).await;
         repaired.map_err(|failure| first_failure_or(cluster, failure))?;
     }
-    let disarmed = clients::alarms::disarm_all(cluster).await;
-    disarmed.map_err(|failure| first_failure_or(cluster, failure))?;
+    let cleaned = clients::general::clean_up(cluster).await;
+    cleaned.map_err(|failure| first_failure_or(cluster, failure))?;
     if cluster.world.quota_bytes.is_some() {
         make_room(cluster).await;
     }
@@ -361,6 +342,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     cluster.quiescent.set(true);
     sleep(SETTLE).await;
     let before = agreement_without_leftovers(cluster).await?;
+    cluster.check_auto_compaction()?;
     for id in cluster.serving() {
         let at = "so that its recovery is checked";
         cluster.crash(id, at, cluster.down_time());
@@ -539,15 +521,6 @@ pub(super) fn members(cluster: &Cluster) -> Vec<u64> {
     newest.map_or(Vec::new(), |now| now.members.keys().copied().collect())
 }
 
-/// Keeps the message of the first panic. If an invariant of the core is broken, it says which.
-fn keep_first_panic() {
-    std::panic::set_hook(Box::new(|panic| {
-        if let Ok(mut first) = PANIC.lock() {
-            first.get_or_insert_with(|| (now(), panic.to_string()));
-        }
-    }));
-}
-
 /// The prefix of the report lines that list the faults of a later round.
 pub(crate) const SCHEDULED: &str = "    scheduled: ";
 
@@ -559,7 +532,6 @@ thread_local! {
     static NODE_INPUT: Cell<Option<(Rc<Cluster>, Channel<Verdict>)>> = const { Cell::new(None) };
 }
 
-static PANIC: Mutex<Option<(Duration, String)>> = Mutex::new(None);
 /// The number of the client that checks whether writes are served.
 const PROBE: u64 = 1000;
 const PROBES: u64 = 150;

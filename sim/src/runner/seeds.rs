@@ -1,13 +1,11 @@
 //! Runs many seeds, each in a child process, and implements the other commands that need several processes.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::faults::injected::{InjectedFault, Injection};
 use crate::runner::child::{self, NO_RESULT, Ran, checker_of};
 use crate::runner::shrink;
 use crate::runner::sometimes::{COVERED, Situation, Tally, without_counts};
@@ -44,13 +42,7 @@ pub(crate) fn swarm(
         Limit::Time(time) => println!("from seed {first}, for {} seconds", time.as_secs()),
     }
     let words = |seed: u64| child::words(seed, options, &["--brief", "--counts"]);
-    let swarm = SeedRuns::run(
-        first,
-        limit,
-        &words,
-        &|text| checker_of(text).is_some(),
-        true,
-    )?;
+    let swarm = SeedRuns::run(first, limit, &words, true)?;
     println!("{}", swarm.rate());
     if let Some((seed, report)) = swarm.found {
         print!("{report}");
@@ -85,14 +77,13 @@ pub(crate) fn swarm(
     Ok(false)
 }
 
-/// What a change has to pass before it is merged: seeds with their situations, and the injected faults.
+/// What a change has to pass before it is merged. It also prints the situations that the seeds reach.
 pub(crate) fn pull_request() -> io::Result<bool> {
     let options = Options {
         counts: true,
         ..Options::default()
     };
-    let kept = swarm(1, Limit::Seeds(PULL_REQUEST_SEEDS), &options, (false, true))?;
-    Ok(injected_faults()? && kept)
+    swarm(1, Limit::Seeds(PULL_REQUEST_SEEDS), &options, (false, true))
 }
 
 /// Runs a seed twice, in two processes, and compares the full traces. Returns whether they are equal and all checks
@@ -127,69 +118,6 @@ pub(crate) fn meta(seed: u64, options: &Options) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Proves that the checkers can fail: each injected fault must be found within its number of seeds, by each of its
-/// checkers. If an assertion of consensus or another checker fails first, that proves nothing about them.
-pub(crate) fn injected_faults() -> io::Result<bool> {
-    let (mut all, mut needed) = (true, Vec::new());
-    for injection in InjectedFault::ALL {
-        let mut last = 0;
-        for checker in injection.checkers {
-            match seeds_needed(injection, checker)? {
-                Some(seeds) => last = last.max(seeds),
-                None => last = u64::MAX,
-            }
-        }
-        all &= last < u64::MAX;
-        needed.push(last);
-    }
-    let found = needed.iter().filter(|last| **last < u64::MAX).count();
-    needed.sort_unstable();
-    let median = needed.get(needed.len() / 2).copied().unwrap_or(u64::MAX);
-    println!(
-        "{} injected faults, {found} found; half of them within {median} seeds, at most {MEDIAN_MAX}",
-        needed.len(),
-    );
-    Ok(all && median <= MEDIAN_MAX)
-}
-
-/// Injects a fault into seed after seed until this checker fails. Returns the number of seeds. None if the checker did
-/// not fail, or a run had no result.
-fn seeds_needed(injection: &Injection, checker: &str) -> io::Result<Option<u64>> {
-    let options = Options {
-        injected_fault: Some(injection.injected_fault),
-        set: injection.set.to_vec(),
-        ..Options::default()
-    };
-    let words = |seed: u64| child::words(seed, &options, &["--brief"]);
-    let (name, seeds) = (injection.name, injection.seeds);
-    let ends = |text: &str| checker_of(text).is_some_and(|by| by == checker || by == NO_RESULT);
-    let swarm = SeedRuns::run(1, Limit::Seeds(seeds), &words, &ends, false)?;
-    let others: Vec<String> = swarm
-        .objections
-        .iter()
-        .filter(|(by, _)| *by != checker)
-        .map(|(by, times)| format!("{by} {times}"))
-        .collect();
-    let others = match others.is_empty() {
-        true => String::new(),
-        false => format!("; others failed first in some: {}", others.join(", ")),
-    };
-    match &swarm.found {
-        Some((seed, report)) if checker_of(report) == Some(checker) => {
-            println!("{name}: {seed} seeds needed, at most {seeds}; checker: {checker}{others}");
-            Ok(Some(*seed))
-        }
-        Some((seed, report)) => {
-            println!("{name}: NO RESULT in seed {seed}\n{report}");
-            Ok(None)
-        }
-        None => {
-            println!("{name}: NOT FOUND by {checker} within {seeds} seeds{others}");
-            Ok(None)
-        }
-    }
-}
-
 /// Runs all worlds of a scenario.
 pub(crate) fn scenario(scenario: &Scenario) -> io::Result<bool> {
     let words = |seed: u64| {
@@ -198,13 +126,7 @@ pub(crate) fn scenario(scenario: &Scenario) -> io::Result<bool> {
     };
     let (first, last) = (*scenario.seeds.start(), *scenario.seeds.end());
     let limit = Limit::Seeds(last + 1 - first);
-    let swarm = SeedRuns::run(
-        first,
-        limit,
-        &words,
-        &|text| checker_of(text).is_some(),
-        false,
-    )?;
+    let swarm = SeedRuns::run(first, limit, &words, false)?;
     if let Some((seed, report)) = swarm.found {
         println!("{}: FAILED in world {seed}", scenario.name);
         println!("  the bug was: {}", scenario.bug);
@@ -243,19 +165,16 @@ struct SeedRuns {
     told: Instant,
     /// The situations that occurred.
     tally: Tally,
-    /// The checkers that failed, and in how many seeds.
-    objections: BTreeMap<String, u64>,
-    /// The lowest seed that was looked for, and its output.
+    /// The lowest seed that failed, and its output.
     found: Option<(u64, String)>,
 }
 
 impl SeedRuns {
-    /// Runs the arguments of one seed after the other until an output `is_found`.
+    /// Runs the arguments of one seed after the other until one fails.
     fn run(
         first: u64,
         limit: Limit,
         words: &(dyn Fn(u64) -> Vec<String> + Sync),
-        is_found: &(dyn Fn(&str) -> bool + Sync),
         prints_progress: bool,
     ) -> io::Result<Self> {
         let next = AtomicU64::new(first);
@@ -268,7 +187,6 @@ impl SeedRuns {
             cpu_seconds_before: children_cpu_seconds(),
             told: started,
             tally: Tally::default(),
-            objections: BTreeMap::new(),
             found: None,
         };
         let done = Mutex::new((swarm, None));
@@ -285,7 +203,7 @@ impl SeedRuns {
                 let ended = child::run(&words(seed));
                 let mut done = done.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
                 match ended {
-                    Ok(ran) => done.0.take(seed, &ran, is_found, prints_progress),
+                    Ok(ran) => done.0.take(seed, &ran, prints_progress),
                     Err(error) => done.1 = Some(error),
                 }
                 if done.0.found.is_some() || done.1.is_some() {
@@ -305,13 +223,7 @@ impl SeedRuns {
         error.map_or(Ok(swarm), Err)
     }
 
-    fn take(
-        &mut self,
-        seed: u64,
-        ran: &Ran,
-        is_found: &dyn Fn(&str) -> bool,
-        prints_progress: bool,
-    ) {
+    fn take(&mut self, seed: u64, ran: &Ran, prints_progress: bool) {
         let Ran {
             text,
             errors,
@@ -320,15 +232,12 @@ impl SeedRuns {
         self.ran += 1;
         self.virtual_seconds += virtual_seconds(text);
         self.tally.take(text);
-        if let Some(checker) = checker_of(text) {
-            *self.objections.entry(checker.to_owned()).or_default() += 1;
-        }
         if prints_progress && self.told.elapsed() > PROGRESS {
             self.told = Instant::now();
             println!("{}", self.rate());
         }
         let is_lowest = self.found.as_ref().is_none_or(|(other, _)| seed < *other);
-        if is_lowest && is_found(text) {
+        if is_lowest && checker_of(text).is_some() {
             let text = without_counts(text);
             let report = format!("{text}{errors}seed {seed} ended with {status}\n");
             self.found = Some((seed, report));
@@ -370,8 +279,6 @@ fn children_cpu_seconds() -> f64 {
         / TICKS_PER_SECOND
 }
 
-/// Half of the injected faults must be found within this number of seeds.
-const MEDIAN_MAX: u64 = 50;
 /// This many seeds reach all situations, unless the worlds have become too tame.
 const MANY_SEEDS: u64 = 1000;
 /// In this many seeds at least one register search finishes. Otherwise that checker proves nothing.

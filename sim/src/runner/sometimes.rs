@@ -39,6 +39,7 @@ situations! {
     DamagedLogRefused = "a member refused a log with a flipped bit",
     DamagedCheckpointRefused = "a member refused a checkpoint with a flipped bit",
     LostFilesRefused = "a member refused a log with truncated, lost or swapped files",
+    TamperingRefused = "a start refused a copy of a disk that was tampered with",
     DamageNeverRead = "damaged data was removed before it was read",
     DamagedNodeReplaced = "a node with a damaged disk was replaced",
     WalStalled = "a write of the log waited for half an election timeout",
@@ -124,7 +125,6 @@ situations! {
     // Alarms and backups.
     StoppedByNoSpace = "a NOSPACE alarm stopped a write",
     StoppedByCorrupt = "a CORRUPT alarm stopped a write",
-    AlarmOfRemovedMember = "the alarm of a removed member was disarmed",
     RestoredCompacted = "a backup of a compacted store was restored",
     RestoredChanges = "a snapshot and later changes were restored",
     BackupsForked = "a member that was rolled back began a new series of backups",
@@ -132,12 +132,21 @@ situations! {
     BackupClockWrong = "a restore to a time noticed a wrong clock",
     ReplayedFromLaterBase = "a recording was replayed from its start and from a later base",
     PanicReplayed = "a replay applied the entries of a step that had panicked",
-    PrefixFull = "a write did not fit into the quota of a prefix",
     RefusedAtApply = "an admitted write found no space when it was applied",
     RolledBack = "an upgraded member was started with the previous release again",
     UpgradedUnderFaults = "the cluster version rose in the fault phase",
-    PermissionMissing = "a user had only some of the rights that a request needs",
-    CertificateOutlivedPassword = "the password of a user with a certificate was changed",
+    // The general workload.
+    AuthErrorAtApply = "an entry failed for a reason of auth",
+    WatcherDenied = "a watcher was cancelled because its user lost the permission",
+    AuthDisabled = "auth was disabled again",
+    SeveralAlarms = "an entry was applied under several alarms",
+    PrefixFull = "an entry did not fit into the quota of a prefix",
+    LargeDeleteByUser = "a user whose permissions are checked deleted many keys",
+    AutoCompacted = "a leader compacted without a request",
+    // Dangerous windows.
+    ReadIndexAcrossElection = "a leader was elected while another had an unconfirmed read index",
+    LeaseEntryAcrossLeaders = "two leader changes followed an entry about a lease's time",
+    FaultBeforeCompaction = "a fault hit a member between the entry of a compaction and its view",
     // The final phase.
     CostsMeasured = "the costs of a cluster were measured under one leader",
     FullStoreTried = "a store or a prefix was filled in every way, and emptied",
@@ -157,7 +166,7 @@ situations! {
     ThreeAfterRestart = "three faults followed a restart",
     AnswerLostBehindSnapshot = "a write lost its answer and was retried, and its member got a snapshot from a new leader",
     // Transactions and registers.
-    InvalidRejected = "an invalid transaction was rejected",
+    InvalidRejected = "an invalid request was rejected",
     TookFailureBranch = "a transaction took its failure branch",
     ReadTxnByFollower = "a read-only transaction was answered by a follower",
     OrderFound = "a register search found an order",
@@ -173,6 +182,7 @@ situations! {
     DigestDropped = "the oldest hash of the state was dropped",
     TxnWaitedForCompaction = "a transaction waited for background compaction",
     RequestNumberDropped = "the oldest number of a forwarded request was dropped",
+    TxnRolledBack = "a transaction was rolled back because it cost too much",
     LedTermDropped = "a leader forgot the oldest term that it had led",
     // Situations for scenarios. Few drawn worlds reach them, see FOR_SCENARIOS.
     DrainedAtStop = "a stopping member flushed its log",

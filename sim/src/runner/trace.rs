@@ -109,6 +109,11 @@ impl Trace {
         }
     }
 
+    /// Whether a story is being collected.
+    pub(crate) fn has_story(&self) -> bool {
+        self.0.borrow().story.is_some()
+    }
+
     /// Discards the events of a finished round, except those that determine the current state of the members.
     pub(crate) fn forget_round(&self) {
         if let Some(story) = &mut self.0.borrow_mut().story {

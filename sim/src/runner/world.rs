@@ -4,7 +4,6 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::cluster::Cluster;
-use crate::faults::injected::InjectedFault;
 use crate::faults::schedule::{self, Fault, FaultKind};
 use crate::runner::features::OmittedFeatures;
 use crate::runner::parameters;
@@ -17,8 +16,6 @@ use metastore_core::config::MemberLimits;
 pub(crate) struct World {
     /// The seed of all random numbers.
     pub(crate) seed: u64,
-    /// A fault that the checkers must find.
-    pub(crate) injected_fault: Option<InjectedFault>,
     /// Initial voters, from 1 to 7.
     pub(crate) members: u64,
     /// Clients that read and write shared keys.
@@ -37,8 +34,13 @@ pub(crate) struct World {
     pub(crate) watch_resume_clients: u64,
     /// Clients that read from one member only.
     pub(crate) sticky_read_clients: u64,
-    /// Administrators, each with a user whose permissions change.
-    pub(crate) auth_clients: u64,
+    /// Clients that send any request as any caller.
+    pub(crate) general_clients: u64,
+    /// If not 0, nothing is compared with the reference, and there are no general clients. Mutants use this to prove
+    /// that the other checkers find a bug by themselves, as they must on real clusters.
+    pub(crate) skips_reference: u64,
+    /// The retention of auto compaction. 0 turns it off.
+    pub(crate) retention_ms: u64,
     /// The quota of the store in bytes, or `None` for no quota.
     pub(crate) quota_bytes: Option<u64>,
     /// The probability that a member starts with different, higher limits on space, in thousandths.
@@ -115,22 +117,16 @@ pub(crate) struct World {
     pub(crate) schedule: Vec<Fault>,
     /// The maximum clock drift, in parts per million.
     pub(crate) clock_rate_ppm_max: u64,
-    /// The probability of a fault at the moment a snapshot is sent or installed, in thousandths.
+    /// The probability of a fault in a dangerous window, such as the transfer of a snapshot, in thousandths.
     pub(crate) targeted_fault_permille: u64,
     /// How long one disk hangs in the recovery phase. It is 0 unless links and disks are fast.
     pub(crate) hung_disk_ms: u64,
     /// The probability of three simultaneous faults after a member has entered a new state, in thousandths.
     pub(crate) coincidence_permille: u64,
-    /// If not 0, one operator raises alarms.
-    pub(crate) alarm_clients: u64,
     /// Clients that take backups and restore them.
     pub(crate) backup_clients: u64,
     /// If not 0, each process is recorded, and replayed when it ends.
     pub(crate) flight_recorder: u64,
-    /// Clients whose requests are mostly invalid.
-    pub(crate) invalid_clients: u64,
-    /// If not 0, there is one tenant whose prefixes have quotas.
-    pub(crate) tenant_clients: u64,
     /// If not 0, the final phase checks the cluster's costs. This applies only to worlds with fast links.
     pub(crate) measures_costs: u64,
     /// If not 0, the state of one member is corrupted in the final phase.
@@ -152,9 +148,6 @@ pub(crate) struct World {
 /// Command-line options that override parts of the world that the seed generates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct Options {
-    /// Inject a fault that the checkers must find. `--inject list` prints the names.
-    #[arg(long = "inject", value_name = "NAME", value_parser = injected_fault)]
-    pub(crate) injected_fault: Option<InjectedFault>,
     /// Lose messages without breaking the connection, so that the sender is not told.
     #[arg(long)]
     pub(crate) silent_loss: bool,
@@ -182,13 +175,6 @@ pub(crate) struct Options {
     pub(crate) counts: bool,
 }
 
-fn injected_fault(name: &str) -> Result<InjectedFault, String> {
-    InjectedFault::named(name).ok_or_else(|| {
-        let names: Vec<&str> = InjectedFault::ALL.iter().map(|it| it.name).collect();
-        format!("the faults are {}", names.join(", "))
-    })
-}
-
 /// A run of this length still fits into a night.
 const HOURS_MAX: u64 = 1000;
 
@@ -196,9 +182,6 @@ impl Options {
     /// The command-line arguments that reproduce these options.
     pub(crate) fn words(&self) -> Vec<String> {
         let mut words = Vec::new();
-        if let Some(injected_fault) = self.injected_fault {
-            words.extend(["--inject".to_owned(), injected_fault.name().to_owned()]);
-        }
         if self.silent_loss {
             words.push("--silent-loss".to_owned());
         }
@@ -239,7 +222,6 @@ impl World {
         let schedule = schedule::draw(seed, seats, fault_phase, [0, 3, 8, 16][rng.index(4)]);
         Self {
             seed,
-            injected_fault: options.injected_fault,
             members,
             key_clients: rng.between(1, 6),
             transfer_clients: rng.between(0, 2),
@@ -296,17 +278,19 @@ impl World {
         self.sticky_read_clients = [0, 0, 1][more.index(3)];
         self.watch_resume_clients = [0, 0, 1][more.index(3)];
         self.quota_bytes = [None, None, None, Some(40_000), Some(15_000)][more.index(5)];
-        self.auth_clients = more.permille(200).into();
+        let mut general = Rng::new(self.seed, "general workload");
+        self.general_clients = [0, 0, 2, 2, 3][general.index(5)];
+        if self.general_clients > 0 {
+            self.key_clients /= 3;
+        }
+        self.retention_ms = general.between(300, 1500) * u64::from(general.permille(120));
         let mut streams = Rng::new(self.seed, "shared streams");
         self.watch_resume_clients += u64::from(streams.permille(250));
         self.fragment_bytes = [64, 300, 4096][streams.index(3)];
         self.slow_permille = [200, 600][streams.index(2)];
         let mut operators = Rng::new(self.seed, "alarms and backups");
-        self.alarm_clients = operators.permille(200).into();
         self.backup_clients = operators.permille(300).into();
         self.flight_recorder = operators.permille(100).into();
-        self.invalid_clients = operators.permille(200).into();
-        self.tenant_clients = Rng::new(self.seed, "tenants").permille(150).into();
         self.auto_promote_learners = Rng::new(self.seed, "promotions").permille(250).into();
         let mut starts = Rng::new(self.seed, "flags and releases");
         self.other_quota_permille = [0, 300, 800][starts.index(3)];
@@ -344,7 +328,8 @@ impl World {
         self.hung_disk_ms = [2500, 5000][hung.index(2)] * u64::from(is_fast);
         let mut last = Rng::new(self.seed, "final phase");
         self.corrupt_members = last.permille(300).into();
-        self.measures_costs = (last.permille(700) && self.message_ms_max == 1).into();
+        self.measures_costs =
+            (last.permille(700) && self.message_ms_max == 1 && self.retention_ms == 0).into();
         self.wiped_members = Rng::new(self.seed, "wipes").permille(200).into();
         let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
         let scheduled = scheduled.max(SCHEDULED_MAX);
@@ -463,59 +448,14 @@ const SEATS: u64 = 5;
 
 impl fmt::Display for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "world seed={} injected-fault={} members={} key-clients={} transfer-clients={} lease-clients={} membership-clients={} auto-promote-learners={} lock-clients={} sticky-read-clients={} auth-clients={} watch-resume-clients={} quota={} watch-clients={} keys={} fault-phase={}s pause≤{}ms stall={}‰ sync≤{}ms crash={}‰ start-crash={}‰ down≤{}ms message≤{}ms loss={}‰ twice={}‰ silent={} connections={} disk-restarts={} segment={}B checkpoint={}B snapshot={} catch-up={} size-seed={} constants-seed={} election={}ms clocks≤{}ppm targeted-faults={}‰ hung-disk={}ms coincidences={}‰ alarm-clients={} backup-clients={} flight-recorder={} invalid-clients={} tenant-clients={} measures-costs={} corrupt-members={} wiped-members={} omitted={}",
-            self.seed,
-            self.injected_fault.map_or("none", InjectedFault::name),
-            self.members,
-            self.key_clients,
-            self.transfer_clients,
-            self.lease_clients,
-            self.membership_clients,
-            self.auto_promote_learners,
-            self.lock_clients,
-            self.sticky_read_clients,
-            self.auth_clients,
-            self.watch_resume_clients,
-            self.quota_bytes
-                .map_or("none".to_owned(), |bytes| format!("{bytes}B")),
-            self.watch_clients,
-            self.keys,
-            self.fault_phase.as_secs(),
-            self.pause_ms_max,
-            self.stall_permille,
-            self.sync_ms_max,
-            self.crash_permille,
-            self.start_crash_permille,
-            self.down_ms_max,
-            self.message_ms_max,
-            self.loss_permille,
-            self.duplicate_permille,
-            self.silent_loss,
-            self.connections,
-            self.disk_restarts,
-            self.segment_bytes,
-            self.checkpoint_wal_bytes,
-            self.snapshot_entries,
-            self.catch_up_entries,
-            self.size_seed,
-            self.constants_seed,
-            self.election_ms,
-            self.clock_rate_ppm_max,
-            self.targeted_fault_permille,
-            self.hung_disk_ms,
-            self.coincidence_permille,
-            self.alarm_clients,
-            self.backup_clients,
-            self.flight_recorder,
-            self.invalid_clients,
-            self.tenant_clients,
-            self.measures_costs,
-            self.corrupt_members,
-            self.wiped_members,
-            self.omitted,
-        )?;
+        write!(f, "world seed={}", self.seed)?;
+        for parameter in &parameters::ALL {
+            match (parameter.get)(self) {
+                0 => {}
+                value => write!(f, " {}={value}", parameter.name)?,
+            }
+        }
+        write!(f, " omitted={}", self.omitted)?;
         self.schedule
             .iter()
             .try_for_each(|fault| write!(f, "\n  {fault}"))
@@ -539,13 +479,13 @@ mod tests {
     fn every_parameter_of_a_world_can_be_set_and_is_fixed_in_scenarios() {
         let world = World::draw(1, &Options::default());
         let mut numbers = numbers!(world,
-            members key_clients transfer_clients lease_clients membership_clients lock_clients watch_resume_clients sticky_read_clients auth_clients watch_clients quota_bytes
+            members key_clients transfer_clients lease_clients membership_clients lock_clients watch_resume_clients sticky_read_clients general_clients skips_reference retention_ms watch_clients quota_bytes
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
-            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille alarm_clients backup_clients flight_recorder invalid_clients
-            other_quota_permille older_release_permille tenant_clients measures_costs corrupt_members wiped_members auto_promote_learners;
-            beside seed injected_fault coverage schedule omitted duration without fixed counts latency_max handovers_max
+            catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients flight_recorder
+            other_quota_permille older_release_permille measures_costs corrupt_members wiped_members auto_promote_learners;
+            beside seed coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL
             .iter()

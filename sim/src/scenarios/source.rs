@@ -11,17 +11,9 @@ use crate::runner::world::World;
 pub(crate) fn write(world: &World, checker: &str, details: &str) -> String {
     let (seed, name) = (world.seed, name(world.seed, checker));
     let lines: String = parameters::ALL.iter().map(|it| line(world, it)).collect();
-    let options = match world.injected_fault {
-        None => "Options::default".to_owned(),
-        Some(fault) => format!(
-            "|| Options {{\n            injected_fault: InjectedFault::named({:?}),\n            \
-             ..Options::default()\n        }}",
-            fault.name()
-        ),
-    };
     let mut text = format!(
         "    Scenario {{\n        name: {name:?},\n        bug: {details:?},\n        etcd_issues: &[],\n        \
-         seeds: {seed}..={seed},\n        options: {options},\n        shape: |world| {{\n{lines}{}",
+         seeds: {seed}..={seed},\n        options: Options::default,\n        shape: |world| {{\n{lines}{}",
         rounds(world)
     );
     match world.schedule.is_empty() {

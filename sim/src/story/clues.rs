@@ -49,7 +49,7 @@ impl Evidence {
             events: &events[..len],
             ..search
         };
-        let named = search.named(failure.checker);
+        let named = search.named(failure);
         Self { len, named }
     }
 }
@@ -74,17 +74,20 @@ impl Search<'_> {
         self.clues.iter().filter_map(first).max()
     }
 
-    fn named(&self, checker: &str) -> BTreeSet<usize> {
+    fn named(&self, failure: &Failure) -> BTreeSet<usize> {
         let mut named: BTreeSet<usize> = self.clues.iter().flat_map(|it| self.of(*it)).collect();
-        match checker {
-            "auth" => named.extend(self.all(|it| it.kind == Kind::AuthChange).rev().take(2)),
-            // Something did not come to pass. The last responses show what clients got instead.
-            "liveness" | "majority" => {
-                let answers = self.all(|it| matches!(it.kind, Kind::Answered { .. }));
-                named.extend(answers.rev().take(3));
-            }
-            _ => {}
+        // Something did not come to pass. The last responses show what clients got instead.
+        if ["liveness", "majority"].contains(&failure.checker) {
+            let answers = self.all(|it| matches!(it.kind, Kind::Answered { .. }));
+            named.extend(answers.rev().take(3));
         }
+        // The reference quotes requests without knowing their clients.
+        let is_quoted = |it: &Event| {
+            let request = it.text.split_once(": ").map(|(_, request)| request);
+            matches!(it.kind, Kind::Asked(_))
+                && request.is_some_and(|it| failure.details.contains(it))
+        };
+        named.extend(self.all(is_quoted).rev().take(2));
         let asked = |place: &usize| match self.events[*place].kind {
             Kind::Answered { asked, .. } => self.request(asked),
             _ => None,
@@ -104,10 +107,11 @@ impl Search<'_> {
                 last.into_iter().chain(watches).collect()
             }
             Clue::Revision(revision) => self.of_revision(revision),
-            Clue::Entry(entry) => self.first_and_named(|it| match &it.kind {
-                Kind::Applied { entries, .. } => entries.contains(&entry),
-                _ => false,
-            }),
+            Clue::Entry(entry) => {
+                let applies = |it: &Event| matches!(&it.kind, Kind::Applied { entries, .. } if entries.contains(&entry));
+                let committed = self.all(|it| it.kind == Kind::Committed(entry));
+                committed.chain(self.first_and_named(applies)).collect()
+            }
             Clue::Term(term) => self.all(|it| it.kind == Kind::Voted(term)).collect(),
             Clue::Lease(id) => {
                 let changes = ["grant", "renew", "revoke"].map(|verb| format!("{verb} lease {id}"));

@@ -2,6 +2,7 @@
 
 use std::iter;
 
+use crate::runner::run::mutant;
 use crate::runner::world::World;
 
 /// The members and clients of a world, and its faults: one line each.
@@ -17,6 +18,7 @@ pub(super) fn of(world: &World) -> Vec<String> {
     lines.extend(random.map(|(permille, what)| format!("{what}, with odds of {permille} in 1000")));
     lines.extend(world.quota_bytes.map(|it| format!("a quota of {it} bytes")));
     lines.extend((world.older_release_permille > 0).then(|| "members of two releases".to_owned()));
+    lines.extend((world.retention_ms > 0).then(|| "auto compaction".to_owned()));
     lines.extend((world.size_seed > 0).then(|| "small limits".to_owned()));
     lines.extend((world.constants_seed > 0).then(|| "lowered constants".to_owned()));
     lines.extend((world.connections > 0).then(|| "the server's connections".to_owned()));
@@ -25,8 +27,7 @@ pub(super) fn of(world: &World) -> Vec<String> {
     // The schedule names members by their positions. The timeline has these faults with the members that they hit.
     let scheduled = world.schedule.len() as u64;
     lines.extend((scheduled > 0).then(|| counted(scheduled, "scheduled fault")));
-    let injected = world.injected_fault.map(|it| it.name());
-    lines.extend(injected.map(|name| format!("the injected fault {name}")));
+    lines.extend(mutant().map(|name| format!("the mutant {name}")));
     lines
 }
 
@@ -55,8 +56,8 @@ fn clients(world: &World) -> [(u64, &'static str); 10] {
         (world.watch_clients, "watch"),
         (world.watch_resume_clients, "watch-resume"),
         (world.sticky_read_clients, "sticky-read"),
-        (world.auth_clients, "auth"),
-        (world.tenant_clients, "tenant"),
+        (world.general_clients, "general"),
+        (world.backup_clients, "backup"),
     ]
 }
 
@@ -67,7 +68,10 @@ fn random_faults(world: &World) -> [(u64, &'static str); 6] {
         (world.loss_permille, "lost messages"),
         (world.duplicate_permille, "duplicate messages"),
         (world.stall_permille, "stalls of clients"),
-        (world.targeted_fault_permille, "faults aimed at snapshots"),
+        (
+            world.targeted_fault_permille,
+            "faults aimed at dangerous windows",
+        ),
     ]
 }
 

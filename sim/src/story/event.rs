@@ -70,8 +70,8 @@ pub(crate) enum Kind {
     },
     /// A client owns a lock, with the key of this revision.
     Owns(i64),
-    /// Users or roles are changed.
-    AuthChange,
+    /// The first member applies the entry with this index.
+    Committed(u64),
     /// A phase or a round begins, or a step of the recovery phase.
     Phase,
     /// The run is over, and the checkers read the client history.

@@ -8,9 +8,8 @@ pub(super) fn of(checker: &str) -> Option<&'static str> {
 
 #[rustfmt::skip]
 const PROMISES: &[(&str, &str)] = &[
-    ("alarms", "An alarm stops the writes that it should, from when it is raised until it is disarmed."),
     ("answers", "Every response is what a single, correct store would answer at its revision."),
-    ("auth", "A user reads, writes and watches only while it has the right, and is not denied before."),
+    ("auth", "A user watches only while it has the permission, and a token is valid only as it was issued."),
     ("backup-histories", "A member chains to and deletes only backups of its own history, and a restore gives the state that was asked for, or says why it cannot."),
     ("backups", "A restore gives the keys with their history, the leases and the rights that were backed up."),
     ("bank", "A transaction is atomic: transfers between accounts never change their total."),
@@ -38,9 +37,8 @@ const PROMISES: &[(&str, &str)] = &[
     ("monotonic-reads", "What a client reads from a running member never goes back."),
     ("once", "A write is applied at most once, and a rejected one never."),
     ("one-history", "A revision means the same changes on every member, for ever."),
-    ("prefix-quota", "The quota of a prefix counts on all members, and rejects exactly the writes that do not fit."),
     ("quorum", "An entry is applied only when it is on the disks of a quorum."),
-    ("quota", "A write is rejected for lack of space only if the store is full."),
+    ("reference", "Every request is admitted, applied and answered as the model of the store says."),
     ("releases", "Members of two releases work together: nothing new is used until all are upgraded."),
     ("space", "No write takes the store or a prefix beyond its quota, and a full store can always be emptied."),
     ("recording", "The flight recorder replays what a member did."),

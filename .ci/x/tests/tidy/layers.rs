@@ -7,7 +7,6 @@ use crate::tree::Tree;
 
 /// From the lowest to the highest, as `core/src/lib.rs` lists them.
 const LAYERS: &[&str] = &[
-    "failpoint",
     "sizes",
     "api",
     "mvcc",

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::{Hub, key_of};
-use crate::failpoint::Failpoint;
 use crate::mvcc::{Record, View};
 use crate::watch::config::BYTES_PER_CHANGE;
 use crate::watch::event::{EncodedEvent, Event, previous_of};
@@ -105,13 +104,6 @@ impl Hub {
         if open.has_room(share) {
             let events = Events::new(parts, watcher.options.fragments);
             open.put(Response::new(watcher.id, revision, Content::Events(events)));
-            if self
-                .settings
-                .failpoints()
-                .is(Failpoint::OvertakesOtherWatchers)
-            {
-                open.overtake_other_watcher();
-            }
         } else {
             watcher.unsynced = true;
             watcher.next = revision;

@@ -70,3 +70,10 @@ fn a_compacted_watcher_keeps_its_id_until_the_client_cancels_it() {
         ],
     );
 }
+
+#[test]
+fn a_cancelled_watcher_does_not_count_as_unsynced_when_its_place_is_reused() {
+    let mut scenario = Scenario::new();
+    scenario.run_without_reading("burst 3; watch a from 2; cancel 0; watch a from 2");
+    assert_eq!(scenario.hub.lags().collect::<Vec<_>>(), [3]);
+}

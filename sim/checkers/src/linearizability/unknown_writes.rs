@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::state::concurrency;
 
-use super::Floors;
+use super::{Floors, UNCHECKED_PREFIX};
 use crate::Failure;
 use crate::history::{Ending, Record};
 use crate::leases::{LeaseEnd, lease_ended_by};
@@ -34,6 +34,13 @@ pub(super) fn check_unknown_writes(
         let before = before.expect("the history has no gaps");
         let happened = revision_history.revision(revision);
         let happened = happened.expect("it is in the history");
+        if happened
+            .changes
+            .iter()
+            .all(|(key, _)| key.starts_with(UNCHECKED_PREFIX))
+        {
+            continue;
+        }
         let explains = |record: &Record| {
             floors.at(record.begun) < revision
                 && record.begun.time <= happened.shown_at

@@ -8,7 +8,6 @@ use metastore_checkers::Failure;
 use metastore_core::backup::{
     Bookmark, Catalog, Clocks, Folder, MemberState, NewSeries, Object, Policy, Step, Writer,
 };
-use metastore_core::failpoint::Failpoints;
 use metastore_core::state::StateView;
 
 const POLICY: Policy = Policy {
@@ -42,7 +41,7 @@ impl Continuity {
         {
             return Ok(());
         }
-        let mut writer = Writer::new(POLICY, *bookmark, Failpoints::default());
+        let mut writer = Writer::new(POLICY, *bookmark);
         writer.observe(&folder.objects, NOW);
         let member = MemberState {
             state,
@@ -64,7 +63,7 @@ impl Continuity {
             .objects
             .extend([Object::Data(plan.file), Object::Marker(plan.file)]);
         let folders: Vec<_> = self.0.values().map(|(_, it)| it.clone()).collect();
-        let catalog = Catalog::new(&folders, Failpoints::default());
+        let catalog = Catalog::new(&folders);
         // While only some members have written the history id, a restore may ask.
         let newest = catalog.series().iter().map(|it| it.newest().position);
         let have_id: BTreeSet<_> = newest.map(|it| it.history_id != 0).collect();

@@ -18,14 +18,12 @@ use metastore_core::backup::{
     RecoveryPoint, SelectError, SeriesId, Step, Writer,
 };
 use metastore_core::etcd_snapshot::{Export, LeaseTime};
-use metastore_core::failpoint::Failpoints;
 use metastore_core::mvcc::Record;
 use metastore_core::state::{State, StateView};
 use metastore_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 
 use super::{bytes_of, restore};
 use crate::cluster::Cluster;
-use crate::faults::injected::InjectedFault;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
 
@@ -45,7 +43,6 @@ struct Directory {
 struct Drill<'a> {
     cluster: &'a Cluster,
     rng: &'a mut Rng,
-    failpoints: Failpoints,
     policy: Policy,
     forbids_deletes: bool,
     directory: Directory,
@@ -75,11 +72,9 @@ pub(super) fn run(cluster: &Cluster, mut state: StateView, rng: &mut Rng) -> Res
         writes_changes: rng.permille(750),
         retention: if rng.permille(500) { 1 } else { 3 },
     };
-    let failpoints = InjectedFault::for_core(cluster.world.injected_fault);
     let forks = rng.permille(700);
     let mut drill = Drill {
         cluster,
-        failpoints,
         policy,
         forbids_deletes: rng.permille(300),
         rng,
@@ -89,7 +84,7 @@ pub(super) fn run(cluster: &Cluster, mut state: StateView, rng: &mut Rng) -> Res
             lineage: vec!["the cluster".into()],
         },
         copies: Vec::new(),
-        writer: Writer::new(policy, None, failpoints),
+        writer: Writer::new(policy, None),
         now_ms: START_MS,
         clock_error_ms: 0,
         bucket: BTreeMap::new(),
@@ -197,7 +192,7 @@ impl Drill<'_> {
     }
 
     fn restart(&mut self) {
-        self.writer = Writer::new(self.policy, self.directory.bookmark, self.failpoints);
+        self.writer = Writer::new(self.policy, self.directory.bookmark);
         self.list();
     }
 
@@ -329,7 +324,7 @@ impl Drill<'_> {
             objects: objects.iter().copied().collect(),
             ..Folder::default()
         });
-        Catalog::new(&folders.collect::<Vec<_>>(), self.failpoints)
+        Catalog::new(&folders.collect::<Vec<_>>())
     }
 
     fn check_restores(&mut self) -> Result<(), Failure> {
@@ -367,7 +362,7 @@ impl Drill<'_> {
             (state, None) => bytes_of(Export::snapshot(state, LeaseTime::Remaining)),
             (state, Some(records)) => bytes_of(Export::changes(state, records)),
         });
-        let (restored, _) = restore(&files.collect::<Vec<_>>(), |_| ())
+        let (restored, _) = restore(&files.collect::<Vec<_>>(), None, |_| ())
             .map_err(|error| Failure::new("backups", format!("a restore fails: {error}")))?;
         let (taken, _) = &self.uploads[&chain[chain.len() - 1]];
         backups::check(&restored.state, taken, &RevisionHistory::default())

@@ -133,33 +133,6 @@ impl Disk {
         Some(what)
     }
 
-    /// Extends truncated files to their full length, with zeros.
-    pub(crate) fn pad_files(&mut self) {
-        let whole = usize::try_from(self.settings.wal.segment_bytes).expect("segments are small");
-        for (_, inode) in self.segments() {
-            self.change(inode, |bytes| bytes.resize(bytes.len().max(whole), 0));
-        }
-    }
-
-    /// Loses the last synced batch, which no correct disk does.
-    pub(crate) fn forget_last_batch(&mut self) {
-        (self.written_purge, self.durable_purge) = (None, None);
-        let last = self.settled_segments().and_then(|mut it| it.pop());
-        let after_head =
-            |it: &SegmentContents<'_>| (it.batches.len() > 1).then(|| newest_batch(it));
-        if let Some(last) = last
-            && let Some(offset) = self.inspect(&last, after_head).flatten()
-        {
-            self.change(last.1, |bytes| bytes[offset..].fill(0));
-        }
-    }
-
-    /// Removes segments whether or not a checkpoint covers them.
-    pub(crate) fn drop_at_once(&mut self, index: u64) {
-        self.drop_covered(index);
-        self.open_files().segments.work();
-    }
-
     /// Makes everything durable. Returns the segments, unless the first start is incomplete.
     fn settled_segments(&self) -> Option<Vec<(PathBuf, u64)>> {
         self.files.with_cache(PageCache::write_back);
@@ -187,11 +160,11 @@ impl Disk {
         decode(path, &self.contents(*inode)).map(|it| look(&it))
     }
 
-    fn change(&self, inode: u64, change: impl Fn(&mut Vec<u8>)) {
+    pub(super) fn change(&self, inode: u64, change: impl Fn(&mut Vec<u8>)) {
         self.files.with_cache(|it| it.damage(inode, change));
     }
 
-    fn lose(&self, path: &Path) {
+    pub(super) fn lose(&self, path: &Path) {
         self.files.remove(path).expect("it is there");
         self.files.with_cache(PageCache::write_back);
     }

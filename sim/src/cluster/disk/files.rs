@@ -114,11 +114,21 @@ impl State {
     }
 }
 
+/// What follows the readable part of a file: its end, or an error.
+struct End(Option<io::Error>);
+
+impl Read for End {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        self.0.take().map_or(Ok(0), Err)
+    }
+}
+
 impl Files for SimulatedFiles {
     type File = u64;
 
     fn open(&self, path: &Path, create: bool) -> io::Result<u64> {
         let mut state = self.state();
+        state.draw_error(&[DiskError::Io])?;
         match state.inode(path) {
             Ok(inode) if create => state.perform(Operation::Truncate(inode)),
             Err(_) if create => {
@@ -183,17 +193,20 @@ impl Files for SimulatedFiles {
             return Ok(());
         }
         self.create_dir(dir.parent().expect("the root exists"))?;
+        self.state().draw_error(&[DiskError::Io, DiskError::Full])?;
         self.state().name(Node::Dir, None, Some(dir))
     }
 
     /// A node has one process at a time.
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
+        self.state().draw_error(&[DiskError::Io])?;
         self.state().node(path.parent().unwrap_or(path))?;
         Ok(Some(Box::new(())))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        let state = self.state();
+        let mut state = self.state();
+        state.draw_error(&[DiskError::Io])?;
         state.node(dir)?;
         let mut children = state.cache.children(dir);
         // Inodes are random, so nothing can rely on this order.
@@ -202,7 +215,8 @@ impl Files for SimulatedFiles {
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        let state = self.state();
+        let mut state = self.state();
+        state.draw_error(&[DiskError::Io])?;
         let inode = state.node(path)?.inode();
         Ok(Metadata {
             is_dir: inode.is_none(),
@@ -212,9 +226,14 @@ impl Files for SimulatedFiles {
     }
 
     fn read(&self, path: &Path) -> io::Result<Box<dyn Read>> {
-        let state = self.state();
-        let bytes = state.cache.contents(state.inode(path)?).to_vec();
-        Ok(Box::new(Cursor::new(bytes)))
+        let mut state = self.state();
+        state.draw_error(&[DiskError::Io])?;
+        let mut bytes = state.cache.contents(state.inode(path)?).to_vec();
+        let error = state.draw_error(&[DiskError::Io]).err();
+        if error.is_some() {
+            bytes.truncate(state.rng.index(bytes.len() + 1));
+        }
+        Ok(Box::new(Cursor::new(bytes).chain(End(error))))
     }
 
     fn nonce(&self) -> u64 {

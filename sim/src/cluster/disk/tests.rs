@@ -120,16 +120,6 @@ fn a_gracefully_closed_log_is_recognized() {
     assert!(disk.found().closed && !disk.found().torn_tail);
 }
 
-#[test]
-fn a_forgotten_batch_is_gone() {
-    let mut disk = disk(1);
-    start(&mut disk);
-    [3, 6].into_iter().for_each(|term| commit(&mut disk, term));
-    disk.crash();
-    disk.forget_last_batch();
-    assert_eq!(start(&mut disk), 3);
-}
-
 fn assert_refused_by_name(disk: &mut Disk, what: &str) {
     let damage = disk.readable_damage().expect("it is still there");
     let refused = disk.open().err().expect(what);

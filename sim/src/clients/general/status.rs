@@ -1,0 +1,139 @@
+//! Checks what a server derives from a view for its maintenance and auth API: permissions, hashes and reports of space.
+
+use std::collections::BTreeMap;
+
+use metastore_core::api::auth::Caller;
+use metastore_core::api::error::KvError;
+use metastore_core::api::key::KeyRange;
+use metastore_core::auth::Access;
+use metastore_core::state::published::Published;
+use metastore_core::state::{prefix_quota, quota};
+use metastore_proto::etcdserverpb::HashKvResponse;
+
+use super::reads::compare;
+use super::requests::Draw;
+use crate::cluster::Process;
+use crate::reference::difference::same;
+use crate::reference::{Model, hash_kv, retained};
+
+pub(super) fn check(mut draw: Draw<'_>, process: &Process, caller: &Caller) {
+    let (name, lease, (key, end)) = (draw.name(), draw.lease(), draw.read_interval());
+    let keys = process
+        .published
+        .borrow()
+        .leases
+        .get(lease)
+        .map(|it| it.keys.clone())
+        .unwrap_or_default();
+    let (user, role, read) = (
+        Access::GetUser(&name),
+        Access::GetRole(&name),
+        Access::Read(KeyRange::new(&key, &end)),
+    );
+    for access in [
+        Access::Public,
+        Access::AnyUser,
+        Access::Root,
+        user,
+        role,
+        read,
+        Access::ReadKeys(&keys),
+        Access::WriteLease(lease),
+    ] {
+        compare(
+            draw.client,
+            process,
+            &(access, caller),
+            |published, model| {
+                same(
+                    "permission",
+                    &published.authorize(caller, access),
+                    &model.authorize(caller, access),
+                )
+            },
+        );
+    }
+    // These read the whole store.
+    if draw.odds(700) {
+        return;
+    }
+    let revision = draw.revision() * i64::from(draw.odds(700));
+    compare(
+        draw.client,
+        process,
+        &format_args!("the status and the hash at revision {revision}"),
+        |published, model| {
+            let limit = model.rate_limits.get(&name).copied();
+            same(
+                "rate limit",
+                &prefix_quota::rate_limit(&published.quotas, &name),
+                &limit,
+            )?;
+            same(
+                "hash",
+                &published.view.hash_kv(revision),
+                &hash(&model.kv, revision),
+            )?;
+            check_space(published, model)
+        },
+    );
+}
+
+fn hash(model: &metastore_model::Model, asked: i64) -> Result<HashKvResponse, KvError> {
+    let (compacted, newest) = (model.compact_revision(), model.revision());
+    match asked {
+        0 => Ok(hash_kv(model, compacted, newest)),
+        _ if asked > newest => Err(KvError::FutureRevision),
+        _ if 0 < asked && asked < compacted => Err(KvError::Compacted),
+        _ => Ok(hash_kv(model, compacted, asked)),
+    }
+}
+
+fn check_space(published: &Published, model: &Model) -> Result<(), String> {
+    let (usage, limits) = (model.usage(), published.limits);
+    same(
+        "keys",
+        &published.view.key_count(),
+        &model.kv.newest().len(),
+    )?;
+    let is_near = |used, limit: Option<quota::Limit>| {
+        limit.is_some_and(|it| used >= it.bytes - it.bytes / 10)
+    };
+    let is_full =
+        is_near(usage.bytes, limits.backend) || is_near(usage.memory_bytes, limits.memory);
+    same("is_nearly_full", &usage.is_nearly_full(limits), &is_full)?;
+    let by_memory = limits
+        .memory
+        .map(|it| usage.bytes + it.bytes.saturating_sub(usage.memory_bytes));
+    let bytes_max = [by_memory, limits.backend.map(|it| it.bytes)]
+        .into_iter()
+        .flatten()
+        .min();
+    same("bytes_max", &usage.bytes_max(limits), &bytes_max)?;
+    // The report includes compacted records until they are removed.
+    if published.bytes_in_use > usage.bytes {
+        return Ok(());
+    }
+    let mut sizes = BTreeMap::<&[u8], u64>::new();
+    for record in retained(&model.kv) {
+        let key = &record.kv.key;
+        let parts = key
+            .split_inclusive(|it| *it == b'/')
+            .take(2)
+            .filter(|it| it.ends_with(b"/"));
+        *sizes
+            .entry(&key[..parts.map(<[u8]>::len).sum()])
+            .or_default() += record.bytes();
+    }
+    let mut largest: Vec<_> = sizes
+        .into_iter()
+        .map(|(prefix, bytes)| (bytes, prefix))
+        .collect();
+    largest.sort_unstable_by(|one, other| other.cmp(one));
+    largest.truncate(3);
+    same(
+        "largest prefixes",
+        &quota::largest_prefixes(&published.view, 3),
+        &largest,
+    )
+}
