@@ -62,9 +62,8 @@ fn named_events(story: &str) -> Vec<&str> {
     events.map(|(_, event)| event).collect()
 }
 
-/// Small worlds, which have little left to shrink.
-const CALM: &str =
-    "fault_phase=3000,crash_permille=0,lock_clients=0,lease_clients=0,sticky_read_clients=0";
+/// Small worlds, which have little left to shrink. The reference would find the bug before the checker under test.
+const CALM: &str = "fault_phase=3000,crash_permille=0,lock_clients=0,lease_clients=0,sticky_read_clients=0,key_clients=5,skips_reference=1";
 
 #[test]
 fn a_failing_seed_tells_its_story_and_its_replay_tells_the_same() {
