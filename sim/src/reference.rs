@@ -2,7 +2,7 @@
 //!
 //! The simulator sees each entry when the first member applies it. It runs the entry through two things:
 //!
-//! - a [`Model`] of the whole replicated state, which shares no logic with the core, and
+//! - a [`Model`] of the whole replicated state, which is a separate implementation of the core's rules, and
 //! - a [`Replica`], which is the core's own state machine on a member that never stops.
 //!
 //! The replica must agree with the model on every result and on everything that the model knows. Every member must then
@@ -34,8 +34,9 @@ mod states;
 
 use difference::{brief, same};
 pub(crate) use model::Model;
-pub(crate) use observer::Observed;
+pub(crate) use observer::{Observed, describe_request};
 pub(crate) use records::{hash_kv, retained};
+pub(crate) use space::is_nearly_full;
 
 /// The result of a command. Errors are compared by their text, as clients compare them.
 pub(crate) type Outcome = Result<CommandResponse, Error>;
@@ -51,6 +52,8 @@ pub(crate) struct Reference {
     empty: Model,
     /// How many more entries each command may have, by fingerprint. Commands that members make are not listed.
     allowed: BTreeMap<u64, u64>,
+    /// Whether a CORRUPT alarm is active, and all expiries that were proposed before it have been applied.
+    expiries_stopped: bool,
 }
 
 /// An entry and the state after it.
@@ -86,7 +89,9 @@ impl Reference {
 
     /// The models from `index` on.
     pub(crate) fn since(&self, index: u64) -> impl Iterator<Item = &Model> {
-        self.steps_since(index).map(|it| &it.model)
+        let skipped = index.clamp(self.first, self.next_index()) - self.first;
+        let skipped = usize::try_from(skipped).expect("an index into memory");
+        self.steps.range(skipped..).map(|it| &it.model)
     }
 
     /// Discards all but the newest state, at the end of a round.
@@ -119,13 +124,20 @@ impl Reference {
         let state = self.replica.state().whole();
         let checked = checked.and_then(|()| states::check_model(&state, &model, self.newest()));
         let counted = command.as_ref().map_or(Ok(()), |it| self.use_up(it.1));
+        self.expiries_stopped &= model.is_corrupt();
+        let stopped = match command_of(entry).map(Command::request) {
+            Some(Request::LeaseExpire(_)) if self.expiries_stopped => {
+                Err("no lease may expire during a CORRUPT alarm".into())
+            }
+            _ => Ok(()),
+        };
         self.steps.push_back(Step {
             command,
             model,
             state,
         });
         let failure = |why| Failure::new("reference", format!("{}\n{why}", self.describe(index)));
-        checked.and(counted).map_err(failure)
+        checked.and(counted).and(stopped).map_err(failure)
     }
 
     /// Counts an entry or a rejection against the times that a client has sent a command.
@@ -139,9 +151,9 @@ impl Reference {
 
     /// Says what a committed entry is, for reports.
     pub(crate) fn describe(&self, index: u64) -> String {
-        match self.step(index).and_then(|it| it.command.as_ref()) {
-            Some((command, _, Ok(_))) => format!("entry {index} is {}", describe(command)),
-            Some((command, _, Err(error))) => {
+        match self.command(index) {
+            Some((command, Ok(_))) => format!("entry {index} is {}", describe(command)),
+            Some((command, Err(error))) => {
                 format!(
                     "entry {index} is {}, which fails: {error}",
                     describe(command)
@@ -154,12 +166,6 @@ impl Reference {
     fn step(&self, index: u64) -> Option<&Step> {
         self.steps
             .get(usize::try_from(index.checked_sub(self.first)?).ok()?)
-    }
-
-    fn steps_since(&self, index: u64) -> impl Iterator<Item = &Step> {
-        let skipped = index.clamp(self.first, self.next_index()) - self.first;
-        self.steps
-            .range(usize::try_from(skipped).expect("an index into memory")..)
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod draw;
 mod patch;
+mod score;
 mod tree;
 mod weave;
 
@@ -17,16 +18,24 @@ use std::thread;
 
 use crate::command::{Failure, Outcome};
 use crate::verbs::misuse;
+use score::Score;
 
-/// The number of seeds within which a mutant counts as found.
-const SEEDS: u64 = 200;
+/// The numbers of seeds within which a patch and a drawn mutant count as found.
+const SEEDS: u64 = 100;
+const DRAWN_SEEDS: u64 = 200;
+/// Half of the patches that name a checker must be found within this number of seeds.
+const PROOFS_MEDIAN_MAX: u64 = 50;
+/// The same for the other patches.
+const OTHERS_MEDIAN_MAX: u64 = 99;
 /// The percentages of all patches and of a random draw that must be found.
 const FOUND_PERCENT_MIN: usize = 90;
 const DRAWN_PERCENT_MIN: usize = 60;
 
 /// Limits on CPU seconds and on memory in KiB, because a mutant may loop or allocate forever. Both are many times what
 /// a seed needs.
-const LIMITS: &str = "ulimit -t 20; ulimit -v 4000000; ulimit -c 0";
+const LIMITS: &str = "ulimit -t 15; ulimit -v 4000000; ulimit -c 0";
+/// Stands in for the checker when a run has crashed or exceeded its limits.
+const NO_RESULT: &str = "no-result";
 
 /// A deliberate bug. See [`patch`] for the meaning of the fields.
 #[derive(Debug, Default)]
@@ -36,6 +45,7 @@ struct Mutant {
     /// Source code to append, with the path of its file.
     items: Vec<(String, String)>,
     checkers: Vec<String>,
+    seeds: Option<u64>,
     set: Option<String>,
     missed: Option<String>,
 }
@@ -60,12 +70,15 @@ enum Verdict {
 /// mutant is missed and its patch does not say why, or if too few are found.
 pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     let mut names = arguments;
-    let seeds = take_number(&mut names, "--seeds")?.unwrap_or(SEEDS);
+    let seeds = take_number(&mut names, "--seeds")?;
     let every = take_number(&mut names, "--every")?.unwrap_or(1);
     let draw = take_number(&mut names, "--draw")?;
-    let all = match draw {
-        Some(seed) => draw::draw(seed)?,
-        None => patch::read_all().map_err(Failure::new)?,
+    let (all, seeds) = match draw {
+        Some(seed) => (draw::draw(seed)?, seeds.unwrap_or(DRAWN_SEEDS)),
+        None => (
+            patch::read_all().map_err(Failure::new)?,
+            seeds.unwrap_or(SEEDS),
+        ),
     };
     check_names(&all, names)?;
     tree::build(&all)?;
@@ -79,29 +92,43 @@ pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     let chosen = others
         .chain(proofs)
         .filter(|it| names.is_empty() || names.contains(&it.name));
-    let baseline = Baseline((0..seeds).map(|_| OnceLock::new()).collect());
+    let most_seeds = all.iter().filter_map(|it| it.seeds).fold(seeds, u64::max);
+    let baseline = Baseline((0..most_seeds).map(|_| OnceLock::new()).collect());
     let verdicts = in_parallel(chosen.collect(), |mutant| {
-        let verdict = search(mutant, &baseline)?;
+        let verdict = search(mutant, mutant.seeds.unwrap_or(seeds), &baseline)?;
         println!("{}", line(mutant, &verdict));
         Ok((mutant, verdict))
     });
     let verdicts = verdicts.into_iter().collect::<Result<Vec<_>, Failure>>()?;
-    let percent = sum_up(&verdicts, seeds);
-    let is_unexplained =
-        |it: &&(&Mutant, Verdict)| matches!(it.1, Verdict::Missed(_)) && it.0.missed.is_none();
-    let (unexplained, percent_min) = match draw {
-        Some(_) => (0, DRAWN_PERCENT_MIN),
-        None => (
-            verdicts.iter().filter(is_unexplained).count(),
-            FOUND_PERCENT_MIN,
-        ),
-    };
-    match unexplained {
-        0 if percent >= percent_min || !names.is_empty() => Ok(()),
-        0 => Err(Failure::new(format!("fewer than {percent_min}% are found"))),
-        count => Err(Failure::new(format!(
-            "{count} mutants are missed without a reason"
-        ))),
+    let whole = Score::of(&verdicts, |_| true);
+    println!("{whole}");
+    let percent_min = draw.map_or(FOUND_PERCENT_MIN, |_| DRAWN_PERCENT_MIN);
+    if draw.is_none() {
+        check_patches(&verdicts, every == 1 && names.is_empty())?;
+    }
+    match names.is_empty() {
+        true => whole.check_percent(percent_min),
+        false => Ok(()),
+    }
+}
+
+/// Judges the two kinds of patches separately. Those that name a checker are all found, and would hide misses among
+/// the others.
+fn check_patches(verdicts: &[(&Mutant, Verdict)], is_all: bool) -> Outcome {
+    let unexplained = Score::of(verdicts, |it| it.missed.is_none()).missed;
+    if unexplained > 0 {
+        return Err(Failure::new(format!(
+            "{unexplained} mutants are missed without a reason"
+        )));
+    }
+    let proofs = Score::of(verdicts, |it| !it.checkers.is_empty());
+    let others = Score::of(verdicts, |it| it.checkers.is_empty());
+    println!("naming a checker: {proofs}\nnaming none: {others}");
+    proofs.check_median(PROOFS_MEDIAN_MAX)?;
+    others.check_median(OTHERS_MEDIAN_MAX)?;
+    match is_all {
+        true => others.check_percent(FOUND_PERCENT_MIN),
+        false => Ok(()),
     }
 }
 
@@ -157,10 +184,10 @@ impl Baseline {
 }
 
 /// Runs seeds until the mutant is found: by each of its checkers if it names any, and otherwise by any failure.
-fn search(mutant: &Mutant, baseline: &Baseline) -> Result<Verdict, Failure> {
+fn search(mutant: &Mutant, seeds: u64, baseline: &Baseline) -> Result<Verdict, Failure> {
     let (mut wanted, mut tried) = (mutant.checkers.clone(), 0);
     let set = mutant.set.as_deref();
-    for seed in 1..=baseline.0.len() as u64 {
+    for seed in 1..=seeds {
         if set.is_none() && !baseline.reaches(seed, mutant).map_err(Failure::new)? {
             continue;
         }
@@ -168,15 +195,21 @@ fn search(mutant: &Mutant, baseline: &Baseline) -> Result<Verdict, Failure> {
         let Some(checker) = run(seed, &mutant.name, set).map_err(Failure::new)?.1 else {
             continue;
         };
-        if mutant.checkers.is_empty() {
-            return Ok(Verdict::Found(seed, checker));
+        if checker == NO_RESULT && !mutant.checkers.is_empty() {
+            let name = &mutant.name;
+            return Err(Failure::new(format!("{name}: seed {seed} has no result")));
         }
         wanted.retain(|it| *it != checker);
         if wanted.is_empty() {
             // The baseline says nothing about a world with other parameters.
-            set.map_or(Ok(String::new()), |_| run_unchanged(seed, set))
-                .map_err(Failure::new)?;
-            return Ok(Verdict::Found(seed, mutant.checkers.join(" and ")));
+            if set.is_some() {
+                run_unchanged(seed, set).map_err(Failure::new)?;
+            }
+            let by = match mutant.checkers.is_empty() {
+                true => checker,
+                false => mutant.checkers.join(" and "),
+            };
+            return Ok(Verdict::Found(seed, by));
         }
     }
     Ok(Verdict::Missed(tried))
@@ -209,7 +242,7 @@ fn run(seed: u64, mutant: &str, set: Option<&str>) -> Result<(String, Option<Str
     let checker = text
         .lines()
         .find_map(|line| line.strip_prefix("FAILED ")?.split(' ').next());
-    let failed = (!output.status.success()).then(|| checker.unwrap_or("no-result").to_owned());
+    let failed = (!output.status.success()).then(|| checker.unwrap_or(NO_RESULT).to_owned());
     Ok((text, failed))
 }
 
@@ -220,24 +253,6 @@ fn line(mutant: &Mutant, verdict: &Verdict) -> String {
         (Verdict::Missed(seeds), Some(why)) => format!("{name}: missed in {seeds} seeds: {why}"),
         (Verdict::Missed(seeds), None) => format!("{name}: MISSED in {seeds} seeds that run it"),
     }
-}
-
-/// Prints the score, and returns it as a percentage.
-fn sum_up(verdicts: &[(&Mutant, Verdict)], seeds: u64) -> usize {
-    let needed = |(_, verdict): &(&Mutant, Verdict)| match verdict {
-        Verdict::Found(seed, _) => Some(*seed),
-        Verdict::Missed(_) => None,
-    };
-    let mut found: Vec<u64> = verdicts.iter().filter_map(needed).collect();
-    found.sort_unstable();
-    let (all, median) = (verdicts.len(), found.get(verdicts.len() / 2));
-    let half = median.map_or("not".into(), |seeds| format!("within {seeds}"));
-    let percent = 100 * found.len() / all.max(1);
-    println!(
-        "{all} mutants, {} found within {seeds} seeds ({percent} %), half of all {half}",
-        found.len(),
-    );
-    percent
 }
 
 /// The results for all items in their order, computed on all processors.

@@ -44,7 +44,7 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     none(arguments)?;
     sim(&words("--seeds 10000"))?;
     sim(&words("coverage"))?;
-    crate::mutants::mutants(&[])?;
+    crate::mutants::mutants(&words("--seeds 300"))?;
     let seed = std::process::id();
     println!("the seed of the drawn mutants and of the certificate chains is {seed}");
     crate::mutants::mutants(&words(&format!("--draw {seed}")))?;

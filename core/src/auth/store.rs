@@ -15,7 +15,7 @@ use crate::api::key::KeyRange;
 /// The name of the role that has all permissions, and of the user who must have that role while auth is enabled.
 pub const ROOT: &str = "root";
 
-/// All users and roles. Cloning is O(1). Only simulations get `Debug`, because it holds password hashes.
+/// All users and roles. Cloning is O(1). It holds password hashes, so it has no `Debug` in production.
 #[derive(Clone)]
 #[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
 pub struct AuthStore {

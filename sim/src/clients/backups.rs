@@ -152,13 +152,13 @@ fn check(
     Ok(checkpoint)
 }
 
-/// Restores these files after applying `change` to their newest metadata. Returns the restored state and its
-/// checkpoint.
-fn restore(
+/// Writes the records of these files to `disk`. The caller must finish the import.
+fn import<W: io::Write + io::Seek>(
     files: &[Vec<u8>],
     to_revision: Option<i64>,
     change: impl FnOnce(&mut Metadata),
-) -> io::Result<(Restored, Vec<u8>)> {
+    disk: W,
+) -> io::Result<Import<W>> {
     let (mut records, mut chain) = (Vec::new(), FileChain::new(to_revision, true));
     for file in files {
         chain.read(file, |record| {
@@ -167,13 +167,24 @@ fn restore(
         })?;
     }
     records.sort_by(|one, other| one.key().cmp(other.key()));
-    let mut checkpoint = Cursor::new(Vec::new());
     let mut metadata = chain.into_metadata().expect("there is a snapshot");
     change(&mut metadata);
-    let mut import = Import::new(&mut checkpoint, metadata, 1)?;
+    let mut import = Import::new(disk, metadata, 1)?;
     records
         .into_iter()
         .try_for_each(|record| import.push(record))?;
+    Ok(import)
+}
+
+/// Restores these files after applying `change` to their newest metadata. Returns the restored state and its
+/// checkpoint.
+fn restore(
+    files: &[Vec<u8>],
+    to_revision: Option<i64>,
+    change: impl FnOnce(&mut Metadata),
+) -> io::Result<(Restored, Vec<u8>)> {
+    let mut checkpoint = Cursor::new(Vec::new());
+    let mut import = import(files, to_revision, change, &mut checkpoint)?;
     let fingerprint = import.fingerprint()?;
     let imported = import.finish(&BTreeMap::from([(1, Vec::new())]))?;
     // A server reads a large checkpoint in pieces that end anywhere.

@@ -29,7 +29,7 @@ mod watches;
 use self::requests::Draw;
 use crate::clients::client::Client;
 use crate::cluster::{Cluster, Process};
-use crate::reference::describe;
+use crate::reference::describe_request;
 use crate::reference::difference::brief;
 use crate::runner::rng::Rng;
 use crate::runner::sometimes::Situation;
@@ -148,8 +148,7 @@ async fn act(mut draw: Draw<'_>, process: &Rc<Process>, family: Family) {
         Family::Watch => return watches::watch(draw, process, caller),
         Family::LeaseQuery => {
             let query = ClientRequest::Lease(draw.lease_query());
-            let words = brief(&query);
-            return drop(send(draw.client, query, || words.clone()).await);
+            return drop(send(draw.client, query).await);
         }
     };
     submit(
@@ -192,11 +191,7 @@ async fn submit(
             if client.rng.permille(500) => {}
         (Err(_), _) => return None,
     }
-    match send(client, ClientRequest::Propose(command.clone()), || {
-        describe(&command)
-    })
-    .await?
-    {
+    match send(client, ClientRequest::Propose(command)).await? {
         Ok(ClientResponse::Applied(response)) => Some(response),
         result => {
             some.saw_if(
@@ -210,22 +205,17 @@ async fn submit(
 
 /// Returns whether an admitted read may now be served from the view.
 async fn wait_for_view(client: &mut Client, admission: Admission) -> bool {
-    let words = || "a read index".to_owned();
     admission == Admission::View
-        || matches!(
-            send(client, ClientRequest::ReadIndex, words).await,
-            Some(Ok(_))
-        )
+        || matches!(send(client, ClientRequest::ReadIndex).await, Some(Ok(_)))
 }
 
 /// Sends a request to the client's member. Returns `None` if there is no response.
 async fn send(
     client: &mut Client,
     request: ClientRequest,
-    words: impl Fn() -> String,
 ) -> Option<Result<ClientResponse, RequestError>> {
     let (cluster, number, member) = (Rc::clone(&client.cluster), client.number, client.member);
-    let lazy = std::fmt::from_fn(|f| f.write_str(&words()));
+    let lazy = std::fmt::from_fn(|f| f.write_str(&describe_request(&request)));
     let asks = format_args!("client {number} asks m{member}: {lazy}");
     let asked = cluster.trace.detail(asks);
     cluster

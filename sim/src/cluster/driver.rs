@@ -416,6 +416,7 @@ fn respond(
     pending.answer.push(ending);
 }
 
+/// One in this many steps is reported to the member as a long one.
 const LONG_STEP_EVERY: u64 = 64;
 /// Entries between two checks of all invariants, which read the whole state.
 const VALIDATE_EVERY: u64 = 16;

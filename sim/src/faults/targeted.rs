@@ -161,7 +161,7 @@ pub(crate) fn checkpoint_begins(cluster: &Rc<Cluster>, id: u64) -> Duration {
 }
 
 /// Called when a follower asks for a read index, or a leader asks a follower to confirm one. Sometimes keeps that read
-/// index unconfirmed until another leader has been elected and has acknowledged writes.
+/// index unconfirmed for two to three election timeouts, so that another leader can be elected.
 pub(crate) fn read_index_begins(cluster: &Rc<Cluster>, (from, to): Route, kind: MessageKind) {
     if !cluster
         .targeted_faults
@@ -224,16 +224,13 @@ pub(crate) fn entry_appended(cluster: &Rc<Cluster>, process: &Process, entry: &E
     }
 }
 
-/// Deposes a leader before or just after its entry is committed, and its successor as soon as it leads. Half of the
-/// time the first leader returns at once, so that it can lead again with what it remembers of its earlier term.
+/// Deposes a leader before or just after its entry is committed, and its successor as soon as it leads. The successor
+/// may hand over to the first leader, which then leads again with what it remembers of its earlier term.
 async fn change_leader_twice(cluster: Rc<Cluster>, first: u64) {
     let (targeted_faults, world) = (&cluster.targeted_faults, &cluster.world);
     let (mut leader, mut changes) = (Some(first), 0);
     while let Some(id) = leader.filter(|_| changes < 2 && cluster.faults_enabled.get()) {
-        sleep(Duration::from_millis(
-            targeted_faults.between(0, 2 * world.message_ms_max + world.sync_ms_max),
-        ))
-        .await;
+        sleep(until_about_commit(&cluster)).await;
         let others: Vec<u64> = cluster
             .serving_members()
             .into_iter()
@@ -268,11 +265,8 @@ async fn change_leader_twice(cluster: Rc<Cluster>, first: u64) {
 /// Stops or isolates a member around the time at which it applies a compaction. It then meets that compaction together
 /// with many later entries, in a replay, or in a snapshot.
 async fn disturb_compaction(cluster: Rc<Cluster>, id: u64, index: u64) {
-    let (targeted_faults, world) = (&cluster.targeted_faults, &cluster.world);
-    sleep(Duration::from_millis(
-        targeted_faults.between(0, 2 * world.message_ms_max + world.sync_ms_max),
-    ))
-    .await;
+    let targeted_faults = &cluster.targeted_faults;
+    sleep(until_about_commit(&cluster)).await;
     if cluster.faults_enabled.get() {
         let is_unpublished = cluster
             .process(id)
@@ -295,6 +289,12 @@ async fn disturb_compaction(cluster: Rc<Cluster>, id: u64, index: u64) {
     targeted_faults.rest().await;
 }
 
+/// A random time up to what an appended entry needs to be committed.
+fn until_about_commit(cluster: &Cluster) -> Duration {
+    let commit_ms = 2 * cluster.world.message_ms_max + cluster.world.sync_ms_max;
+    Duration::from_millis(cluster.targeted_faults.between(0, commit_ms))
+}
+
 async fn run_now(cluster: &Rc<Cluster>, kind: FaultKind, duration: Duration) {
     let fault = Fault {
         number: 0,
@@ -305,7 +305,7 @@ async fn run_now(cluster: &Rc<Cluster>, kind: FaultKind, duration: Duration) {
     faults::run_fault(cluster, &fault).await;
 }
 
-/// One in this many messages about reads, entries of compactions and checkpoints can trigger a fault.
+/// These events are frequent, so only one in this many can trigger a fault.
 const READS_PER_MOMENT: u64 = 100;
 const COMPACTIONS_PER_MOMENT: u64 = 8;
 const CHECKPOINTS_PER_MOMENT: u64 = 8;

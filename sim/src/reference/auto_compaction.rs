@@ -60,7 +60,7 @@ impl Cluster {
             true => Ok(()),
             false => {
                 let details = format!(
-                    "entry {index} compacts revision {revision} of {written:?} without a request"
+                    "no client asked for entry {index}, and the retention does not allow it: it compacts revision {revision}, which was written at {written:?}"
                 );
                 Err(Failure::new("compaction", details))
             }

@@ -85,6 +85,12 @@ impl Model {
         self.auth.authorize(caller, access, &self.kv)
     }
 
+    /// Whether a CORRUPT alarm is active.
+    pub(super) fn is_corrupt(&self) -> bool {
+        let alarms = &self.cluster.alarms;
+        alarms.iter().any(|it| it.kind() == AlarmType::Corrupt)
+    }
+
     fn check(&mut self, command: &Command) -> Result<(), Error> {
         use Request::{Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
         let request = command.request();
@@ -92,13 +98,7 @@ impl Model {
             request,
             Put(_) | DeleteRange(_) | Txn(_) | Compact(_) | LeaseGrant(_) | LeaseRevoke(_)
         );
-        if is_of_client
-            && self
-                .cluster
-                .alarms
-                .iter()
-                .any(|it| it.kind() == AlarmType::Corrupt)
-        {
+        if is_of_client && self.is_corrupt() {
             return Err(Error::of(RequestError::Corrupt));
         }
         self.authorize(command.caller(), Access::Apply(request))

@@ -72,7 +72,7 @@ impl Observed {
 }
 
 impl Cluster {
-    /// Whether the reference applies to a member. It does not to one that was corrupted on purpose.
+    /// Whether the reference applies to a member. Members that were corrupted on purpose are exempt.
     pub(crate) fn has_reference_for(&self, id: u64) -> bool {
         self.world.skips_reference == 0 && !self.divergence.affects(id)
     }
@@ -274,7 +274,8 @@ impl Cluster {
     }
 }
 
-fn describe_request(request: &ClientRequest) -> String {
+/// A request to a member, for reports.
+pub(crate) fn describe_request(request: &ClientRequest) -> String {
     match request {
         ClientRequest::Propose(command) => describe(command),
         ClientRequest::Lock(lock) => describe(&lock.create),

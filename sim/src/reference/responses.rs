@@ -22,7 +22,7 @@ impl Reference {
     /// Registers a request that arrives at a member with this applied index.
     pub(super) fn register(&mut self, request: &ClientRequest, applied: u64) -> Pending {
         if let ClientRequest::Propose(command) = request {
-            // An automatic compaction may be equal to that of a client.
+            // An automatic compaction may be equal to that of a client, so compactions get no real limit.
             let is_compaction = matches!(command.request(), Request::Compact(_));
             *self.allowed.entry(fingerprint(command)).or_default() += if is_compaction {
                 u64::from(u32::MAX)
@@ -48,12 +48,16 @@ impl Reference {
             Auth, Corrupt, DeadlineExceeded, Kv, Lease, NoSpace, NotLeader, TooManyRequests,
         };
         match (&pending.request, response) {
-            (ClientRequest::Propose(command), Ok(ClientResponse::Applied(response))) => self
-                .check_result(
+            (ClientRequest::Propose(command), Ok(ClientResponse::Applied(response))) => {
+                // If the member knew of the alarm when the request arrived, earlier expiries precede its entry.
+                self.expiries_stopped |= self.at(pending.applied).is_some()
+                    && self.since(pending.applied).all(Model::is_corrupt);
+                self.check_result(
                     fingerprint(command),
                     &Ok(response.clone()),
                     pending.next_index..applied + 1,
-                ),
+                )
+            }
             (
                 ClientRequest::Propose(command),
                 Err(error @ (Kv(_) | Lease(_) | Auth(_) | NoSpace(_) | Corrupt)),
@@ -97,21 +101,22 @@ impl Reference {
         found: &Outcome,
         indexes: std::ops::Range<u64>,
     ) -> Result<(), String> {
-        let mut checked = Err(format!(
-            "the result is {}, but none of the entries {indexes:?} is this request",
-            brief(found)
-        ));
-        for index in indexes {
+        let mut wrong = None;
+        for index in indexes.clone() {
             if let Some((_, fingerprint, expected)) =
                 self.step(index).and_then(|it| it.command.as_ref())
                 && *fingerprint == command
-                && checked.is_err()
             {
-                checked = same("result", found, expected)
-                    .map_err(|why| format!("it is entry {index}:\n{why}"));
+                match same("result", found, expected) {
+                    Ok(()) => return Ok(()),
+                    Err(why) => wrong = Some(format!("it is entry {index}:\n{why}")),
+                }
             }
         }
-        checked
+        Err(wrong.unwrap_or_else(|| {
+            let found = brief(found);
+            format!("the result is {found}, but none of the entries {indexes:?} is this request")
+        }))
     }
 }
 

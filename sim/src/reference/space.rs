@@ -1,4 +1,4 @@
-//! A model of the quotas, the NOSPACE alarm and admission, as `docs/operating/quotas.md` describes them.
+//! A model of the quotas, the NOSPACE alarm and admission.
 
 use metastore_core::api::alarm::Alarm;
 use metastore_core::api::command::{Command, MemberAttributes, Request};
@@ -357,6 +357,7 @@ impl Space<'_> {
     }
 }
 
-fn is_nearly_full(used: u64, quota: u64) -> bool {
+/// Whether nine tenths of a quota are used.
+pub(crate) fn is_nearly_full(used: u64, quota: u64) -> bool {
     used >= quota - quota / 10
 }

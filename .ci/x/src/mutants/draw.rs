@@ -1,5 +1,5 @@
-//! Draws mutants at random from those that `cargo-mutants` generates. Nobody has seen them before, so their score is an
-//! honest estimate of how many real bugs the simulator finds.
+//! Draws mutants at random from those that `cargo-mutants` generates. Nobody has seen them before, so no check was
+//! written to find them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -16,7 +16,7 @@ const SCOPE: &str = "-f core/src/state.rs -f core/src/state/** -f core/src/mvcc/
     -e core/src/auth/token.rs -f core/src/raft/state_machine.rs -f core/src/member.rs -f core/src/member/** \
     -f core/src/storage/wal.rs -f core/src/storage/wal/** -f shell/disk/src/wal_* -f shell/disk/src/wal_file/**";
 
-/// Returns the first mutants that compile, in an order that depends on `seed`.
+/// Returns up to [`COUNT`] mutants that compile, in an order that depends on `seed`.
 pub(super) fn draw(seed: u64) -> Result<Vec<Mutant>, Failure> {
     let arguments = format!("mutants --list --diff -p metastore-core -p metastore-disk {SCOPE}");
     let listed = Child::new(CARGO_MUTANTS.path()?.display().to_string(), &arguments).output()?;
@@ -27,7 +27,7 @@ pub(super) fn draw(seed: u64) -> Result<Vec<Mutant>, Failure> {
         (seed, &mutant.name).hash(&mut hasher);
         hasher.finish()
     });
-    // About a quarter do not compile, mostly because a type has no default value.
+    // Some do not compile, for example because a type has no default value.
     mutants.truncate(2 * COUNT);
     loop {
         let unviable = tree::unviable(&mutants)?;

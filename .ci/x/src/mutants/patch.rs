@@ -3,6 +3,7 @@
 //! ```text
 //! A commit does not raise the revision.
 //! found by: answers, bank
+//! seeds: 100
 //! set: members=3,key_clients=1
 //! --- core/src/mvcc/write.rs
 //! @@ fn commit
@@ -15,8 +16,11 @@
 //! hunk that begins with `@@ items` adds helpers to the end of the file. All other lines are optional:
 //!
 //! - `found by:` names checkers that must each find the mutant. Otherwise any failure counts.
+//! - `seeds:` is the number of seeds within which it must be found. It takes precedence over `--seeds`.
 //! - `set:` overrides parameters of the worlds.
 //! - `missed:` explains why the simulator does not find the mutant.
+//!
+//! A constant function or one that returns an opaque type cannot be patched, because it cannot have a runtime switch.
 
 use std::fs;
 use std::ops::Range;
@@ -75,6 +79,13 @@ pub(super) fn parse(
                 let checkers = checkers.trim_start_matches("by: ").split(", ");
                 mutant.checkers = checkers.map(str::to_owned).collect();
             }
+            ("seeds:", seeds) => {
+                mutant.seeds = Some(
+                    seeds
+                        .parse()
+                        .map_err(|_| format!("`{line}` needs a number"))?,
+                );
+            }
             ("set:", parameters) => mutant.set = Some(parameters.into()),
             ("missed:", why) => mutant.missed = Some(why.into()),
             _ if file.is_empty() => {}
@@ -114,7 +125,10 @@ fn place_in(source: &str, function: &str, old: &str) -> Result<Range<usize>, Str
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::mutants::NO_RESULT;
 
     #[test]
     fn a_patch_must_match_exactly_one_place_in_its_function() {
@@ -124,6 +138,24 @@ mod tests {
         for wrong in ["one\n-x()", "one\n- ", "one", "three\n-x()"] {
             assert!(parsed(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn the_proofs_name_real_checkers_and_a_bound() {
+        let mut mutants = read_all().expect("all patches apply");
+        mutants.retain(|it| !it.checkers.is_empty());
+        for it in &mutants {
+            assert!(matches!(it.seeds, Some(1..=200)), "{}", it.name);
+            assert_eq!(it.missed, None, "{}", it.name);
+        }
+        let checkers: BTreeSet<&str> = mutants
+            .iter()
+            .flat_map(|it| &it.checkers)
+            .map(String::as_str)
+            .collect();
+        // An assertion is no checker, and a run without a result proves nothing.
+        assert!(!checkers.contains("invariant") && !checkers.contains(NO_RESULT));
+        assert!(checkers.len() >= 15, "{checkers:?}");
     }
 
     #[test]

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{self, Cursor};
 
 use metastore_checkers::revision_history::RevisionHistory;
-use metastore_core::etcd_snapshot::{Database, Export, FileChain, Import, LeaseTime};
+use metastore_core::etcd_snapshot::{Database, Export, FileChain, LeaseTime};
 use metastore_core::state::StateView;
 use metastore_proto::etcdserverpb::RangeRequest;
 
-use super::{bytes_of, restore};
+use super::{bytes_of, import, restore};
 use crate::reference::difference::same;
 use crate::runner::rng::Rng;
 
@@ -102,22 +102,8 @@ pub(super) fn check_full_disk(
         ));
     }
     let mut disk = vec![0; rng.index(checkpoint_bytes * 9 / 10)];
-    let mut import = || {
-        let (mut records, mut chain) = (Vec::new(), FileChain::new(None, true));
-        chain.read(&file, |it| {
-            records.push(it);
-            Ok(())
-        })?;
-        records.sort_by(|one, other| one.key().cmp(other.key()));
-        let mut import = Import::new(
-            Cursor::new(&mut disk[..]),
-            chain.into_metadata().expect("a file was read"),
-            1,
-        )?;
-        records.into_iter().try_for_each(|it| import.push(it))?;
-        import.finish(&BTreeMap::from([(1, Vec::new())]))
-    };
-    match import() {
+    let import = import(&[file], None, |_| (), Cursor::new(&mut disk[..]));
+    match import.and_then(|it| it.finish(&BTreeMap::from([(1, Vec::new())]))) {
         Err(error) if error.kind() == io::ErrorKind::WriteZero => Ok(()),
         other => Err(format!(
             "a restore to a full disk yields {:?}",

@@ -101,7 +101,7 @@ impl Draw<'_> {
             (alarm.member_id, alarm.kind) =
                 (member_id, if self.odds(800) { kind } else { alarm.kind });
         }
-        // Below cluster version 3, members raised the alarm of a full store with such an entry.
+        // A NOSPACE alarm like those that a full store raises, which end when space is freed.
         if alarm.kind == 1 && self.model.cluster.version >= 3 && self.odds(150) {
             alarm.until_bytes = Some(self.model.usage().bytes);
         }

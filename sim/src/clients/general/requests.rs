@@ -41,7 +41,7 @@ impl Draw<'_> {
         let number = self.client.rng.between(0, self.many_keys);
         let name = match self.client.rng.index(4) {
             0 if self.many_keys > 0 => format!("n{number:02}"),
-            // The core treats keys differently that share more than it stores inline, or far more.
+            // Keys with a long or very long common prefix take other paths through the key index.
             1 if self.many_keys > 0 => format!(
                 "b/{}/{number}",
                 "long".repeat(if number.is_multiple_of(4) { 70 } else { 8 })

@@ -14,7 +14,7 @@ use super::reads::compare;
 use super::requests::Draw;
 use crate::cluster::Process;
 use crate::reference::difference::same;
-use crate::reference::{Model, hash_kv, retained};
+use crate::reference::{Model, hash_kv, is_nearly_full, retained};
 
 pub(super) fn check(mut draw: Draw<'_>, process: &Process, caller: &Caller) {
     let (name, lease, (key, end)) = (draw.name(), draw.lease(), draw.read_interval());
@@ -96,9 +96,8 @@ fn check_space(published: &Published, model: &Model) -> Result<(), String> {
         &published.view.key_count(),
         &model.kv.newest().len(),
     )?;
-    let is_near = |used, limit: Option<quota::Limit>| {
-        limit.is_some_and(|it| used >= it.bytes - it.bytes / 10)
-    };
+    let is_near =
+        |used, limit: Option<quota::Limit>| limit.is_some_and(|it| is_nearly_full(used, it.bytes));
     let is_full =
         is_near(usage.bytes, limits.backend) || is_near(usage.memory_bytes, limits.memory);
     same("is_nearly_full", &usage.is_nearly_full(limits), &is_full)?;

@@ -1,8 +1,8 @@
 //! Starts members on copies of a disk with which an operator or another program has tampered.
 //!
 //! A member in the cluster can lose its disk only once, and only if the others keep a quorum. Copies have no such limit,
-//! so any file can be changed in any way. The start must then either fail with an error that names a path, or find
-//! exactly what it finds on the intact copy.
+//! so any file can be tampered with. The start must then either fail with an error that names a path, or find the
+//! same vote, log and state as on the intact copy.
 
 use std::path::{Path, PathBuf};
 
