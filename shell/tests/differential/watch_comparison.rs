@@ -21,6 +21,7 @@ pub(crate) fn watch_difference(actual: &Watcher, reference: &Watcher) -> Option<
             keep_only_whether_ids_are_filled(header);
         }
     }
+    restore_what_etcd_has_lost(&mut expected, &actual);
     if actual.cut_short {
         let both = actual.events.len().min(expected.events.len());
         actual.events.truncate(both);
@@ -37,6 +38,21 @@ pub(crate) fn watch_difference(actual: &Watcher, reference: &Watcher) -> Option<
         expected: shown(&expected, &actual),
         actual: shown(&actual, &expected),
     })
+}
+
+/// A compaction of etcd 3.7.5 sometimes drops a record that is still current at the compact revision. The subject must
+/// keep it, so its event is compared with the one that etcd itself reported before the compaction.
+fn restore_what_etcd_has_lost(reference: &mut Watcher, actual: &Watcher) {
+    let kept = reference.creation.kept_at_start.iter();
+    for (place, (kept, event)) in kept.zip(&actual.events).enumerate() {
+        let is_kept = |it: &Event| (it.r#type, &it.kv) == (kept.r#type, &kept.kv);
+        if is_kept(event)
+            && place <= reference.events.len()
+            && !reference.events.iter().any(is_kept)
+        {
+            reference.events.insert(place, event.clone());
+        }
+    }
 }
 
 /// If a client cancels at once, the server may or may not first report that a compaction cancelled the watcher.

@@ -271,6 +271,28 @@ fn a_put_at_the_compact_revision_need_not_be_kept_if_a_filter_hides_the_delete_a
     ));
 }
 
+#[test]
+fn only_etcd_may_lose_an_event_at_the_compact_revision() {
+    let [kept, other, after] = [
+        put("a", COMPACTED),
+        put("b", COMPACTED),
+        put("b", COMPACTED + 1),
+    ];
+    let served = |received: &[Event]| {
+        let mut served = watcher(
+            &everything(COMPACTED),
+            &[created(0), events(0, 9, received)],
+        );
+        served.creation.kept_at_start = vec![kept.clone(), other.clone()];
+        served
+    };
+    let mut all = [kept.clone(), other.clone(), after];
+    assert!(same(&served(&all), &served(&all[1..])));
+    assert!(!same(&served(&all[1..]), &served(&all)));
+    all[0].kv.as_mut().expect("a record").value.push(0);
+    assert!(!same(&served(&all), &served(&all[1..])));
+}
+
 fn transcript_of(
     request: &WatchCreateRequest,
     responses: &[WatchResponse],
