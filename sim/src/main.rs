@@ -16,6 +16,8 @@ mod cluster;
 #[cfg(madsim)]
 mod command_line;
 #[cfg(madsim)]
+mod contract;
+#[cfg(madsim)]
 mod faults;
 #[cfg(madsim)]
 mod perf;

@@ -27,10 +27,12 @@ mod auto_compaction;
 pub(crate) mod difference;
 mod model;
 mod observer;
+pub(crate) mod reconfiguration;
 mod records;
 mod responses;
 mod space;
 mod states;
+pub(crate) mod work;
 
 use difference::{brief, same};
 pub(crate) use model::Model;
@@ -110,7 +112,7 @@ impl Reference {
         let (index, mut model) = (self.next_index(), self.newest().clone());
         let (found, mut checked) = (self.replica.apply(entry), Ok(()));
         let command = command_of(entry).zip(found).map(|(command, found)| {
-            // The model has no measure of work. The members must still agree on this error, and nothing may change.
+            // The model only estimates work. The members must still agree on this error, and nothing may change.
             let is_too_costly = found == Err(ApplyError::Kv(KvError::TooManyOperations));
             let found = found.map_err(|it| error_text(&it.into()));
             let expected = model.apply(index, command, is_too_costly);
@@ -120,6 +122,7 @@ impl Reference {
         let membership = self.replica.membership();
         if membership.log_id().is_some_and(|it| it.index() == index) {
             model.change_membership(&Configuration::of(membership).expect("it has a log id"));
+            checked = reconfiguration::check_step(&self.newest().members, &model.members);
         }
         let state = self.replica.state().whole();
         let checked = checked.and_then(|()| states::check_model(&state, &model, self.newest()));

@@ -6,6 +6,7 @@ pub(crate) mod constants;
 mod corruption;
 mod costs;
 pub(crate) mod coverage;
+mod drills;
 pub(crate) mod features;
 mod final_phase;
 mod full_store;

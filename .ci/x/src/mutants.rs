@@ -6,15 +6,12 @@
 mod draw;
 mod patch;
 mod score;
+mod search;
 mod tree;
 mod weave;
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::process::Command;
-use std::sync::{Mutex, OnceLock};
-use std::thread;
 
 use crate::command::{Failure, Outcome};
 use crate::verbs::misuse;
@@ -23,6 +20,8 @@ use score::Score;
 /// The numbers of seeds within which a patch and a drawn mutant count as found.
 const SEEDS: u64 = 100;
 const DRAWN_SEEDS: u64 = 200;
+/// The usual number of mutants in a draw.
+const DRAWN_COUNT: u64 = 60;
 /// Half of the patches that name a checker must be found within this number of seeds.
 const PROOFS_MEDIAN_MAX: u64 = 50;
 /// The same for the other patches.
@@ -31,9 +30,6 @@ const OTHERS_MEDIAN_MAX: u64 = 99;
 const FOUND_PERCENT_MIN: usize = 90;
 const DRAWN_PERCENT_MIN: usize = 60;
 
-/// Limits on CPU seconds and on memory in KiB, because a mutant may loop or allocate forever. Both are many times what
-/// a seed needs.
-const LIMITS: &str = "ulimit -t 15; ulimit -v 4000000; ulimit -c 0";
 /// Stands in for the checker when a run has crashed or exceeded its limits.
 const NO_RESULT: &str = "no-result";
 
@@ -48,6 +44,8 @@ struct Mutant {
     seeds: Option<u64>,
     set: Option<String>,
     missed: Option<String>,
+    /// The file and the signature of the function that a drawn mutant changes. It is `None` for a patch.
+    function: Option<String>,
 }
 
 /// Replaces the bytes at `place`, which lie within the body of a function.
@@ -59,22 +57,27 @@ struct Edit {
 }
 
 /// The result for one mutant.
+#[derive(Debug, PartialEq)]
 enum Verdict {
     /// The mutant was found with this seed, by these checkers.
     Found(u64, String),
-    /// The mutant was missed, although this many seeds ran its function.
-    Missed(usize),
+    /// The mutant was missed, although `ran` seeds ran its function and `changed` of them took another course.
+    Missed { ran: u64, changed: u64 },
 }
 
-/// Implements `cargo x mutants`, which takes `[--seeds N] [--every N] [--draw SEED] [name…]`. Fails if a
+/// Implements `cargo x mutants`, which takes `[--seeds N] [--every N] [--draw SEED [--count N]] [name…]`. Fails if a
 /// mutant is missed and its patch does not say why, or if too few are found.
 pub(crate) fn mutants(arguments: &[String]) -> Outcome {
-    let mut names = arguments;
-    let seeds = take_number(&mut names, "--seeds")?;
-    let every = take_number(&mut names, "--every")?.unwrap_or(1);
-    let draw = take_number(&mut names, "--draw")?;
+    let names = &mut arguments.to_vec();
+    let seeds = take_number(names, "--seeds")?;
+    let every = take_number(names, "--every")?.unwrap_or(1);
+    let draw = take_number(names, "--draw")?;
+    let count = take_number(names, "--count")?.unwrap_or(DRAWN_COUNT);
     let (all, seeds) = match draw {
-        Some(seed) => (draw::draw(seed)?, seeds.unwrap_or(DRAWN_SEEDS)),
+        Some(seed) => (
+            draw::draw(seed, usize::try_from(count).unwrap_or(usize::MAX))?,
+            seeds.unwrap_or(DRAWN_SEEDS),
+        ),
         None => (
             patch::read_all().map_err(Failure::new)?,
             seeds.unwrap_or(SEEDS),
@@ -92,14 +95,14 @@ pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     let chosen = others
         .chain(proofs)
         .filter(|it| names.is_empty() || names.contains(&it.name));
-    let most_seeds = all.iter().filter_map(|it| it.seeds).fold(seeds, u64::max);
-    let baseline = Baseline((0..most_seeds).map(|_| OnceLock::new()).collect());
-    let verdicts = in_parallel(chosen.collect(), |mutant| {
-        let verdict = search(mutant, mutant.seeds.unwrap_or(seeds), &baseline)?;
-        println!("{}", line(mutant, &verdict));
-        Ok((mutant, verdict))
-    });
-    let verdicts = verdicts.into_iter().collect::<Result<Vec<_>, Failure>>()?;
+    let chosen: Vec<&Mutant> = chosen.collect();
+    let verdicts = search::search(&chosen, seeds, &tree::run).map_err(Failure::new)?;
+    let mut verdicts: Vec<_> = chosen.into_iter().zip(verdicts).collect();
+    // The misses come last, where the end of a log shows them.
+    verdicts.sort_by_key(|it| matches!(it.1, Verdict::Missed { .. }));
+    for (mutant, verdict) in &verdicts {
+        println!("{}", line(mutant, verdict));
+    }
     let whole = Score::of(&verdicts, |_| true);
     println!("{whole}");
     let percent_min = draw.map_or(FOUND_PERCENT_MIN, |_| DRAWN_PERCENT_MIN);
@@ -151,131 +154,27 @@ fn check_names(all: &[Mutant], names: &[String]) -> Outcome {
     }
 }
 
-/// Takes a flag with its number, if the arguments begin with it.
-fn take_number(arguments: &mut &[String], flag: &str) -> Result<Option<u64>, Failure> {
-    if arguments.first().is_none_or(|it| it != flag) {
+/// Removes a flag with its number from the arguments, if they have it.
+fn take_number(arguments: &mut Vec<String>, flag: &str) -> Result<Option<u64>, Failure> {
+    let Some(at) = arguments.iter().position(|it| it == flag) else {
         return Ok(None);
-    }
+    };
     let number = arguments
-        .get(1)
+        .get(at + 1)
         .and_then(|it| it.parse().ok())
         .filter(|it| *it > 0);
     let number = number.ok_or_else(|| misuse(format!("{flag} takes a positive number")))?;
-    *arguments = &arguments[2..];
+    arguments.drain(at..at + 2);
     Ok(Some(number))
-}
-
-/// The runs of seeds 1, 2, … without a mutant. Each is made when it is first needed.
-struct Baseline(Vec<OnceLock<Result<BTreeSet<String>, String>>>);
-
-impl Baseline {
-    /// Whether a seed runs the function of a mutant. The seed must pass, or it would appear to find every mutant.
-    fn reaches(&self, seed: u64, mutant: &Mutant) -> Result<bool, String> {
-        let slot = &self.0[usize::try_from(seed - 1).expect("a seed of the baseline")];
-        let reached = slot.get_or_init(|| {
-            let text = run_unchanged(seed, None)?;
-            let names = text
-                .lines()
-                .filter_map(|line| line.strip_prefix("reached "));
-            Ok(names.map(str::to_owned).collect())
-        });
-        Ok(reached.as_ref()?.contains(&mutant.name))
-    }
-}
-
-/// Runs seeds until the mutant is found: by each of its checkers if it names any, and otherwise by any failure.
-fn search(mutant: &Mutant, seeds: u64, baseline: &Baseline) -> Result<Verdict, Failure> {
-    let (mut wanted, mut tried) = (mutant.checkers.clone(), 0);
-    let set = mutant.set.as_deref();
-    for seed in 1..=seeds {
-        if set.is_none() && !baseline.reaches(seed, mutant).map_err(Failure::new)? {
-            continue;
-        }
-        tried += 1;
-        let Some(checker) = run(seed, &mutant.name, set).map_err(Failure::new)?.1 else {
-            continue;
-        };
-        if checker == NO_RESULT && !mutant.checkers.is_empty() {
-            let name = &mutant.name;
-            return Err(Failure::new(format!("{name}: seed {seed} has no result")));
-        }
-        wanted.retain(|it| *it != checker);
-        if wanted.is_empty() {
-            // The baseline says nothing about a world with other parameters.
-            if set.is_some() {
-                run_unchanged(seed, set).map_err(Failure::new)?;
-            }
-            let by = match mutant.checkers.is_empty() {
-                true => checker,
-                false => mutant.checkers.join(" and "),
-            };
-            return Ok(Verdict::Found(seed, by));
-        }
-    }
-    Ok(Verdict::Missed(tried))
-}
-
-/// The output of a seed that must pass.
-fn run_unchanged(seed: u64, set: Option<&str>) -> Result<String, String> {
-    match run(seed, "", set)? {
-        (text, None) => Ok(text),
-        (_, Some(checker)) => Err(format!(
-            "seed {seed} fails without a mutant: {checker} {}",
-            set.unwrap_or_default()
-        )),
-    }
-}
-
-/// The output of a seed, and the checker that failed.
-fn run(seed: u64, mutant: &str, set: Option<&str>) -> Result<(String, Option<String>), String> {
-    let output = Command::new("sh")
-        .args([
-            "-c",
-            &format!("{LIMITS}; exec \"$0\" {seed} --brief \"$@\""),
-        ])
-        .arg(tree::program())
-        .args(set.map(|it| format!("--set={it}")))
-        .env("MUTANT", mutant)
-        .output()
-        .map_err(|error| format!("cannot run a seed: {error}"))?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let checker = text
-        .lines()
-        .find_map(|line| line.strip_prefix("FAILED ")?.split(' ').next());
-    let failed = (!output.status.success()).then(|| checker.unwrap_or(NO_RESULT).to_owned());
-    Ok((text, failed))
 }
 
 fn line(mutant: &Mutant, verdict: &Verdict) -> String {
     let name = &mutant.name;
     match (verdict, &mutant.missed) {
         (Verdict::Found(seed, checker), _) => format!("{name}: found in seed {seed} by {checker}"),
-        (Verdict::Missed(seeds), Some(why)) => format!("{name}: missed in {seeds} seeds: {why}"),
-        (Verdict::Missed(seeds), None) => format!("{name}: MISSED in {seeds} seeds that run it"),
-    }
-}
-
-/// The results for all items in their order, computed on all processors.
-fn in_parallel<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
-    let (items, results) = (
-        Mutex::new(items.into_iter().enumerate()),
-        Mutex::new(Vec::new()),
-    );
-    let next = || items.lock().expect("no worker panics").next();
-    thread::scope(|scope| {
-        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                while let Some((place, item)) = next() {
-                    let result = work(item);
-                    results
-                        .lock()
-                        .expect("no worker panics")
-                        .push((place, result));
-                }
-            });
+        (Verdict::Missed { ran, .. }, Some(why)) => format!("{name}: missed in {ran} seeds: {why}"),
+        (Verdict::Missed { ran, changed }, None) => {
+            format!("{name}: MISSED; {ran} seeds run it, and it changes the course of {changed}")
         }
-    });
-    let mut results = results.into_inner().expect("no worker panics");
-    results.sort_by_key(|(place, _)| *place);
-    results.into_iter().map(|(_, result)| result).collect()
+    }
 }

@@ -53,6 +53,14 @@ pub enum MessageKind {
     RemovalNotice,
     /// A leader transfer request.
     Transfer,
+    /// The leader's reply to a read index request.
+    ReadIndex,
+    /// Renewals and time-to-live requests for the leader.
+    LeaseRequests,
+    /// A request for the member list.
+    ListMembers,
+    /// The state hashes of a corruption check.
+    Compare,
     /// Anything else.
     Other,
 }
@@ -146,6 +154,26 @@ impl Body {
 
 #[cfg(feature = "simulation")]
 impl PeerMessage {
+    /// The number of each forwarded request or response in this message, and the bytes with which it counts against
+    /// [`crate::config::MemberLimits::message_bytes`]. Raft's own messages have no such parts.
+    pub fn parts(&self) -> Vec<(u64, usize)> {
+        let Body::Forwarded(forwarded) = &self.body else {
+            return Vec::new();
+        };
+        match forwarded {
+            Forwarded::Proposals { proposals, .. } => proposals
+                .iter()
+                .map(|(number, it)| (*number, it.encoded_len()))
+                .collect(),
+            Forwarded::LeaseResponses(responses) => responses
+                .iter()
+                .map(|(number, it)| (*number, it.as_ref().map_or(0, LeaseResponse::encoded_size)))
+                .collect(),
+            Forwarded::LeaseRequests(requests) => requests.iter().map(|it| (it.token, 0)).collect(),
+            _ => vec![(self.call, 0)],
+        }
+    }
+
     /// Messages with which a non-member could harm a member, for the simulator. They claim that `to` was removed, and
     /// that `from` leads in `term`.
     pub fn from_non_member(from: u64, to: u64, term: u64) -> Vec<Self> {
@@ -202,7 +230,11 @@ impl PeerMessage {
             Body::Forwarded(Forwarded::LeadershipCheck { .. }) => MessageKind::LeadershipCheck,
             Body::Forwarded(Forwarded::NoReadIndex) => MessageKind::NoReadIndex,
             Body::Forwarded(Forwarded::Change { .. }) => MessageKind::Change,
-            Body::Request(_) | Body::Reply(_) | Body::Forwarded(_) => MessageKind::Other,
+            Body::Forwarded(Forwarded::ReadIndex { .. }) => MessageKind::ReadIndex,
+            Body::Forwarded(Forwarded::LeaseRequests(_)) => MessageKind::LeaseRequests,
+            Body::Request(Request::ListMembers) => MessageKind::ListMembers,
+            Body::Request(Request::Compare(_)) => MessageKind::Compare,
+            Body::Reply(_) | Body::Forwarded(_) => MessageKind::Other,
         }
     }
 

@@ -43,7 +43,7 @@ pub fn record_after_put(
 }
 
 /// Whether `key` is in the range of a request.
-pub(crate) fn in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
+pub fn in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     match end {
         [] => key == start,
         [0] => start <= key,

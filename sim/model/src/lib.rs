@@ -20,7 +20,7 @@ pub mod validate;
 pub mod watch;
 
 pub use error::Error;
-pub use keys::{Key, KeyChange, Keys, at_or_after, record_after_put};
+pub use keys::{Key, KeyChange, Keys, at_or_after, in_range, record_after_put};
 pub use range::RangeResult;
 pub use store::Model;
 pub use transaction::Transaction;

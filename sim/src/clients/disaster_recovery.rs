@@ -131,11 +131,15 @@ fn serve(
             key: b"alone".to_vec(),
             ..PutRequest::default()
         };
-        let response = lone.propose(Request::Put(put))?;
+        let put = Request::Put(put);
+        let response = lone.propose(put.clone())?;
         let is_full = matches!(response, Err(RequestError::NoSpace(_)))
             && cluster.world.quota_bytes.is_some();
         if let (Err(error), None, false) = (response, published.alarms().next(), is_full) {
             return Err(format!("it rejects a write: {error:?}"));
+        }
+        if published.alarms().next().is_none() && rng.permille(200) {
+            lone.check_auto_compaction(&put)?;
         }
         lone.member.validate();
         expected = lone.member.published().view.clone();

@@ -185,7 +185,13 @@ async fn submit(
             }
             return None;
         }
-        (Ok(_), request) => reads::check_cost(client, process, request),
+        (Ok(_), request) => {
+            reads::check_cost(client, process, request);
+            let mut rng = Rng::new(client.rng.next_u64(), "edge");
+            reads::compare(client, process, request, |published, model| {
+                model.check_edge(published, &command, &mut rng)
+            });
+        }
         // A member that lags would have admitted it, so the checks at apply have to be enough.
         (Err(AdmissionError::Denied(_) | AdmissionError::NoSpace(_)), _)
             if client.rng.permille(500) => {}

@@ -9,6 +9,7 @@ use metastore_core::raft::types::Vote;
 use metastore_core::state::published::Published;
 
 use crate::cluster::{Cluster, Process};
+use crate::contract::Contract;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
 use crate::story::event::Kind;
@@ -148,6 +149,24 @@ impl Cluster {
                 .sometimes
                 .saw_if(segments > 1, Situation::ReplayedFromLaterBase),
             Err(failure) => self.fail(failure),
+        }
+    }
+
+    /// Runs a check of the contract between a process and its member.
+    pub(super) fn check_contract(
+        &self,
+        process: &Process,
+        check: impl FnOnce(&mut Contract) -> Result<(), String>,
+    ) {
+        if self.world.skips_reference == 0
+            && let Err(why) = check(&mut process.contract.borrow_mut())
+        {
+            self.fail_at(
+                "contract",
+                process.id,
+                process.published.borrow().applied,
+                why,
+            );
         }
     }
 

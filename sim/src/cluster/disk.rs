@@ -28,6 +28,7 @@ use segment_queue::SegmentQueue;
 
 mod damage;
 mod files;
+mod forgery;
 mod page_cache;
 pub(crate) mod restarts;
 mod segment_queue;
@@ -341,6 +342,10 @@ impl Disk {
         self.directory_id = identity.directory_id();
         let opened = recovery::open(&mut data, &identity, self.settings.wal, Loading::Sequential);
         let opened = opened.map_err(|it| it.to_string())?;
+        assert!(
+            opened.torn.as_ref().is_none_or(|it| it.dropped_bytes > 0),
+            "a torn write has bytes"
+        );
         let covered = opened.recovered.log.purged.map(|at| at.index());
         self.found = Found {
             is_empty: opened.has_empty_log(),

@@ -71,6 +71,8 @@ pub(crate) struct StateSummary {
     pub(crate) applied: u64,
     pub(crate) revision: i64,
     pub(crate) state_hash: u64,
+    /// The response to the Hash method of the maintenance API.
+    api_hash: u32,
     /// The size of the store in bytes, including records that background compaction has not yet removed.
     pub(crate) bytes_in_use: u64,
     pub(crate) leader: Option<u64>,
@@ -83,6 +85,7 @@ impl StateSummary {
             applied: published.applied,
             revision: published.view.revision(),
             state_hash: member.state_hash(),
+            api_hash: published.hash(),
             bytes_in_use: published.bytes_in_use,
             leader: published.leader,
         }
@@ -127,7 +130,13 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
             .events()
             .is_multiple_of(LONG_STEP_EVERY)
             .then_some(Input::StepEnded);
-        for input in inputs.into_iter().flatten().chain(ended) {
+        // A tick may come at any time. One before its timeout shows whether the member has work without a timer.
+        let early = (cluster.trace.events() % EARLY_TICK_EVERY == 1).then_some(Input::Tick);
+        for input in early
+            .into_iter()
+            .chain(inputs.into_iter().flatten())
+            .chain(ended)
+        {
             removed |= step(&cluster, &process, &mut member, Some(input));
             if !process.alive.get() {
                 return;
@@ -158,13 +167,21 @@ fn step(
         let at = process.clock.at(now());
         process.recording.borrow_mut().input(at, &input);
         cluster.observe_input(process, &input);
+        cluster.check_contract(process, |it| {
+            it.input(at, member.published(), &input);
+            Ok(())
+        });
         member.handle(at, activity.describe(input));
         process.is_deleting.set(member.is_deleting());
+        process
+            .deleting_steps
+            .update(|it| it + u64::from(member.is_deleting()));
     }
     observe_membership(cluster, process, member);
     let removed = perform(cluster, process, member);
     if process.alive.get() {
         cluster.observe_state(process, member);
+        cluster.check_contract(process, |it| it.end_step(member));
     }
     removed
 }
@@ -183,6 +200,9 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
     while let Some(output) = member.poll_output() {
         process.recording.borrow_mut().output(&output);
         cluster.observe_output(process, &output);
+        cluster.check_contract(process, |it| {
+            it.output(&process.published.borrow(), &output)
+        });
         match output {
             Output::Disk(op) => perform_disk(cluster, process, op),
             Output::Send { to, message } => {
@@ -198,7 +218,8 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             Output::Publish(published) => publish(cluster, process, member, published),
             Output::Response { token, result } => respond(cluster, process, token, result),
             Output::Compacted { revision } => cluster.check_compacted(process, member, revision),
-            Output::Login { .. } | Output::AttributesPublished => {}
+            Output::Login { .. } => {}
+            Output::AttributesPublished => process.is_unannounced.set(false),
             Output::Removed => removed = true,
             Output::Directories(check) => cluster.handshakes.set_known(process.id, &check.known),
             Output::LostDirectory { .. } => cluster.lost_directory(process.id),
@@ -418,5 +439,7 @@ fn respond(
 
 /// One in this many steps is reported to the member as a long one.
 const LONG_STEP_EVERY: u64 = 64;
+/// One in this many steps is preceded by a tick.
+const EARLY_TICK_EVERY: u64 = 16;
 /// Entries between two checks of all invariants, which read the whole state.
 const VALIDATE_EVERY: u64 = 16;

@@ -15,9 +15,13 @@ use metastore_core::storage::checkpoint::Encoder;
 
 use super::Cluster;
 use super::disk::Disk;
+use crate::reference::difference::same;
 
 /// It has to lead, and to answer, within this time.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// As in etcd, auto compaction by revisions runs every five minutes. Only a lone member lives that long.
+const COMPACTION_PERIOD: Duration = Duration::from_secs(300);
+const REVISIONS_KEPT: u32 = 3;
 
 /// The member, while it runs.
 pub(crate) struct LoneMember<'a> {
@@ -37,8 +41,7 @@ impl<'a> LoneMember<'a> {
         recovered: Recovered,
     ) -> Result<Self, String> {
         let settings = MemberConfig {
-            known_members: Default::default(),
-            auto_compaction: AutoCompaction::Off,
+            auto_compaction: AutoCompaction::Revisions(REVISIONS_KEPT.into()),
             directory_id: disk.directory_id(),
             ..cluster.settings(id, 1, seed, false)
         };
@@ -65,6 +68,44 @@ impl<'a> LoneMember<'a> {
             .handle(self.now, Input::Requests(vec![(1, command)]));
         self.run_until("a write gets no response", |it| it.response.is_some())?;
         Ok(self.response.take().expect("it has come"))
+    }
+
+    /// Lets two periods of auto compaction pass, and checks that it compacts at their ends and keeps its retention.
+    pub(crate) fn check_auto_compaction(&mut self, write: &Request) -> Result<(), String> {
+        for period in 1..=2 {
+            let before = self.member.published().view.compact_revision();
+            let due = COMPACTION_PERIOD * period;
+            self.jump_to(due - TIMEOUT)?;
+            // The response does not matter, because a full store is compacted too.
+            _ = self.propose(write.clone())?;
+            let view = &self.member.published().view;
+            same(
+                "compact_revision before auto compaction",
+                &view.compact_revision(),
+                &before,
+            )?;
+            self.jump_to(due - Duration::from_nanos(1))?;
+            let wanted = self.member.published().view.revision() - i64::from(REVISIONS_KEPT);
+            self.jump_to(due)?;
+            self.run_until(
+                "auto compaction does not keep exactly its retention",
+                |it| {
+                    it.member.published().view.compact_revision()
+                        == if wanted > 0 {
+                            before.max(wanted)
+                        } else {
+                            before
+                        }
+                },
+            )?;
+        }
+        Ok(())
+    }
+
+    fn jump_to(&mut self, time: Duration) -> Result<(), String> {
+        self.now = time;
+        self.member.handle(time, Input::Tick);
+        self.run_until("it never rests", |it| it.member.poll_timeout() > Some(time))
     }
 
     fn run_until(

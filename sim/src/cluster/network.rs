@@ -84,6 +84,9 @@ impl Network {
         let mut copies = vec![(takes(&mut self.rng), self.rng.permille(lost))];
         if self.rng.permille(twice) {
             copies.push((takes(&mut self.rng) * 3, false));
+        } else if !message.parts().is_empty() && self.rng.permille(4 * twice) {
+            // Forwarded requests are retried after pauses of up to 100 ms. A copy this late meets a later attempt.
+            copies.push((Duration::from_millis(self.rng.between(5, 200)), false));
         }
         copies
     }

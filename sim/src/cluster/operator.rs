@@ -142,6 +142,17 @@ impl Cluster {
                 format!("all members have version {VERSION}, and the cluster has {version}");
             return Err(Failure::new("liveness", details));
         }
+        let mut processes = published
+            .committed_members
+            .iter()
+            .filter_map(|it| self.process(it.id));
+        if let Some(process) = processes.find(|it| it.is_unannounced.get()) {
+            let details = format!(
+                "m{} never reports that its attributes are published",
+                process.id
+            );
+            return Err(Failure::new("liveness", details));
+        }
         let started = self.operator.attributes.borrow();
         let smallest = |bytes: fn(&MemberAttributes) -> u64| {
             let voters = published

@@ -23,6 +23,7 @@ use super::driver::{self, Call};
 use super::recording::Recording;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
 use super::{Cluster, storage};
+use crate::contract::Contract;
 use crate::faults;
 use crate::faults::schedule::DiskError;
 use crate::reference::Observed;
@@ -55,6 +56,7 @@ pub(crate) struct Process {
     pub(crate) published: PublishedViews,
     pub(crate) last_published: RefCell<LastPublished>,
     pub(crate) observed: RefCell<Observed>,
+    pub(crate) contract: RefCell<Contract>,
     pub(crate) seen_membership: Cell<SeenMembership>,
     /// Whether it considers itself the leader, and the last term in which it did.
     pub(crate) leads: Cell<bool>,
@@ -69,6 +71,10 @@ pub(crate) struct Process {
     pub(crate) kept: RefCell<Kept>,
     /// Whether it is applying an entry that deletes many keys.
     pub(crate) is_deleting: Cell<bool>,
+    /// The number of steps that have ended in the middle of such an entry.
+    pub(crate) deleting_steps: Cell<u64>,
+    /// Whether it has attributes, and has not yet reported that they are published.
+    pub(crate) is_unannounced: Cell<bool>,
     /// When its last pause ended.
     pub(crate) last_paused: Cell<Option<Duration>>,
     /// The clients' requests without a response, by token.
@@ -127,17 +133,8 @@ impl Cluster {
         if faults::is_suspended(self, id) {
             clock.suspend(now());
         }
-        let bootstraps = id <= self.world.members && self.disk(id).borrow().found().is_empty;
-        // In quiescence a restart must not change the state.
-        let publishes = !self.quiescent.get() || incarnation == 1;
-        let attributes = publishes.then(|| self.draw_attributes(id, incarnation));
-        let version = attributes.as_ref().map_or(VERSION, |it| it.version);
-        let settings = MemberConfig {
-            version,
-            attributes,
-            directory_id: self.disk(id).borrow().directory_id(),
-            ..self.settings(id, incarnation, seed, bootstraps)
-        };
+        let settings = self.draw_settings(id, incarnation, seed);
+        let (version, is_unannounced) = (settings.version, settings.attributes.is_some().into());
         self.handshakes.start(&settings, incarnation);
         let compacted = recovered.checkpoint.as_ref();
         let compacted = compacted.map_or(0, |(store, _)| store.compact_revision());
@@ -146,6 +143,7 @@ impl Cluster {
         let observed = Observed::new(&recovered.log.entries);
         let started = clock.at(now());
         let recording = self.recording(&settings, &recovered, started);
+        let contract = RefCell::new(Contract::new(&settings, &recovered, started));
         let member = match Member::new(settings, recovered, started) {
             Ok(member) => member,
             Err(error) => return self.fail(Failure::new("recovery", error.to_string())),
@@ -164,6 +162,7 @@ impl Cluster {
             published,
             last_published: RefCell::default(),
             observed: RefCell::new(observed),
+            contract,
             seen_membership: Cell::default(),
             leads: Cell::default(),
             last_led_term: Cell::default(),
@@ -172,6 +171,8 @@ impl Cluster {
             newest_membership: RefCell::default(),
             kept: RefCell::default(),
             is_deleting: Cell::default(),
+            deleting_steps: Cell::default(),
+            is_unannounced,
             last_paused: Cell::default(),
             pending: RefCell::default(),
             commands: RefCell::default(),
@@ -189,6 +190,25 @@ impl Cluster {
         });
         self.processes.borrow_mut().insert(id, Rc::clone(&process));
         self.spawn_tasks(process, member, rng);
+    }
+
+    /// The configuration of a new process, with the release and the limits that its operator chooses.
+    fn draw_settings(&self, id: u64, incarnation: u32, seed: u64) -> MemberConfig {
+        let bootstraps = id <= self.world.members && self.disk(id).borrow().found().is_empty;
+        // In quiescence a restart must not change the state.
+        let publishes = !self.quiescent.get() || incarnation == 1;
+        let attributes = publishes.then(|| self.draw_attributes(id, incarnation));
+        MemberConfig {
+            version: attributes.as_ref().map_or(VERSION, |it| it.version),
+            attributes,
+            // As on a server, a member with a log has to find out by itself who has joined while it was down.
+            known_members: match self.disk(id).borrow().last_index() {
+                0 => recovery::members_listed(self),
+                _ => BTreeMap::new(),
+            },
+            directory_id: self.disk(id).borrow().directory_id(),
+            ..self.settings(id, incarnation, seed, bootstraps)
+        }
     }
 
     fn spawn_tasks(self: &Rc<Self>, process: Rc<Process>, member: Member, rng: Rng) {
@@ -238,7 +258,7 @@ impl Cluster {
             initial_members: initial_members
                 .map(|id| (id, vec![format!("http://m{id}")]))
                 .collect(),
-            known_members: recovery::members_listed(self),
+            known_members: BTreeMap::new(),
             heartbeat: self.world.heartbeat(),
             election_timeout: Duration::from_millis(self.world.election_ms),
             pre_vote: true,

@@ -22,6 +22,8 @@ use prost::Message as _;
 use super::channel::Channel;
 use super::driver::{Call, StateSummary};
 use super::{Cluster, PendingRequest, Process, bump};
+use crate::reference::difference::same;
+use crate::reference::reconfiguration;
 use crate::runner::coverage;
 use crate::runner::sometimes::Situation;
 use crate::runner::trace::now;
@@ -211,8 +213,7 @@ fn skips_read_index(cluster: &Cluster, process: &Process, op: &Op) -> bool {
     matches!(admit(cluster, process, operation), Ok(Admission::View))
 }
 
-/// A server first checks a membership change against its own connections. Here only some changes are checked, because
-/// the leader's rules have to be enough.
+/// A server first checks a membership change against its own connections.
 fn check_contacts(
     cluster: &Cluster,
     process: &Process,
@@ -230,10 +231,26 @@ fn check_contacts(
         _ => Contact::None,
     };
     match op {
-        Op::Change(change)
-            if token.is_multiple_of(5) && cluster.faults_enabled.get() && !members.is_empty() =>
-        {
-            membership_rules::check_contacts(change, members, process.id, contact)
+        Op::Change(change) if cluster.faults_enabled.get() && !members.is_empty() => {
+            let found = membership_rules::check_contacts(change, members, process.id, contact);
+            let with_own = |id| {
+                if id == process.id {
+                    Contact::Lasting
+                } else {
+                    contact(id)
+                }
+            };
+            let expected = reconfiguration::check_contacts(change, members, with_own);
+            if let Err(why) = same("the check of its connections", &found, &expected) {
+                let applied = process.published.borrow().applied;
+                cluster.fail_at("reference", process.id, applied, format!("{op}\n{why}"));
+            }
+            // Only some changes are stopped here, because the leader's rules have to be enough.
+            if token.is_multiple_of(5) {
+                found
+            } else {
+                Ok(())
+            }
         }
         _ => Ok(()),
     }

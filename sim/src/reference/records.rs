@@ -23,9 +23,14 @@ pub(crate) struct Retained<'a> {
 impl Retained<'_> {
     /// The size in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        let lease = if self.kv.lease == 0 { 0 } else { 8 };
-        (48 + lease + self.kv.key.len() + self.kv.value.len()) as u64
+        record_bytes(self.kv)
     }
+}
+
+/// The size of a record in bytes.
+pub(super) fn record_bytes(kv: &KeyValue) -> u64 {
+    let lease = if kv.lease == 0 { 0 } else { 8 };
+    (48 + lease + kv.key.len() + kv.value.len()) as u64
 }
 
 /// The values that were live at the compact revision, followed by all changes from that revision on.

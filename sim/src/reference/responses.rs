@@ -1,13 +1,17 @@
 //! Checks the responses of a member against the entries that were committed while it had the request.
 
 use metastore_core::api::command::Request;
-use metastore_core::api::error::RequestError;
+use metastore_core::api::error::{MembershipError, RequestError};
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::ClientResponse;
 
 use super::difference::{brief, same};
+use super::reconfiguration::lacks_started;
 use super::{Model, Outcome, Reference, error_text, fingerprint};
+
+/// The number of entries that a leader may apply later than its follower, because it pauses between them.
+const LEADER_LAG_MAX: u64 = 20;
 
 /// A request that a member has not answered yet.
 pub(super) struct Pending {
@@ -89,6 +93,16 @@ impl Reference {
                         brief(response)
                     )),
                 }
+            }
+            (
+                ClientRequest::ChangeMembership(change),
+                Err(RequestError::Membership(MembershipError::NotEnoughStarted)),
+            ) => {
+                let mut states = self.since(pending.applied.saturating_sub(LEADER_LAG_MAX));
+                let is_true = states.any(|it| lacks_started(change, &it.members));
+                is_true
+                    .then_some(())
+                    .ok_or("enough voters have started".into())
             }
             _ => Ok(()),
         }

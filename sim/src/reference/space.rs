@@ -13,13 +13,16 @@ use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{AlarmType, PutRequest, RequestOp, TxnRequest};
 
 use super::auth::only_reads;
+use super::difference::same;
 use super::{Model, retained};
+use crate::runner::rng::Rng;
 
 /// A state under some limits.
 pub(super) struct Space<'a> {
     model: &'a Model,
     /// The bytes in use, the limit, and the error of each quota that the store has.
     quotas: Vec<(u64, Limit, SpaceError)>,
+    usage: Usage,
     limits: Limits,
 }
 
@@ -51,7 +54,48 @@ impl Model {
     }
 
     pub(super) fn space(&self, limits: Limits) -> Space<'_> {
-        let usage = self.usage();
+        self.space_with(self.usage(), limits)
+    }
+
+    /// Compares the verdicts on a command in a store that has this state, but is filled to the edge of a quota. Runs
+    /// reach neither quotas of real sizes nor the exact byte at which a rule begins to apply.
+    pub(crate) fn check_edge(
+        &self,
+        published: &Published,
+        command: &Command,
+        rng: &mut Rng,
+    ) -> Result<(), String> {
+        let quota: u64 = [2_048, 500_000, 2 << 20, 2 << 30][rng.index(4)];
+        let charge = self.space(published.limits).charge(command.request(), b"");
+        let edge = match rng.between(0, 3) {
+            3 => quota - quota / 10,
+            reserves => (quota + reserves * reserve(quota)).saturating_sub(charge),
+        };
+        let used = (edge + rng.between(0, 2)).saturating_sub(1);
+        let (mut core, limit) = (
+            published.clone(),
+            Some(Limit {
+                member: 1,
+                bytes: quota,
+            }),
+        );
+        match rng.permille(500) {
+            true => (core.usage.bytes, core.limits.backend) = (used, limit),
+            false => (core.usage.memory_bytes, core.limits.memory) = (used, limit),
+        }
+        let model = self.space_with(core.usage, core.limits);
+        let found = core
+            .space()
+            .check(command)
+            .map_err(|it| (core.space().alarm_after(command, &it), it));
+        let expected = model
+            .check(command)
+            .map_err(|it| (model.alarm_after(command, &it), it));
+        same("space", &found, &expected)
+            .map_err(|why| format!("with {:?} and {:?}:\n{why}", core.usage, core.limits))
+    }
+
+    fn space_with(&self, usage: Usage, limits: Limits) -> Space<'_> {
         let backend = limits
             .backend
             .map(|it| (usage.bytes, it, SpaceError::Backend));
@@ -61,6 +105,7 @@ impl Model {
         Space {
             model: self,
             quotas: backend.into_iter().chain(memory).collect(),
+            usage,
             limits,
         }
     }
@@ -154,9 +199,8 @@ impl Space<'_> {
     /// The alarms whose cause is not gone.
     pub(super) fn alarms(&self) -> Vec<Alarm> {
         let lasts = |alarm: &&Alarm| {
-            let is_still_full = |bytes| {
-                self.model.usage().bytes >= bytes && self.tight(alarm.refused_bytes).is_some()
-            };
+            let is_still_full =
+                |bytes| self.usage.bytes >= bytes && self.tight(alarm.refused_bytes).is_some();
             alarm.until_bytes.is_none_or(is_still_full)
         };
         self.model
@@ -215,8 +259,7 @@ impl Space<'_> {
         (is_first && [SpaceError::Backend, SpaceError::Memory].contains(error)).then_some(())?;
         let refused_bytes = self.charge(command.request(), b"");
         let full = self
-            .model
-            .usage()
+            .usage
             .bytes
             .min(self.limits.backend.map_or(u64::MAX, |it| it.bytes));
         Some(Alarm {
@@ -293,7 +336,7 @@ impl Space<'_> {
     }
 
     fn may_use_reserve(&self, request: &Request, after: u64, quota: u64) -> bool {
-        let reserve = (quota / 20).max((quota / 4).min(256 << 10));
+        let reserve = reserve(quota);
         let overwrites = match request {
             Request::Put(put) => self.overwrites(put),
             Request::Txn(txn) => self.all_overwrite(txn),
@@ -355,6 +398,11 @@ impl Space<'_> {
     fn value_bytes(&self, key: &[u8]) -> Option<usize> {
         Some(self.model.kv.newest().get(key)?.value.len())
     }
+}
+
+/// The bytes by which overwrites may exceed a quota.
+fn reserve(quota: u64) -> u64 {
+    (quota / 20).max((quota / 4).min(256 << 10))
 }
 
 /// Whether nine tenths of a quota are used.

@@ -78,6 +78,11 @@ fn check_leases(leases: &Leases, model: &Model) -> Result<(), String> {
             },
         )
     });
+    same(
+        "the number of leases",
+        &(leases.len(), leases.is_empty()),
+        &(model.leases.len(), model.leases.is_empty()),
+    )?;
     same("leases", &terms.collect(), &*model.leases)?;
     let found = leases
         .iter()

@@ -87,6 +87,13 @@ async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
     let mut client = Client::new(Rc::clone(cluster), OPERATOR);
     refuses(&mut client, member).await?;
     others_serve(&mut client, member).await?;
+    if plan.has_majority() && cluster.world.seed.is_multiple_of(2) {
+        // The `contract` checker watches when a corrupt member without a leader campaigns.
+        let alone = BTreeSet::from([member]);
+        cluster.network.borrow_mut().split(alone.clone());
+        sleep(11 * Duration::from_millis(cluster.world.election_ms)).await;
+        cluster.network.borrow_mut().end_split(&alone);
+    }
     match cluster.world.fixed {
         true => Ok(()),
         false => {
@@ -116,6 +123,8 @@ async fn does_not_spread(cluster: &Rc<Cluster>, plan: &Plan, lagging: u64) -> Re
     sleep(CHECKS * COMPARISON_INTERVAL).await;
     cluster.destroy(plan.member);
     cluster.power_off(healthy);
+    // The simulated network would deliver the last hashes of the stopped member to the new process.
+    sleep(MESSAGES_MAX).await;
     cluster.start(healthy);
     replace(&mut client, plan.member).await
 }

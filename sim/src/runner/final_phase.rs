@@ -6,7 +6,7 @@ use std::rc::Rc;
 use metastore_checkers::Failure;
 
 use super::run::agreement;
-use super::{constants, corruption, costs, full_store, wiped_member};
+use super::{constants, corruption, costs, drills, full_store, wiped_member};
 use crate::cluster::Cluster;
 
 /// Runs the steps that are enabled in this world.
@@ -27,6 +27,12 @@ async fn steps(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     // The command line may have made the links slower than they were drawn.
     if cluster.world.measures_costs > 0 && cluster.world.message_ms_max == 1 {
         costs::are_bounded(cluster).await?;
+    }
+    if cluster.world.drills > 0
+        && cluster.world.message_ms_max == 1
+        && cluster.world.skips_reference == 0
+    {
+        drills::succeed(cluster).await?;
     }
     if has_quota && cluster.world.message_ms_max == 1 {
         full_store::stays_within_quotas(cluster).await?;

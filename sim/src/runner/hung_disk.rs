@@ -11,6 +11,7 @@ use madsim::task::spawn_local;
 use madsim::time::sleep;
 
 use super::majority::voters;
+use super::run::agreement;
 use crate::clients::client::Client;
 use crate::cluster::Cluster;
 use crate::faults;
@@ -21,6 +22,7 @@ use crate::story::event::Kind;
 use metastore_checkers::Failure;
 use metastore_checkers::history::Ending;
 use metastore_checkers::model::Op;
+use metastore_core::api::request::ClientRequest;
 
 /// A disk that hangs.
 #[derive(Clone, Copy)]
@@ -45,10 +47,31 @@ pub(crate) async fn others_serve(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     };
     let others: Vec<u64> = voters.into_iter().filter(|id| *id != member).collect();
     let other = others[rng.index(others.len())];
+    hang(cluster, member, other, &others).await?;
+    if member == leader && rng.permille(500) {
+        // Its next handover must wait for a longer stall.
+        let next = agreement(cluster).await?.leader.expect("they agree on one");
+        cluster
+            .request(next, ClientRequest::TransferLeader(member))
+            .await;
+        agreement(cluster).await?;
+        hang(cluster, member, other, &others).await?;
+    }
+    Ok(())
+}
+
+/// The disk of `member` hangs, while a client writes through `other`. `others` are all other voters.
+async fn hang(
+    cluster: &Rc<Cluster>,
+    member: u64,
+    other: u64,
+    others: &[u64],
+) -> Result<(), Failure> {
+    let (world, leads) = (&cluster.world, cluster.leader() == Some(member));
     let election_timeout = Duration::from_millis(world.election_ms);
     let stalled = cluster.process(member).and_then(|it| it.last_stalled.get());
     // A member that has handed over a short time ago waits two election timeouts instead of half of one.
-    let settles_in = match (member == leader, stalled) {
+    let settles_in = match (leads, stalled) {
         (true, Some(at)) if now() < at + 70 * election_timeout => 3 * election_timeout,
         (true, _) => election_timeout,
         // Its clock may be slow, and its first write comes a moment later.
@@ -68,14 +91,10 @@ pub(crate) async fn others_serve(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     faults::change(cluster, member, |node| node.hangs += 1);
     let writer = Client::new(Rc::clone(cluster), WRITER);
     // Only a change of leaders may delay a write.
-    let fast_from = if member == leader {
-        hang.settled
-    } else {
-        now()
-    };
+    let fast_from = if leads { hang.settled } else { now() };
     let writes = spawn_local(write(writer, other, fast_from, hang.over));
     let reads = spawn_local(read(Client::new(Rc::clone(cluster), READER), hang));
-    let led = another_leads(cluster, hang, &others).await;
+    let led = another_leads(cluster, hang, others).await;
     let served = writes
         .await
         .expect("no panic")

@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 52] = [
+pub(crate) const ALL: [Parameter; 53] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -72,6 +72,7 @@ pub(crate) const ALL: [Parameter; 52] = [
     number!(other_quota_permille, Some(0)),
     number!(older_release_permille, Some(0)),
     number!(measures_costs, Some(0)),
+    number!(drills, Some(0)),
     number!(corrupt_members, Some(0)),
     number!(wiped_members, Some(0)),
     number!(clock_rate_ppm_max, Some(0)),

@@ -94,14 +94,32 @@ async fn wipe(
     replace(&mut Client::new(Rc::clone(cluster), OPERATOR), wiped).await
 }
 
-/// Runs a separate new cluster in which m1 and m2 acknowledge a write before m3 has ever run. Then m2 is wiped, and
-/// continues with m3 until m1 returns.
+/// Lets a quorum lose an acknowledged write in two ways that no member can prevent.
 pub(super) async fn loses_no_write_silently(outer: &Cluster) -> Result<(), Failure> {
+    outer.sometimes.saw(Situation::WipedMemberUnknown);
+    in_new_cluster(outer, "m2 is wiped before m3 has heard of it", fork).await?;
+    in_new_cluster(
+        outer,
+        "m2 and m3 start from older copies of their disks",
+        roll_back,
+    )
+    .await
+}
+
+async fn in_new_cluster(
+    outer: &Cluster,
+    what: &str,
+    run: impl AsyncFn(&Rc<Cluster>) -> Result<(), String>,
+) -> Result<(), Failure> {
     let world = World {
         members: 3,
         schedule: Vec::new(),
         quota_bytes: None,
         flight_recorder: 0,
+        // A member that returns often needs a snapshot, whose history no compaction has hidden.
+        snapshot_entries: 20,
+        catch_up_entries: 5,
+        retention_ms: 0,
         ..outer.world.clone()
     };
     let cluster = Cluster::new(world, outer.trace.telling_beside());
@@ -109,21 +127,52 @@ pub(super) async fn loses_no_write_silently(outer: &Cluster) -> Result<(), Failu
     cluster.network.borrow_mut().stop_losses();
     // Two histories are what this is about, so what the other checkers say does not count.
     cluster.divergence.give_up();
-    let words = format_args!("in another cluster, m2 is wiped before m3 has heard of it");
+    let words = format_args!("in another cluster, {what}");
     outer.trace.tell(None, Kind::Phase, words);
     outer.trace.flush();
-    let verdict = fork(&cluster).await;
+    let verdict = run(&cluster).await;
     cluster.trace.flush();
     (1..=3).for_each(|id| cluster.destroy(id));
-    outer.sometimes.saw(Situation::WipedMemberUnknown);
-    verdict.map_err(|why| {
-        Failure::new(
-            "lost-disk",
-            format!("m2 was wiped before m3 first ran: {why}"),
-        )
-    })
+    verdict.map_err(|why| Failure::new("lost-disk", format!("{what}: {why}")))
 }
 
+/// m1 applies a write and is cut off. The others lose that write, and continue until m1 is back.
+async fn roll_back(cluster: &Rc<Cluster>) -> Result<(), String> {
+    let (mut rng, alone) = (
+        Rng::new(cluster.world.seed, "roll back"),
+        BTreeSet::from([1]),
+    );
+    (1..=3).for_each(|id| cluster.start(id));
+    for id in 1..=3 {
+        write(cluster, id, put(b"before")).await?;
+    }
+    let term = cluster.newest_term_shown.get();
+    let copies = [2, 3].map(|id| {
+        (
+            id,
+            cluster
+                .disk(id)
+                .borrow()
+                .copy(Rng::new(rng.next_u64(), "older")),
+        )
+    });
+    write(cluster, 1, put(KEY)).await?;
+    // A term that the copies do not know could be used twice. Only the corruption check finds that.
+    if cluster.newest_term_shown.get() != term {
+        return Ok(());
+    }
+    cluster.network.borrow_mut().split(alone.clone());
+    for (id, copy) in copies {
+        cluster.power_off(id);
+        cluster.disk(id).replace(copy);
+    }
+    sleep(3 * Duration::from_millis(cluster.world.election_ms)).await;
+    go_on_without_m1(cluster, &mut rng).await?;
+    cluster.network.borrow_mut().end_split(&alone);
+    one_side_stops(cluster, &mut rng).await
+}
+
+/// m1 and m2 acknowledge a write before m3 has ever run. Then m2 is wiped, and continues with m3 until m1 returns.
 async fn fork(cluster: &Rc<Cluster>) -> Result<(), String> {
     let mut rng = Rng::new(cluster.world.seed, "fork");
     let timeout = Duration::from_millis(cluster.world.election_ms);
@@ -136,8 +185,14 @@ async fn fork(cluster: &Rc<Cluster>) -> Result<(), String> {
     }
     sleep(3 * timeout).await;
     cluster.wipe(2);
+    go_on_without_m1(cluster, &mut rng).await?;
+    cluster.start(1);
+    one_side_stops(cluster, &mut rng).await
+}
+
+async fn go_on_without_m1(cluster: &Rc<Cluster>, rng: &mut Rng) -> Result<(), String> {
     [2, 3].into_iter().for_each(|id| cluster.start(id));
-    for _ in 0..[1, 3, 50][rng.index(3)] {
+    for _ in 0..[1, 3, 100, 100][rng.index(4)] {
         write(cluster, 3, put(b"other")).await?;
     }
     if rng.permille(500) {
@@ -146,13 +201,16 @@ async fn fork(cluster: &Rc<Cluster>) -> Result<(), String> {
         [2, 3].into_iter().for_each(|id| cluster.start(id));
         write(cluster, 3, put(b"other")).await?;
     }
-    cluster.start(1);
+    Ok(())
+}
+
+async fn one_side_stops(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
     let enough = now() + WAIT_MAX;
     let has_stopped = |id| cluster.diverged.borrow().contains(&id);
     while !has_stopped(1) && !has_stopped(3) && now() < enough {
         sleep(PAUSE).await;
     }
-    match has_key(&on_disk(cluster, 1, &mut rng)?) {
+    match has_key(&on_disk(cluster, 1, rng)?) {
         false => Err("m1 has dropped an acknowledged write".into()),
         true if now() >= enough => Err("m1 and m3 have different writes, and both go on".into()),
         true => Ok(()),

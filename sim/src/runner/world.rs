@@ -129,6 +129,8 @@ pub(crate) struct World {
     pub(crate) flight_recorder: u64,
     /// If not 0, the final phase checks the cluster's costs. This applies only to worlds with fast links.
     pub(crate) measures_costs: u64,
+    /// If not 0, the final phase performs routine tasks that must succeed. This applies only to worlds with fast links.
+    pub(crate) drills: u64,
     /// If not 0, the state of one member is corrupted in the final phase.
     pub(crate) corrupt_members: u64,
     /// If not 0, one member loses its disk in the final phase.
@@ -330,6 +332,7 @@ impl World {
         self.corrupt_members = last.permille(300).into();
         self.measures_costs =
             (last.permille(700) && self.message_ms_max == 1 && self.retention_ms == 0).into();
+        self.drills = (self.message_ms_max == 1).into();
         self.wiped_members = Rng::new(self.seed, "wipes").permille(200).into();
         let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
         let scheduled = scheduled.max(SCHEDULED_MAX);
@@ -484,7 +487,7 @@ mod tests {
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients flight_recorder
-            other_quota_permille older_release_permille measures_costs corrupt_members wiped_members auto_promote_learners;
+            other_quota_permille older_release_permille measures_costs drills corrupt_members wiped_members auto_promote_learners;
             beside seed coverage schedule omitted duration without fixed counts latency_max handovers_max
         );
         let mut known: Vec<&str> = parameters::ALL

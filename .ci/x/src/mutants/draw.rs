@@ -8,31 +8,28 @@ use super::{Edit, Mutant, tree};
 use crate::command::{Child, Failure};
 use crate::tools::CARGO_MUTANTS;
 
-/// The number of mutants in one draw.
-const COUNT: usize = 60;
-
 /// The replicated state, the member and the WAL.
 const SCOPE: &str = "-f core/src/state.rs -f core/src/state/** -f core/src/mvcc/** -f core/src/auth/** \
     -e core/src/auth/token.rs -f core/src/raft/state_machine.rs -f core/src/member.rs -f core/src/member/** \
     -f core/src/storage/wal.rs -f core/src/storage/wal/** -f shell/disk/src/wal_* -f shell/disk/src/wal_file/**";
 
-/// Returns up to [`COUNT`] mutants that compile, in an order that depends on `seed`.
-pub(super) fn draw(seed: u64) -> Result<Vec<Mutant>, Failure> {
+/// Returns up to `count` mutants that compile, in an order that depends on `seed`.
+pub(super) fn draw(seed: u64, count: usize) -> Result<Vec<Mutant>, Failure> {
     let arguments = format!("mutants --list --diff -p metastore-core -p metastore-disk {SCOPE}");
     let listed = Child::new(CARGO_MUTANTS.path()?.display().to_string(), &arguments).output()?;
     let mut mutants = parse(&listed, &read);
-    println!("drawing {COUNT} of {} mutants", mutants.len());
+    println!("drawing {count} of {} mutants", mutants.len());
     mutants.sort_by_cached_key(|mutant| {
         let mut hasher = DefaultHasher::new();
         (seed, &mutant.name).hash(&mut hasher);
         hasher.finish()
     });
     // Some do not compile, for example because a type has no default value.
-    mutants.truncate(2 * COUNT);
+    mutants.truncate(count.saturating_mul(2));
     loop {
         let unviable = tree::unviable(&mutants)?;
         if unviable.is_empty() {
-            mutants.truncate(COUNT);
+            mutants.truncate(count);
             return Ok(mutants);
         }
         unviable
@@ -57,6 +54,7 @@ fn parse(listed: &str, read: &dyn Fn(&str) -> Result<String, String>) -> Vec<Mut
         (!is_opaque && !signature.contains("const fn")).then(|| Mutant {
             name: parts[0].lines().last().unwrap_or_default().into(),
             edits: vec![edit],
+            function: Some(format!("{file}: {signature}")),
             ..Mutant::default()
         })
     };

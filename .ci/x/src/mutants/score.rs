@@ -18,7 +18,7 @@ impl Score {
         for (_, verdict) in verdicts.iter().filter(|(mutant, _)| counts(mutant)) {
             match verdict {
                 Verdict::Found(seed, _) => found.push(*seed),
-                Verdict::Missed(_) => missed += 1,
+                Verdict::Missed { .. } => missed += 1,
             }
         }
         found.sort_unstable();

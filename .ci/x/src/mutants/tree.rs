@@ -1,11 +1,13 @@
-//! Builds the simulator from a copy of the source tree that contains the mutants.
+//! Builds and runs the simulator from a copy of the source tree that contains the mutants.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{fs, io};
 
-use super::Mutant;
+use super::search::Run;
 use super::weave::{mutant_at, read, weave};
+use super::{Mutant, NO_RESULT};
 use crate::command::{Child, Failure, Outcome, at_root};
 use crate::sim::in_sim;
 
@@ -15,6 +17,9 @@ const MANIFEST: &str = "target/mutants/tree/sim/Cargo.toml";
 const PROGRAM: &str = "\n[[bin]]\nname = \"mutants\"\npath = \"src/main.rs\"\n";
 /// What the simulator is built from.
 const COPIED: [&str; 5] = ["Cargo.toml", "core", "proto", "shell/disk", "sim"];
+/// Limits on CPU seconds and on memory in KiB, because a mutant may loop or allocate forever. Both are many times what
+/// a seed needs.
+const LIMITS: &str = "ulimit -t 30; ulimit -v 4000000; ulimit -c 0";
 
 /// The path of the simulator with the mutants.
 pub(crate) fn program() -> PathBuf {
@@ -24,6 +29,30 @@ pub(crate) fn program() -> PathBuf {
 pub(super) fn build(mutants: &[Mutant]) -> Outcome {
     write(mutants)?;
     cargo("build").run()
+}
+
+/// Runs a seed with these mutants enabled, and with the parameters in `set`.
+pub(super) fn run(seed: u64, mutants: &[&str], set: Option<&str>) -> Result<Run, String> {
+    let output = Command::new("sh")
+        .args([
+            "-c",
+            &format!("{LIMITS}; exec \"$0\" {seed} --brief \"$@\""),
+        ])
+        .arg(program())
+        .args(set.map(|it| format!("--set={it}")))
+        .env("MUTANT", mutants.join("\n"))
+        .output()
+        .map_err(|error| format!("cannot run a seed: {error}"))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let after = |prefix| text.lines().filter_map(move |it| it.strip_prefix(prefix));
+    let checker = after("FAILED ").find_map(|it| it.split(' ').next());
+    Ok(Run {
+        result: match output.status.success() {
+            true => Ok(after("ok ").collect()),
+            false => Err(checker.unwrap_or(NO_RESULT).into()),
+        },
+        reached: after("reached ").map(str::to_owned).collect(),
+    })
 }
 
 /// The indexes of mutants that do not compile. The compiler stops at the first crate and phase with errors, so there

@@ -105,8 +105,8 @@ pub(super) fn mutant_at(woven: &str, line: usize) -> Option<usize> {
 const BEGIN: &str = "if metastore_core::mutant::is(";
 const ROOT: &str = "core/src/lib.rs";
 
-/// Code that is added to the copy of the core. The variable `MUTANT` holds the name of the active mutant. If it is
-/// empty, a run prints which mutants it reaches.
+/// Code that is added to the copy of the core. The variable `MUTANT` holds the names of the active mutants, one per
+/// line. If it is empty, a run prints which mutants it reaches.
 const SWITCH: &str = r#"
 extern crate self as metastore_core;
 
@@ -116,9 +116,9 @@ pub mod mutant {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
     const NAMES: &[&str] = &ALL;
-    static ACTIVE: LazyLock<Option<usize>> = LazyLock::new(|| {
-        let name = std::env::var("MUTANT").ok()?;
-        NAMES.iter().position(|it| *it == name)
+    static ACTIVE: LazyLock<Option<Vec<bool>>> = LazyLock::new(|| {
+        let names = std::env::var("MUTANT").ok().filter(|it| !it.is_empty())?;
+        Some(NAMES.iter().map(|it| names.lines().any(|name| name == *it)).collect())
     });
     static REACHED: [AtomicBool; NAMES.len()] = [const { AtomicBool::new(false) }; NAMES.len()];
 
@@ -127,7 +127,7 @@ pub mod mutant {
             REACHED[number].store(true, Relaxed);
             println!("reached {}", NAMES[number]);
         }
-        *ACTIVE == Some(number)
+        ACTIVE.as_ref().is_some_and(|it| it[number])
     }
 }
 "#;

@@ -28,7 +28,6 @@ pub(super) fn report(arguments: &[String]) -> Outcome {
     ))
     .variable("RUSTFLAGS", "--cfg madsim -C instrument-coverage")
     .variable("CARGO_PROFILE_DEV_LTO", "off")
-    .variable("CARGO_PROFILE_DEV_DEBUG", "false")
     // Build scripts write profiles, too.
     .variable("LLVM_PROFILE_FILE", format!("{profiles}/%m.profraw"))
     .run()?;

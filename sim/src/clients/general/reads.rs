@@ -10,6 +10,7 @@ use metastore_core::mvcc::work::Work;
 use metastore_core::mvcc::{LazyMessage, RangeSelection, View, txn};
 use metastore_core::state::published::Published;
 use metastore_model::Error;
+use metastore_proto::etcdserverpb::request_op::Request as Op;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use prost::Message;
 use prost::encoding::message::{encoded_len, encoded_len_repeated};
@@ -19,8 +20,8 @@ use super::{LIMITS, wait_for_view};
 use crate::clients::client::Client;
 use crate::cluster::Process;
 use crate::cluster::requests::range_as_sent;
-use crate::reference::Model;
 use crate::reference::difference::{brief, same};
+use crate::reference::{Model, work};
 
 /// Runs `check` on the newest view of a process and on the model at its index. `request` describes the request.
 pub(super) fn compare(
@@ -68,6 +69,9 @@ pub(super) async fn range(mut draw: Draw<'_>, process: &Process, caller: &Caller
         &request,
         |Published { view, .. }, model| {
             let mut expected = model.kv.range(&request);
+            expected
+                .iter()
+                .try_for_each(|it| check_read_cost(view, &request, it))?;
             let found = match way {
                 0 => stream(view, &request, bytes, counts_first),
                 1 => {
@@ -185,32 +189,87 @@ pub(super) fn check_cost(client: &Client, process: &Process, request: &Request) 
             &with_less.is_err(),
             &(cost > 0),
         )?;
-        let mut after = model.kv.clone();
-        match request {
-            Request::Put(put) => drop(after.put(put)),
-            Request::DeleteRange(delete) => drop(after.delete_range(delete)),
-            Request::Txn(request) => {
+        if let Request::Txn(request) = request {
+            same(
+                "the certain cost exceeds the estimate",
+                &view.txn_exceeds(request, cost),
+                &false,
+            )?;
+            same(
+                "may_be_expensive",
+                &txn::may_be_expensive(request),
+                &is_nested_or_ranged(request),
+            )?;
+            let mut after = model.kv.clone();
+            if after.txn(request).is_ok()
+                && after.revision() > model.kv.revision()
+                && !has_delete(request)
+            {
                 same(
-                    "the certain cost exceeds the estimate",
-                    &view.txn_exceeds(request, cost),
-                    &false,
+                    "a put is certain to cost something",
+                    &view.txn_exceeds(request, Work::WRITE - 1),
+                    &true,
                 )?;
-                // A put in the same transaction can give a later delete one more key than the estimate has seen.
-                if txn::may_be_expensive(request) {
-                    return Ok(());
-                }
-                drop(after.txn(request));
             }
-            _ => {}
         }
-        let changes =
-            (model.kv.revision() + 1..=after.revision()).map(|it| after.changes(it).len() as u64);
         same(
             "the cost",
             &cost,
-            &cost.max(Work::WRITE * changes.sum::<u64>()),
+            &work::write_cost(&model.kv, request).unwrap_or(cost),
         )
     });
+}
+
+fn operations(request: &TxnRequest) -> impl Iterator<Item = &Op> {
+    request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .filter_map(|it| it.request.as_ref())
+}
+
+fn is_nested_or_ranged(request: &TxnRequest) -> bool {
+    request.compare.iter().any(|it| !it.range_end.is_empty())
+        || operations(request).any(|it| match it {
+            Op::RequestRange(it) => !it.range_end.is_empty(),
+            Op::RequestDeleteRange(it) => !it.range_end.is_empty(),
+            Op::RequestPut(_) => false,
+            Op::RequestTxn(_) => true,
+        })
+}
+
+fn has_delete(request: &TxnRequest) -> bool {
+    operations(request).any(|it| match it {
+        Op::RequestTxn(nested) => has_delete(nested),
+        other => matches!(other, Op::RequestDeleteRange(_)),
+    })
+}
+
+/// A server moves a read to another thread if it exceeds a limit on work, so no read may be charged too little.
+fn check_read_cost(
+    view: &View,
+    request: &RangeRequest,
+    response: &RangeResponse,
+) -> Result<(), String> {
+    let least = work::read_cost_min(
+        request,
+        response.count.unsigned_abs(),
+        response.kvs.len() as u64,
+    );
+    let mut counters = [
+        Work::at_most(least.saturating_sub(1)),
+        Work::cancellable(u64::MAX, Arc::new(true.into())),
+    ];
+    match least > 0
+        && counters
+            .iter_mut()
+            .any(|it| view.select_range(request, it).is_ok())
+    {
+        true => Err(format!(
+            "it costs less than {least}, or cannot be cancelled"
+        )),
+        false => Ok(()),
+    }
 }
 
 fn decode<T: Message + Default>(message: LazyMessage) -> T {

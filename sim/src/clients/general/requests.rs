@@ -97,13 +97,25 @@ impl Draw<'_> {
             self.odds(if ignore_value { 100 } else { 950 }),
             self.odds(if ignore_lease { 100 } else { 300 }),
         );
+        let key = if self.odds(5) { Vec::new() } else { self.key() };
+        let mut value = if has_value {
+            self.client.value()
+        } else {
+            Vec::new()
+        };
+        if self.odds(15) {
+            // An overwrite that adds more than 2 KiB may not use the reserve of a quota.
+            let old = self
+                .model
+                .kv
+                .newest()
+                .get(&key[..])
+                .map_or(0, |it| it.value.len());
+            value.resize(old + 2048 + self.pick(&[0, 1]), b'+');
+        }
         PutRequest {
-            key: if self.odds(5) { Vec::new() } else { self.key() },
-            value: if has_value {
-                self.client.value()
-            } else {
-                Vec::new()
-            },
+            key,
+            value,
             lease: self.lease() * i64::from(has_lease),
             prev_kv: self.odds(300),
             ignore_value,

@@ -6,6 +6,7 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::error::KvError;
 use metastore_core::api::key::KeyRange;
 use metastore_core::auth::Access;
+use metastore_core::mvcc::{Store, View};
 use metastore_core::state::published::Published;
 use metastore_core::state::{prefix_quota, quota};
 use metastore_proto::etcdserverpb::HashKvResponse;
@@ -74,6 +75,8 @@ pub(super) fn check(mut draw: Draw<'_>, process: &Process, caller: &Caller) {
                 &published.view.hash_kv(revision),
                 &hash(&model.kv, revision),
             )?;
+            check_events(&published.view, &model.kv, revision)?;
+            check_api_hash(published, model)?;
             check_space(published, model)
         },
     );
@@ -87,6 +90,47 @@ fn hash(model: &metastore_model::Model, asked: i64) -> Result<HashKvResponse, Kv
         _ if 0 < asked && asked < compacted => Err(KvError::Compacted),
         _ => Ok(hash_kv(model, compacted, asked)),
     }
+}
+
+/// Compares the changes of three revisions, with their previous records.
+fn check_events(view: &View, model: &metastore_model::Model, from: i64) -> Result<(), String> {
+    let found = view.events(from, 3).map(|revisions| {
+        let changes = revisions.flat_map(|it| it.changes);
+        changes
+            .map(|it| {
+                (
+                    Some(it.record.to_key_value()),
+                    it.previous.map(|it| it.to_key_value()),
+                )
+            })
+            .collect::<Vec<_>>()
+    });
+    let events = (from.max(2)..=model.revision())
+        .take(3)
+        .flat_map(|it| model.events(it));
+    let expected = match from < model.compact_revision() {
+        true => Err(KvError::Compacted),
+        false => Ok(events.map(|it| (it.kv, it.prev_kv)).collect()),
+    };
+    same("events", &found, &expected)
+}
+
+/// The Hash method has no specified value, but it must depend on the keys and on the users.
+fn check_api_hash(published: &Published, model: &Model) -> Result<(), String> {
+    let hash_of = |view| Published::at_start(view, 0).hash();
+    let of_keys = hash_of(published.view.clone());
+    let has_keys = !model.kv.newest().is_empty();
+    let has_users = !published.auth.user_names().is_empty();
+    same(
+        "the hash ignores the keys",
+        &(has_keys && of_keys == hash_of(Store::new().view())),
+        &false,
+    )?;
+    same(
+        "the hash ignores the users",
+        &(has_users && of_keys == published.hash()),
+        &false,
+    )
 }
 
 fn check_space(published: &Published, model: &Model) -> Result<(), String> {

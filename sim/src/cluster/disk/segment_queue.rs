@@ -16,6 +16,7 @@ struct State {
     worker: SegmentWorker<SimulatedFiles>,
     requests: VecDeque<SegmentRequest>,
     spare: Option<io::Result<Spare<SimulatedFiles>>>,
+    has_waited: bool,
 }
 
 impl SegmentQueue {
@@ -24,11 +25,17 @@ impl SegmentQueue {
             worker,
             requests: VecDeque::new(),
             spare: None,
+            has_waited: false,
         })))
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.state().requests.is_empty()
+    }
+
+    /// Whether the WAL has waited for a spare segment since the last call.
+    pub(super) fn take_has_waited(&self) -> bool {
+        std::mem::take(&mut self.state().has_waited)
     }
 
     /// Executes all requests.
@@ -61,6 +68,7 @@ impl Background<SimulatedFiles> for SegmentQueue {
 
     fn take_spare(&self, waits: bool) -> Option<io::Result<Spare<SimulatedFiles>>> {
         if waits {
+            self.state().has_waited = true;
             self.work();
         }
         self.state().spare.take()

@@ -30,8 +30,22 @@ impl Disk {
     /// Checks the size of segments. A segment grows while the next one is being prepared, but only to four times its
     /// nominal size plus one batch. Call it only if no batch is larger than two segments.
     pub(super) fn check_segment_length(&self) -> Result<(), String> {
-        let (path, inode) = self.segments().pop().expect("a log has a segment");
-        let bytes = self.files.with_cache(|it| it.contents(inode).len()) as u64;
+        let mut segments = self.segments();
+        let length = |inode| self.files.with_cache(|it| it.contents(inode).len()) as u64;
+        let (path, inode) = segments.pop().expect("a log has a segment");
+        if self
+            .open
+            .as_ref()
+            .is_some_and(|it| it.segments.take_has_waited())
+            && let Some(full) = segments.last().map(|it| length(it.1))
+            && full < 4 * self.settings.wal.segment_bytes
+        {
+            return Err(format!(
+                "a write waits for {} after only {full} bytes",
+                path.display()
+            ));
+        }
+        let bytes = length(inode);
         match bytes <= 7 * self.settings.wal.segment_bytes {
             true => Ok(()),
             false => Err(format!("{} has grown to {bytes} bytes", path.display())),

@@ -49,7 +49,16 @@ impl Disk {
                     .map_err(|why| format!("{what}, and the start succeeds:\n{why}"))?,
             }
         }
-        Ok(refused)
+        let (what, words) = intact.forge(rng);
+        match intact.find() {
+            Err(error) if error.contains(words) => Ok(refused + 1),
+            // The WAL may still have all entries that a forged checkpoint covers.
+            Ok(found) if words == "checkpoint" && found == expected => Ok(refused),
+            other => Err(format!(
+                "{what}, and the error is not about `{words}`: {:?}",
+                other.err()
+            )),
+        }
     }
 
     fn find(&mut self) -> Result<Found, String> {

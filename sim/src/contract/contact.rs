@@ -1,0 +1,119 @@
+//! A member names a leader only while it is in contact, and looks for its peers while it has none.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use metastore_core::member::{Input, Member, Output};
+use metastore_core::raft::MessageKind;
+use metastore_core::raft::disk_op::DiskOp;
+
+use super::{Monitor, Step, Verdict};
+
+#[derive(Default)]
+pub(super) struct Contact {
+    /// When each peer last sent entries, a heartbeat or a chunk.
+    heard: BTreeMap<u64, Duration>,
+    /// The member holds the messages of a new peer until the write with this ticket has stored its directory id.
+    holds_until: Option<u64>,
+    stores_directories: bool,
+    leaderless_since: Option<Duration>,
+    /// When it last asked its peers for the member list.
+    asked: Option<Duration>,
+    /// Whether a stranger or a removal notice has ever given it a reason to ask while it has a leader.
+    has_doubts: bool,
+}
+
+impl Contact {
+    /// When a follower must stop naming its leader.
+    fn expiry(&self, step: &Step<'_>) -> Option<Duration> {
+        let leader = step.published.leader.filter(|it| *it != step.config.id)?;
+        Some(
+            self.heard
+                .get(&leader)
+                .map_or(Duration::ZERO, |at| *at + step.config.election_timeout),
+        )
+    }
+
+    /// When a member without a leader must ask for the member list, because it may have been removed.
+    fn next_question(&self, step: &Step<'_>) -> Option<Duration> {
+        Some(
+            self.leaderless_since?.max(self.asked.unwrap_or_default())
+                + step.config.election_timeout,
+        )
+    }
+}
+
+impl Monitor for Contact {
+    fn input(&mut self, step: &Step<'_>, input: &Input) {
+        if let Input::Peer { from, message, .. } = input {
+            let is_stranger = step.published.members.iter().all(|it| it.id != *from);
+            self.has_doubts |= is_stranger || message.kind() == MessageKind::RemovalNotice;
+        }
+        match input {
+            Input::Peer { from, message, .. }
+                if matches!(message.kind(), MessageKind::Append | MessageKind::Chunk) =>
+            {
+                self.heard.insert(*from, step.now);
+            }
+            Input::Written { up_to, .. } if self.holds_until.is_some() => {
+                self.heard.values_mut().for_each(|at| *at = step.now);
+                self.holds_until.take_if(|ticket| *ticket <= *up_to);
+            }
+            _ => {}
+        }
+    }
+
+    fn output(&mut self, step: &Step<'_>, output: &Output) -> Verdict {
+        match output {
+            Output::Disk(DiskOp::Directories(_)) => self.stores_directories = true,
+            Output::Disk(DiskOp::Write { ticket, .. }) if self.stores_directories => {
+                (self.holds_until, self.stores_directories) = (Some(*ticket), false);
+            }
+            Output::Publish(published) if published.leader.is_some() => {
+                self.leaderless_since = None
+            }
+            Output::Send { message, .. } if message.kind() == MessageKind::ListMembers => {
+                let is_due = self.next_question(step).is_some_and(|at| at <= step.now)
+                    || self.asked == Some(step.now);
+                ensure!(
+                    is_due || self.has_doubts,
+                    "it asks for the member list without a reason"
+                );
+                let pause = self.asked.replace(step.now).map(|at| step.now - at);
+                ensure!(
+                    pause.is_none_or(|it| it.is_zero() || it >= step.config.election_timeout / 4),
+                    "it asks for the member list again after {pause:?}"
+                );
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn end_step(&mut self, step: &Step<'_>, _: &Member) -> Verdict {
+        let has_peers = step
+            .published
+            .members
+            .iter()
+            .any(|it| it.id != step.config.id);
+        // Without peers, its questions cannot be seen.
+        self.has_doubts |= !has_peers;
+        let since = self.leaderless_since.unwrap_or(step.now);
+        self.leaderless_since = (has_peers && step.published.leader.is_none()).then_some(since);
+        ensure!(
+            !step.is_complete || self.expiry(step).is_none_or(|at| at > step.now),
+            "its leader is {:?}, from which it has not heard for an election timeout",
+            step.published.leader
+        );
+        Ok(())
+    }
+
+    fn deadline(&self, step: &Step<'_>) -> Option<(Duration, &'static str)> {
+        let expiry = self
+            .expiry(step)
+            .map(|at| (at, "report that its leader is silent"));
+        expiry.or(self
+            .next_question(step)
+            .map(|at| (at, "ask for the member list")))
+    }
+}

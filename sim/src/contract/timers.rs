@@ -1,0 +1,39 @@
+//! A member has a timeout for everything that it does without an input. A tick before its timeout therefore finds
+//! nothing to do. Without this check, the steady heartbeats would hide a missing timer.
+
+use std::time::Duration;
+
+use metastore_core::member::{Member, Output};
+
+use super::{Monitor, Step, Verdict};
+
+/// A member may round a timeout up by this much, as it does to expire many leases together.
+const SLACK: Duration = Duration::from_millis(10);
+
+#[derive(Default)]
+pub(super) struct Timers {
+    timeout: Option<Duration>,
+}
+
+impl Monitor for Timers {
+    fn output(&mut self, step: &Step<'_>, output: &Output) -> Verdict {
+        if !step.is_tick || self.timeout.is_some_and(|at| at <= step.now + SLACK) {
+            return Ok(());
+        }
+        let what = match output {
+            Output::Send { to, message } => format!("send m{to} {message:?}"),
+            Output::Response { result, .. } => {
+                format!("answer a request (error: {:?})", result.as_ref().err())
+            }
+            Output::Publish(_) => "publish a view".into(),
+            Output::Disk(_) => "write to its disk".into(),
+            _ => "make a report".into(),
+        };
+        Err(format!("it had to {what}, but no timeout was due"))
+    }
+
+    fn end_step(&mut self, _: &Step<'_>, member: &Member) -> Verdict {
+        self.timeout = member.poll_timeout();
+        Ok(())
+    }
+}
