@@ -216,7 +216,8 @@ impl Member {
         let cx = &mut self.cx;
         match input {
             Input::Requests(requests) => {
-                if !self.handle_requests(requests) || self.is_stopped {
+                self.handle_requests(requests);
+                if self.is_stopped {
                     return;
                 }
             }

@@ -42,8 +42,6 @@ struct Step<'a> {
     published: &'a Published,
     /// Whether the input is a tick.
     is_tick: bool,
-    /// Whether the member must do everything that is due. It need not if it can reject its input.
-    is_complete: bool,
 }
 
 /// Checks one group of promises.
@@ -70,7 +68,6 @@ pub(crate) struct Contract {
     config: MemberConfig,
     now: Duration,
     is_tick: bool,
-    is_complete: bool,
     is_stopped: bool,
     monitors: [Box<dyn Monitor>; 9],
 }
@@ -82,7 +79,6 @@ impl Contract {
             config: config.clone(),
             now,
             is_tick: false,
-            is_complete: true,
             is_stopped: false,
             monitors: [
                 Box::new(checkpoints::Checkpoints::new(recovered)),
@@ -102,7 +98,6 @@ impl Contract {
     pub(crate) fn input(&mut self, now: Duration, published: &Published, input: &Input) {
         self.now = now;
         self.is_tick = matches!(input, Input::Tick);
-        self.is_complete = !matches!(input, Input::Requests(_));
         let (step, monitors) = self.split(published);
         monitors.iter_mut().for_each(|it| it.input(&step, input));
     }
@@ -147,7 +142,6 @@ impl Contract {
             now: self.now,
             published,
             is_tick: self.is_tick,
-            is_complete: self.is_complete,
         };
         (
             step,

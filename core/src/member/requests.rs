@@ -16,16 +16,14 @@ use crate::api::response::CommandResponse;
 const STALLED: RequestError = RequestError::NotLeader { leader: None };
 
 impl Member {
-    /// Gives each request to its protocol. Returns false if all of them were rejected.
-    pub(super) fn handle_requests(&mut self, requests: Vec<(u64, ClientRequest)>) -> bool {
+    /// Gives each request to its protocol, or rejects it.
+    pub(super) fn handle_requests(&mut self, requests: Vec<(u64, ClientRequest)>) {
         let mut reads = Vec::new();
-        let mut accepted = requests.is_empty();
         for (token, request) in requests {
             if let Some(error) = self.rejection(&request) {
                 self.cx.respond(token, Err(error));
                 continue;
             }
-            accepted = true;
             let cx = &mut self.cx;
             match request {
                 ClientRequest::Propose(command) => {
@@ -53,7 +51,6 @@ impl Member {
         if !reads.is_empty() {
             self.read_index.handle_reads(&mut self.cx, reads);
         }
-        accepted
     }
 
     /// A stopped member rejects everything. A corrupt one still takes lease requests, changes of the membership and

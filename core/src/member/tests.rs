@@ -512,3 +512,4 @@ mod proposals;
 mod read_index;
 mod responses;
 mod snapshots;
+mod wal_stall;

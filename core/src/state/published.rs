@@ -58,7 +58,8 @@ pub struct Published {
     /// `None` if no write has waited that long.
     pub wal_stalled_for: Option<Duration>,
     /// The members that this member communicates with, sorted by id. These are the members in the log's latest
-    /// membership, committed or not, plus those learned from peers that the log does not list yet.
+    /// membership, committed or not, plus those learned from peers that the log does not list yet. An uncommitted
+    /// membership causes no new view by itself, so it appears with the next one.
     pub members: Arc<[MemberInfo]>,
     /// The members as of the last applied entry, sorted by id. This is the list that clients see. Before the first
     /// entry is applied, a new cluster lists its initial members.

@@ -211,8 +211,15 @@ impl Disk {
                 self.written_purge = Some(*index);
             }
         }
+        let last = records.last().map(Record::encoded_len);
         let written = self.open_files().writer.write(now, ticket, records, sync);
         written.expect("only commits fail");
+        // A batch is padded to eight bytes.
+        let before_last = last.map_or(0, |it| self.writer().wal().pending_bytes() - it - 8);
+        assert!(
+            before_last < self.settings.batch.bytes_max,
+            "a full batch takes no more records"
+        );
     }
 
     /// See [`WalWriter::set_directories`].

@@ -98,6 +98,11 @@ pub(crate) async fn drive(cluster: Rc<Cluster>, process: Rc<Process>, mut member
     let mut wakeups = TimerWakeups::default();
     let revision = member.published().view.revision();
     sentences::recovered(&cluster.trace, process.id, revision);
+    assert_eq!(
+        member.id(),
+        process.id,
+        "a member has the id of its configuration"
+    );
     let mut removed = step(&cluster, &process, &mut member, None);
     // It ends within `perform` if its release is too old.
     while process.alive.get() {

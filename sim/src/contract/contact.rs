@@ -21,6 +21,10 @@ pub(super) struct Contact {
     asked: Option<Duration>,
     /// Whether a stranger or a removal notice has ever given it a reason to ask while it has a leader.
     has_doubts: bool,
+    /// An unknown sender that claims to lead, and since when, until the member has asked its peers about it.
+    stranger: Option<(u64, Duration)>,
+    /// Those that this follower has asked in this step, although its last view does not list them.
+    unlisted_receivers: Vec<u64>,
 }
 
 impl Contact {
@@ -45,8 +49,23 @@ impl Contact {
 
 impl Monitor for Contact {
     fn input(&mut self, step: &Step<'_>, input: &Input) {
-        if let Input::Peer { from, message, .. } = input {
+        if let Input::Peer {
+            from,
+            directory,
+            message,
+        } = input
+        {
             let is_stranger = step.published.members.iter().all(|it| it.id != *from);
+            let is_handled = step.published.wal_stalled_for.is_none()
+                && step.published.applied > 0
+                && *directory != 0;
+            if is_stranger
+                && is_handled
+                && message.kind() == MessageKind::Append
+                && self.asked != Some(step.now)
+            {
+                self.stranger.get_or_insert((*from, step.now));
+            }
             self.has_doubts |= is_stranger || message.kind() == MessageKind::RemovalNotice;
         }
         match input {
@@ -72,7 +91,13 @@ impl Monitor for Contact {
             Output::Publish(published) if published.leader.is_some() => {
                 self.leaderless_since = None
             }
-            Output::Send { message, .. } if message.kind() == MessageKind::ListMembers => {
+            Output::Send { to, message } if message.kind() == MessageKind::ListMembers => {
+                self.stranger = None;
+                if self.expiry(step).is_some()
+                    && step.published.members.iter().all(|it| it.id != *to)
+                {
+                    self.unlisted_receivers.push(*to);
+                }
                 let is_due = self.next_question(step).is_some_and(|at| at <= step.now)
                     || self.asked == Some(step.now);
                 ensure!(
@@ -90,7 +115,7 @@ impl Monitor for Contact {
         Ok(())
     }
 
-    fn end_step(&mut self, step: &Step<'_>, _: &Member) -> Verdict {
+    fn end_step(&mut self, step: &Step<'_>, member: &Member) -> Verdict {
         let has_peers = step
             .published
             .members
@@ -98,10 +123,24 @@ impl Monitor for Contact {
             .any(|it| it.id != step.config.id);
         // Without peers, its questions cannot be seen.
         self.has_doubts |= !has_peers;
+        let is_known = |id: &u64| {
+            let memberships: [_; 2] = member.memberships().into();
+            memberships
+                .iter()
+                .any(|it| it.membership().get_node(id).is_some())
+                || member.state_view().removed.contains(id)
+        };
+        self.stranger.take_if(|(id, _)| !has_peers || is_known(id));
+        for id in self.unlisted_receivers.drain(..) {
+            ensure!(
+                is_known(&id),
+                "it asks the stranger {id} for the member list although it has a leader"
+            );
+        }
         let since = self.leaderless_since.unwrap_or(step.now);
         self.leaderless_since = (has_peers && step.published.leader.is_none()).then_some(since);
         ensure!(
-            !step.is_complete || self.expiry(step).is_none_or(|at| at > step.now),
+            self.expiry(step).is_none_or(|at| at > step.now),
             "its leader is {:?}, from which it has not heard for an election timeout",
             step.published.leader
         );
@@ -112,8 +151,12 @@ impl Monitor for Contact {
         let expiry = self
             .expiry(step)
             .map(|at| (at, "report that its leader is silent"));
-        expiry.or(self
-            .next_question(step)
-            .map(|at| (at, "ask for the member list")))
+        let soon = self
+            .stranger
+            .map(|(_, since)| since + step.config.election_timeout / 4);
+        let question = soon
+            .or(self.next_question(step))
+            .map(|at| (at, "ask for the member list"));
+        expiry.into_iter().chain(question).min()
     }
 }

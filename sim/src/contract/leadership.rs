@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use metastore_core::member::{Member, Output};
+use metastore_core::member::{Input, Member, Output};
 use metastore_core::raft::MessageKind;
 
 use super::{Monitor, Step, Verdict};
@@ -25,9 +25,19 @@ pub(super) struct Leadership {
     is_corrupt: bool,
     /// Whether it has sent entries or a heartbeat in this step.
     has_appended: bool,
+    /// When it first led, and whether any peer has ever sent it hashes.
+    first_led: Option<Duration>,
+    has_hashes: bool,
+    /// Whether it has sent a snapshot in this step without giving any peer the time to compare hashes.
+    has_sent_unverified: bool,
 }
 
 impl Monitor for Leadership {
+    fn input(&mut self, _: &Step<'_>, input: &Input) {
+        self.has_hashes |=
+            matches!(input, Input::Peer { message, .. } if message.kind() == MessageKind::Compare);
+    }
+
     fn output(&mut self, step: &Step<'_>, output: &Output) -> Verdict {
         let Step {
             config,
@@ -57,7 +67,13 @@ impl Monitor for Leadership {
                 }
             }
             Output::Send { message, .. } => match message.kind() {
-                MessageKind::Append | MessageKind::Chunk => self.has_appended = true,
+                MessageKind::Append => self.has_appended = true,
+                MessageKind::Chunk => {
+                    self.has_sent_unverified = !self.has_hashes
+                        && self
+                            .first_led
+                            .is_some_and(|at| now < at + config.election_timeout)
+                }
                 MessageKind::Transfer => self.exempt_term = published.term,
                 MessageKind::Compare if published.leader == Some(config.id) => {
                     self.next_check = config.comparison_interval.map(|it| now + it);
@@ -111,12 +127,25 @@ impl Monitor for Leadership {
                 "it is corrupt and never campaigns, although there is no leader"
             );
         }
+        if self.first_led.is_none() && member.leads() {
+            self.first_led = Some(now);
+        }
+        if std::mem::take(&mut self.has_sent_unverified) {
+            let (applied, newest) = member.memberships();
+            let mut configs = [&applied, &newest]
+                .into_iter()
+                .flat_map(|it| it.membership().get_joint_config());
+            ensure!(
+                configs.any(|it| it.len() < 3),
+                "it sends a snapshot that no other voter could verify yet"
+            );
+        }
         // Without a receiver or an applied entry, a check sends nothing.
         if self.is_corrupt || published.members.len() < 2 || published.applied == 0 {
             self.next_check = None;
         }
         ensure!(
-            !step.is_complete || self.next_check.is_none_or(|at| at > now),
+            self.next_check.is_none_or(|at| at > now),
             "it skips a corruption check"
         );
         Ok(())

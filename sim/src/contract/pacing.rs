@@ -52,6 +52,16 @@ impl Monitor for Pacing {
                     "it adds to a message that already has {bytes} bytes: {message:?}"
                 );
                 let Some(row) = row else { return Ok(()) };
+                let leader = if message.kind() == LeadershipCheck {
+                    config.id
+                } else {
+                    *to
+                };
+                ensure!(
+                    published.leader == Some(leader),
+                    "it sends m{to} {message:?}, but its leader is {:?}",
+                    published.leader
+                );
                 self.sent.retain(|_, at| *at + REMEMBERED > now);
                 for (number, _) in parts {
                     let pause = self.sent.insert((row, *to, number), now).map(|at| now - at);

@@ -179,6 +179,15 @@ impl Monitor for Requests {
     }
 
     fn end_step(&mut self, step: &Step<'_>, _: &Member) -> Verdict {
+        let follows = step.published.leader.is_some_and(|it| it != step.config.id)
+            && self.leader_since < step.now;
+        let is_unsent = |(request, arrived): &(ClientRequest, Duration)| {
+            matches!(request, Lease(_)) && *arrived == step.now && self.leases_asked < step.now
+        };
+        ensure!(
+            !follows || !self.pending.values().any(is_unsent),
+            "it does not forward a lease request at once"
+        );
         let (limits, reads) = (&step.config.limits, self.reads());
         let writes = self.count(|it| matches!(it, Propose(_)) && has_deadline(it));
         ensure!(

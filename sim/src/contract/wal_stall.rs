@@ -147,18 +147,16 @@ impl Monitor for WalStall {
             !self.rejects || self.proposals.is_empty(),
             "it accepts a write although its WAL has hung for {waited:?}"
         );
-        if step.is_complete {
-            let error = waited.checked_sub(reported.unwrap_or_default());
-            ensure!(
-                error.is_some_and(|it| it < step.config.election_timeout / 2)
-                    && reported != Some(Duration::ZERO),
-                "wal_stalled_for is {reported:?}, but its oldest write has waited {waited:?}"
-            );
-            ensure!(
-                !self.blocks_raft(step) || step.published.leader.is_none(),
-                "it names a leader although its vote has waited {waited:?} for the disk"
-            );
-        }
+        let error = waited.checked_sub(reported.unwrap_or_default());
+        ensure!(
+            error.is_some_and(|it| it < step.config.election_timeout / 2)
+                && reported != Some(Duration::ZERO),
+            "wal_stalled_for is {reported:?}, but its oldest write has waited {waited:?}"
+        );
+        ensure!(
+            !self.blocks_raft(step) || step.published.leader.is_none(),
+            "it names a leader although its vote has waited {waited:?} for the disk"
+        );
         Ok(())
     }
 
@@ -166,7 +164,6 @@ impl Monitor for WalStall {
         let next =
             step.published.wal_stalled_for.unwrap_or_default() + step.config.election_timeout / 2;
         let due = self.unsynced.front()?.began + next;
-        step.is_complete
-            .then_some((due, "report that its WAL is stalled"))
+        Some((due, "report that its WAL is stalled"))
     }
 }

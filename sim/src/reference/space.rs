@@ -58,13 +58,22 @@ impl Model {
     }
 
     /// Compares the verdicts on a command in a store that has this state, but is filled to the edge of a quota. Runs
-    /// reach neither quotas of real sizes nor the exact byte at which a rule begins to apply.
+    /// reach neither quotas of real sizes nor the exact byte at which a rule begins to apply. They also skip the
+    /// oldest cluster versions.
     pub(crate) fn check_edge(
         &self,
         published: &Published,
         command: &Command,
         rng: &mut Rng,
     ) -> Result<(), String> {
+        let mut cluster = published.cluster.clone();
+        cluster.version = [0, 1, 2][rng.index(3)];
+        let is_known = cluster.version >= version_needed(command.request());
+        same(
+            &format!("version {} supports it", cluster.version),
+            &cluster.supports(command.request()),
+            &is_known,
+        )?;
         let quota: u64 = [2_048, 500_000, 2 << 20, 2 << 30][rng.index(4)];
         let charge = self.space(published.limits).charge(command.request(), b"");
         let edge = match rng.between(0, 3) {
@@ -172,11 +181,6 @@ impl Space<'_> {
         allowed: Result<(), AuthError>,
         limits: &AdmissionLimits,
     ) -> Result<Admission, AdmissionError> {
-        let version_needed = match command.request() {
-            Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
-            Request::Quotas(_) => 2,
-            _ => 0,
-        };
         // A write that raises the alarm has to enter the log.
         let full = self
             .check(command)
@@ -187,7 +191,9 @@ impl Space<'_> {
             _ if command.encode().len() as u64 > limits.request_bytes_max => {
                 AdmissionError::TooLarge
             }
-            _ if self.model.cluster.version < version_needed => AdmissionError::NotCapable,
+            _ if self.model.cluster.version < version_needed(command.request()) => {
+                AdmissionError::NotCapable
+            }
             (Err(error), None | Some(SpaceError::Prefix(_) | SpaceError::Leases)) => {
                 AdmissionError::Denied(error)
             }
@@ -397,6 +403,15 @@ impl Space<'_> {
 
     fn value_bytes(&self, key: &[u8]) -> Option<usize> {
         Some(self.model.kv.newest().get(key)?.value.len())
+    }
+}
+
+/// The lowest cluster version at which all members know a request.
+fn version_needed(request: &Request) -> u32 {
+    match request {
+        Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
+        Request::Quotas(_) => 2,
+        _ => 0,
     }
 }
 

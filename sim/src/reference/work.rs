@@ -35,6 +35,56 @@ pub(crate) fn write_cost(model: &Model, request: &Request) -> Option<u64> {
     }
 }
 
+/// What a valid transaction is certain to cost: the compares that it evaluates, and the operations of its chosen
+/// branches up to the first write.
+pub(crate) fn certain_cost(model: &Model, request: &TxnRequest) -> Option<u64> {
+    let mut operations = Vec::new();
+    let mut cost = choose(model, request, &mut operations);
+    for it in operations {
+        cost += operation(model, it)?;
+        if !matches!(it, Op::RequestRange(_)) {
+            break;
+        }
+    }
+    Some(cost)
+}
+
+/// Collects the operations of the chosen branches. Returns the cost of the compares, which end at the first key that
+/// fails one.
+fn choose<'a>(model: &Model, request: &'a TxnRequest, chosen: &mut Vec<&'a Op>) -> u64 {
+    let holds = |compare: Compare| {
+        let alone = TxnRequest {
+            compare: vec![compare],
+            ..TxnRequest::default()
+        };
+        model.clone().txn(&alone).is_ok_and(|it| it.succeeded)
+    };
+    let mut cost = 0;
+    let succeeded = request.compare.iter().all(|compare| {
+        let mut records = newest_records(model, &compare.key, &compare.range_end).into_values();
+        records.all(|kv| {
+            cost += SCAN + compared_bytes(compare).min(kv.value.len() as u64) / BYTES_PER_UNIT;
+            kv.version == 0
+                || holds(Compare {
+                    key: kv.key.clone(),
+                    range_end: Vec::new(),
+                    ..compare.clone()
+                })
+        }) && holds(compare.clone())
+    });
+    for it in if succeeded {
+        &request.success
+    } else {
+        &request.failure
+    } {
+        match &it.request {
+            Some(Op::RequestTxn(nested)) => cost += choose(model, nested, chosen),
+            other => chosen.extend(other),
+        }
+    }
+    cost
+}
+
 /// The least that a read of a key range must be charged, if it has `count` keys and returns `returned` of them. The
 /// exact cost depends on the layout of a member's index.
 pub(crate) fn read_cost_min(request: &RangeRequest, count: u64, returned: u64) -> u64 {
@@ -48,24 +98,31 @@ pub(crate) fn read_cost_min(request: &RangeRequest, count: u64, returned: u64) -
 
 fn txn(model: &Model, request: &TxnRequest) -> Option<u64> {
     let mut cost = request.compare.iter().map(|it| compare(model, it)).sum();
-    for operation in request.success.iter().chain(&request.failure) {
-        cost += READ
-            + match operation.request.as_ref()? {
-                Op::RequestRange(it) => range(model, it)?,
-                Op::RequestPut(it) => put(model, it),
-                Op::RequestDeleteRange(it) => delete(model, it),
-                Op::RequestTxn(it) => txn(model, it)?,
-            };
+    for it in request.success.iter().chain(&request.failure) {
+        cost += READ + operation(model, it.request.as_ref()?)?;
     }
     Some(cost)
 }
 
+fn operation(model: &Model, operation: &Op) -> Option<u64> {
+    match operation {
+        Op::RequestRange(it) => range(model, it),
+        Op::RequestPut(it) => Some(put(model, it)),
+        Op::RequestDeleteRange(it) => Some(delete(model, it)),
+        Op::RequestTxn(it) => txn(model, it),
+    }
+}
+
 fn compare(model: &Model, compare: &Compare) -> u64 {
-    let bytes = match &compare.target_union {
+    scanned(model, &compare.key, &compare.range_end)
+        * (SCAN + compared_bytes(compare) / BYTES_PER_UNIT)
+}
+
+fn compared_bytes(compare: &Compare) -> u64 {
+    match &compare.target_union {
         Some(TargetUnion::Value(value)) => value.len() as u64,
         _ => 0,
-    };
-    scanned(model, &compare.key, &compare.range_end) * (SCAN + bytes / BYTES_PER_UNIT)
+    }
 }
 
 fn put(model: &Model, request: &PutRequest) -> u64 {

@@ -45,24 +45,40 @@ pub(super) async fn succeed(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         store::compact_periodically(cluster).await?;
         update_through_every_member(cluster).await?;
         store::count_down_leases(cluster).await?;
+        store::repeat_lock_call(cluster, &mut rng).await?;
         maintain_with_voters_down(cluster, &mut rng).await
     };
     drills.await.map_err(|why| Failure::new("drills", why))?;
     agreement(cluster).await.map(drop)
 }
 
+/// Each member moves to a new URL. It may keep that URL when it adds another, but no other member may take it.
 async fn update_through_every_member(cluster: &Rc<Cluster>) -> Result<(), String> {
+    let mut taken = None;
     for id in members(cluster)
         .into_iter()
         .filter(|_| !cluster.world.fixed)
     {
-        let peer_urls = vec![format!("http://m{id}/moved")];
-        served(
-            cluster,
-            id,
-            ChangeMembership(MembershipChange::Update { id, peer_urls }),
-        )
-        .await?;
+        let update = |urls: &[String]| {
+            ChangeMembership(MembershipChange::Update {
+                id,
+                peer_urls: urls.to_vec(),
+            })
+        };
+        let urls = ["moved", "second"].map(|it| format!("http://m{id}/{it}"));
+        served(cluster, id, update(&urls[..1])).await?;
+        match taken.replace(urls.clone()) {
+            None => drop(served(cluster, id, update(&urls)).await?),
+            Some(urls) => {
+                refused(
+                    cluster,
+                    id,
+                    update(&urls),
+                    RequestError::Membership(MembershipError::UrlExists),
+                )
+                .await?
+            }
+        }
     }
     Ok(())
 }

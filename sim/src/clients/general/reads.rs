@@ -120,6 +120,17 @@ fn stream(
             (None, false, 0),
             "a chunk follows the last"
         );
+        let before_last: usize = chunk
+            .kvs
+            .iter()
+            .rev()
+            .skip(1)
+            .map(Message::encoded_len)
+            .sum();
+        assert!(
+            before_last < bytes || request.sort_target != 0,
+            "a full chunk takes no more records"
+        );
         all.kvs.extend(chunk.kvs);
         RangeResponse {
             kvs: all.kvs,
@@ -200,15 +211,14 @@ pub(super) fn check_cost(client: &Client, process: &Process, request: &Request) 
                 &txn::may_be_expensive(request),
                 &is_nested_or_ranged(request),
             )?;
-            let mut after = model.kv.clone();
-            if after.txn(request).is_ok()
-                && after.revision() > model.kv.revision()
-                && !has_delete(request)
+            if model.kv.clone().txn(request).is_ok()
+                && let Some(certain @ 1..) = work::certain_cost(&model.kv, request)
             {
+                let found = [certain - 1, certain].map(|it| view.txn_exceeds(request, it));
                 same(
-                    "a put is certain to cost something",
-                    &view.txn_exceeds(request, Work::WRITE - 1),
-                    &true,
+                    &format!("txn_exceeds just below and at {certain}"),
+                    &found,
+                    &[true, false],
                 )?;
             }
         }
@@ -236,13 +246,6 @@ fn is_nested_or_ranged(request: &TxnRequest) -> bool {
             Op::RequestPut(_) => false,
             Op::RequestTxn(_) => true,
         })
-}
-
-fn has_delete(request: &TxnRequest) -> bool {
-    operations(request).any(|it| match it {
-        Op::RequestTxn(nested) => has_delete(nested),
-        other => matches!(other, Op::RequestDeleteRange(_)),
-    })
 }
 
 /// A server moves a read to another thread if it exceeds a limit on work, so no read may be charged too little.

@@ -46,6 +46,12 @@ impl Draw<'_> {
                 "b/{}/{number}",
                 "long".repeat(if number.is_multiple_of(4) { 70 } else { 8 })
             ),
+            // The first sixteen bytes of a key are compared as numbers.
+            2 if self.many_keys == 6 => format!(
+                "a/{}{}",
+                "5".repeat(2 * number as usize),
+                self.pick(&[4, 6])
+            ),
             _ => self
                 .pick(&["a", "a\0", "a/1", "ab", "b", "c", "d"])
                 .to_owned(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use metastore_core::api::auth::Caller;
+use metastore_core::api::command::Request;
 use metastore_core::api::error::KvError;
 use metastore_core::api::key::KeyRange;
 use metastore_core::auth::Access;
@@ -41,18 +42,14 @@ pub(super) fn check(mut draw: Draw<'_>, process: &Process, caller: &Caller) {
         Access::ReadKeys(&keys),
         Access::WriteLease(lease),
     ] {
-        compare(
-            draw.client,
-            process,
-            &(access, caller),
-            |published, model| {
-                same(
-                    "permission",
-                    &published.authorize(caller, access),
-                    &model.authorize(caller, access),
-                )
-            },
-        );
+        check_permission(&draw, process, caller, access);
+    }
+    // A check of permissions needs no log entry, so it can be tried far more often than a write.
+    for _ in 0..10 * usize::from(draw.model.auth.is_enabled) {
+        let (request, caller) = (Request::Txn(draw.txn(1)), draw.caller(false));
+        for access in [Access::Execute(&request), Access::Apply(&request)] {
+            check_permission(&draw, process, &caller, access);
+        }
     }
     // These read the whole store.
     if draw.odds(700) {
@@ -78,6 +75,21 @@ pub(super) fn check(mut draw: Draw<'_>, process: &Process, caller: &Caller) {
             check_events(&published.view, &model.kv, revision)?;
             check_api_hash(published, model)?;
             check_space(published, model)
+        },
+    );
+}
+
+fn check_permission(draw: &Draw<'_>, process: &Process, caller: &Caller, access: Access<'_>) {
+    compare(
+        draw.client,
+        process,
+        &(access, caller),
+        |published, model| {
+            same(
+                "permission",
+                &published.authorize(caller, access),
+                &model.authorize(caller, access),
+            )
         },
     );
 }

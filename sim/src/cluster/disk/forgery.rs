@@ -2,12 +2,11 @@
 //! damage never reaches the checks behind a checksum.
 
 use metastore_core::storage::wal::{
-    BATCH_HEADER_BYTES, Encoder, Expected, RecordRef, SEGMENT_HEADER_BYTES, SegmentHeader,
-    decode_segment,
+    BATCH_HEADER_BYTES, Encoder, Expected, RecordRef, SEGMENT_HEADER_BYTES, SegmentContents,
+    SegmentHeader, decode_segment, segment_end,
 };
 
 use super::Disk;
-use super::damage::decode;
 use crate::runner::rng::Rng;
 
 /// An index that no simulated log reaches.
@@ -15,8 +14,11 @@ const FAR: u64 = 1 << 40;
 /// A checksum ends the header of a segment and that of a batch.
 const CHECKSUM_BYTES: usize = 4;
 
+/// Changes the contents of a file. See [`Disk::forge`] for the result.
+type Forgery = fn(&mut Vec<u8>, &mut Rng) -> (String, &'static str);
+
 impl Disk {
-    /// Forges the newest checkpoint or WAL segment of a stopped member. Returns what was done, and words that the error
+    /// Forges a checkpoint or a WAL segment of a stopped member. Returns what was done, and words that the error
     /// of the next start must contain.
     pub(super) fn forge(&mut self, rng: &mut Rng) -> (String, &'static str) {
         if rng.permille(100) && self.lose_beginning() {
@@ -25,15 +27,16 @@ impl Disk {
                 "the earlier segments",
             );
         }
-        let checkpoint = self.checkpoints().pop().filter(|_| rng.permille(400));
-        let forge = match checkpoint {
-            Some(_) => change_frame,
-            None if rng.permille(300) => change_header,
-            None => append_batch,
-        };
-        let (path, inode) = checkpoint
-            .or(self.segments().pop())
-            .expect("a WAL has a segment");
+        let mut segments = self.segments();
+        let newest = segments.pop().expect("a WAL has a segment");
+        // The end of a segment may be missing as long as the next one has only its head, but a stop writes more.
+        let (forge, (path, inode)): (Forgery, _) =
+            match (rng.index(10), self.checkpoints().pop(), segments.pop()) {
+                (0..3, Some(checkpoint), _) => (change_frame, checkpoint),
+                (0..6, _, Some(sealed)) => (change_end, sealed),
+                (6, ..) => (change_header, newest),
+                _ => (append_batch, newest),
+            };
         let mut forged = self.contents(inode);
         let (what, error) = forge(&mut forged, rng);
         self.change(inode, |bytes| bytes.clone_from(&forged));
@@ -43,9 +46,9 @@ impl Disk {
     /// Deletes all checkpoints and older segments, unless no entry precedes the newest segment.
     fn lose_beginning(&mut self) -> bool {
         let mut older = self.segments();
-        let (path, inode) = older.pop().expect("a WAL has a segment");
+        let (_, inode) = older.pop().expect("a WAL has a segment");
         let bytes = self.contents(inode);
-        let head = decode(&path, &bytes).expect("the disk is intact").batches[0];
+        let head = contents(&bytes).batches[0];
         let has_earlier = head
             .records()
             .any(|it| matches!(it, RecordRef::SegmentBegin { next_index: 1.. }));
@@ -100,15 +103,51 @@ fn change_header(file: &mut Vec<u8>, rng: &mut Rng) -> (String, &'static str) {
     )
 }
 
+/// Drops the last batches of a segment that has a successor, or lets it name another successor.
+#[expect(clippy::ptr_arg, reason = "all forgeries have one signature")]
+fn change_end(file: &mut Vec<u8>, rng: &mut Rng) -> (String, &'static str) {
+    let SegmentContents {
+        header,
+        batches,
+        file_bytes,
+        ..
+    } = contents(file);
+    let first = batches[(batches.len() - 1 - rng.index(2)).max(1)];
+    let (offset, sequence) = (first.offset, first.sequence);
+    file[offset..].fill(0);
+    if rng.permille(600) {
+        return (
+            format!("has zeros from batch {sequence} on"),
+            "a later segment is in use",
+        );
+    }
+    let end = segment_end(&header, sequence, file_bytes, &header);
+    file[offset..][..end.len()].copy_from_slice(&end);
+    ("names another successor".into(), "different successor")
+}
+
+fn contents(file: &[u8]) -> SegmentContents<'_> {
+    let SegmentHeader {
+        identity, segment, ..
+    } = SegmentHeader::decode(file).expect("the disk is intact");
+    decode_segment(
+        file,
+        Expected {
+            identity,
+            segment,
+            first_batch: None,
+        },
+    )
+    .expect("the disk is intact")
+}
+
 fn append_batch(file: &mut Vec<u8>, rng: &mut Rng) -> (String, &'static str) {
-    let header = SegmentHeader::decode(file).expect("the disk is intact");
-    let expected = Expected {
-        identity: header.identity,
-        segment: header.segment,
-        first_batch: None,
-    };
-    let found = decode_segment(file, expected).expect("the disk is intact");
-    let (end, mut sequence) = (found.end, found.next_batch);
+    let SegmentContents {
+        header,
+        end,
+        next_batch: mut sequence,
+        ..
+    } = contents(file);
     let entry = |index| RecordRef::Entry {
         index,
         payload: &[],

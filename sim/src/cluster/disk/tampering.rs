@@ -32,7 +32,13 @@ impl Disk {
         intact.open()?;
         intact.close();
         intact.files.with_cache(PageCache::write_back);
-        let expected = intact.copy(Rng::new(rng.next_u64(), "first")).find()?;
+        let mut first = intact.copy(Rng::new(rng.next_u64(), "first"));
+        let expected = first.find()?;
+        same(
+            "closed_cleanly after a graceful stop",
+            &first.found().closed,
+            &true,
+        )?;
         let mut refused = 0;
         for _ in 0..COPIES {
             let mut copy = intact.copy(Rng::new(rng.next_u64(), "tampered"));

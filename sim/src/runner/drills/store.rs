@@ -1,4 +1,5 @@
-//! The drills for the work that the store paces by itself: large deletes, auto compaction and the countdown of leases.
+//! The drills for the work that a member does by itself: large deletes, auto compaction, the countdown of leases and the
+//! cleanup of lock keys.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -10,14 +11,18 @@ use metastore_checkers::model::Op;
 use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{Command, Request};
 use metastore_core::api::lease::{LeaseRequestKind, LeaseResponse};
-use metastore_core::api::request::ClientRequest::{Lease, Propose};
+use metastore_core::api::lock::{LockCallEnd, LockRequest};
+use metastore_core::api::request::ClientRequest::{Lease, Lock, Propose};
 use metastore_core::api::response::ClientResponse;
 use metastore_core::mvcc::work::Work;
 use metastore_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op};
 
 use super::{RESPONSE_MAX, leader, proposal, put, served, step_down};
 use crate::cluster::Cluster;
+use crate::cluster::driver::Call;
 use crate::reference::difference::same;
+use crate::runner::majority::voters;
+use crate::runner::rng::Rng;
 use crate::runner::trace::now;
 
 /// The first of the lease ids that the drills use.
@@ -150,6 +155,64 @@ pub(super) async fn count_down_leases(cluster: &Rc<Cluster>) -> Result<(), Strin
         ),
         _ => Err(format!("m{next} does not know lease {idle}")),
     }
+}
+
+/// A client repeats a lock call and then leaves. Its key is deleted, unless the first call has acquired the lock.
+pub(super) async fn repeat_lock_call(cluster: &Cluster, rng: &mut Rng) -> Result<(), String> {
+    let (voters, lease, name) = (voters(cluster), LEASE + 3, b"drill".to_vec());
+    let id = voters[rng.index(voters.len())];
+    let process = cluster.process(id).ok_or("a voter is down")?;
+    served(
+        cluster,
+        id,
+        proposal(&Op::Grant {
+            id: lease,
+            ttl_seconds: 3000,
+        }),
+    )
+    .await?;
+    let is_acquired = rng.permille(500);
+    let first_end = if is_acquired {
+        LockCallEnd::Acquired
+    } else {
+        LockCallEnd::Abandoned
+    };
+    let calls = [
+        (u64::MAX - 1, first_end),
+        (u64::MAX - 2, LockCallEnd::AbandonedWhileWaiting),
+    ];
+    for (call, _) in calls {
+        let op = Op::Campaign {
+            call,
+            name: name.clone(),
+            lease,
+            value: Vec::new(),
+        };
+        let create = Command::new(op.request().expect("it is a write"), Caller::Server);
+        served(
+            cluster,
+            id,
+            Lock(Box::new(LockRequest {
+                call,
+                name: name.clone(),
+                lease,
+                value: None,
+                create,
+            })),
+        )
+        .await?;
+    }
+    for ((call, end), is_kept) in calls.into_iter().zip([true, is_acquired]) {
+        process.inbox.push(Call::LockCallEnded(call, end));
+        sleep(RESPONSE_MAX).await;
+        let keys = cluster.reference.borrow().newest().kv.keys_of(lease).len();
+        same(
+            &format!("the keys of lease {lease} after {end:?} on m{id}"),
+            &keys,
+            &is_kept.into(),
+        )?;
+    }
+    Ok(())
 }
 
 fn within<T: Ord + std::fmt::Debug>(
