@@ -26,9 +26,10 @@ const DRAWN_COUNT: u64 = 60;
 const PROOFS_MEDIAN_MAX: u64 = 50;
 /// The same for the other patches.
 const OTHERS_MEDIAN_MAX: u64 = 99;
-/// The percentages of all patches and of a random draw that must be found.
+/// The percentages of all patches and of a random draw that must be found. A draw includes equivalent mutants, and its
+/// score varies by about five points from one draw to the next.
 const FOUND_PERCENT_MIN: usize = 90;
-const DRAWN_PERCENT_MIN: usize = 60;
+const DRAWN_PERCENT_MIN: usize = 70;
 
 /// Stands in for the checker when a run has crashed or exceeded its limits.
 const NO_RESULT: &str = "no-result";
@@ -85,15 +86,11 @@ pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     };
     check_names(&all, names)?;
     tree::build(&all)?;
-    // `--every` skips no mutant that proves a checker.
-    let (proofs, others) = all
+    // A known miss takes all its seeds and cannot fail, so a sample has none.
+    let chosen = all
         .iter()
-        .partition::<Vec<_>, _>(|it| !it.checkers.is_empty());
-    let others = others
-        .into_iter()
-        .step_by(usize::try_from(every).unwrap_or(usize::MAX));
-    let chosen = others
-        .chain(proofs)
+        .filter(|it| every == 1 || it.missed.is_none())
+        .step_by(usize::try_from(every).unwrap_or(usize::MAX))
         .filter(|it| names.is_empty() || names.contains(&it.name));
     let chosen: Vec<&Mutant> = chosen.collect();
     let verdicts = search::search(&chosen, seeds, &tree::run).map_err(Failure::new)?;

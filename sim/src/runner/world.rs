@@ -36,8 +36,8 @@ pub(crate) struct World {
     pub(crate) sticky_read_clients: u64,
     /// Clients that send any request as any caller.
     pub(crate) general_clients: u64,
-    /// If not 0, nothing is compared with the reference, and there are no general clients. Mutants use this to prove
-    /// that the other checkers find a bug by themselves, as they must on real clusters.
+    /// If not 0, nothing is compared with the reference or the contract, and there are no general clients or drills.
+    /// Mutants use this to prove that the other checkers find a bug by themselves, as they must on real clusters.
     pub(crate) skips_reference: u64,
     /// The retention of auto compaction. 0 turns it off.
     pub(crate) retention_ms: u64,

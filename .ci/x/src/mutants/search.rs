@@ -76,7 +76,11 @@ fn try_seed(seed: u64, open: Vec<&Candidate<'_>>, run: Simulator<'_>) -> Result<
     for candidate in in_own_world.iter().filter(|it| !it.is_found_before(seed)) {
         let set = candidate.mutant.set.as_deref();
         let result = run(seed, &[&candidate.mutant.name], set)?.result;
-        if result.is_err() {
+        let checkers = &candidate.mutant.checkers;
+        if result
+            .as_ref()
+            .is_err_and(|it| checkers.is_empty() || checkers.contains(it))
+        {
             run_baseline(seed, set, run)?;
         }
         candidate.record(seed, &result, result.is_err())?;
