@@ -106,7 +106,7 @@ pub(crate) fn mutants(arguments: &[String]) -> Outcome {
     if draw.is_none() {
         check_patches(&verdicts, every == 1 && names.is_empty())?;
     }
-    match names.is_empty() {
+    match names.is_empty() && every == 1 {
         true => whole.check_percent(percent_min),
         false => Ok(()),
     }

@@ -66,7 +66,8 @@ enum ReadClient {
 struct ReadIndexRequest {
     number: u64,
     leader: Leader,
-    started: Duration,
+    /// When it has taken too long, and is replaced by a new request.
+    restart_at: Duration,
     waiters: Vec<Waiter>,
     /// Set on the leader once it has a read index.
     quorum_check: Option<QuorumCheck>,
@@ -225,7 +226,7 @@ impl ReadIndex {
         let request = ReadIndexRequest {
             number,
             leader,
-            started: cx.now,
+            restart_at: cx.now + cx.config.election_timeout,
             waiters,
             quorum_check: None,
             resend_at: cx.now + RESEND_INTERVAL,
@@ -291,8 +292,10 @@ impl ReadIndex {
     pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
         let next = match &self.request {
             // Raft is about to give this leader its read index.
-            Some(request) if request.leader.id == cx.id && request.quorum_check.is_none() => None,
-            Some(request) => Some(request.resend_at),
+            Some(request) if request.leader.id == cx.id && request.quorum_check.is_none() => {
+                Some(request.restart_at)
+            }
+            Some(request) => Some(request.resend_at.min(request.restart_at)),
             None if self.waiting.is_empty() || cx.leader().is_none() => None,
             None => Some(self.retry_at.max(cx.now)),
         };
@@ -420,9 +423,8 @@ impl ReadIndex {
     /// Clients wait for the next request if there is another leader or term, or if their request took too long.
     fn restart_invalid(&mut self, cx: &Context) {
         let leader = known_leader(cx);
-        let oldest = cx.now.saturating_sub(cx.config.election_timeout);
         let is_invalid =
-            |it: &mut ReadIndexRequest| Some(it.leader) != leader || it.started < oldest;
+            |it: &mut ReadIndexRequest| Some(it.leader) != leader || it.restart_at <= cx.now;
         if let Some(request) = self.request.take_if(is_invalid) {
             self.wait_again(request.waiters);
         }

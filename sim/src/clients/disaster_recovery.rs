@@ -40,7 +40,7 @@ pub(crate) fn force(cluster: &Cluster, id: u64, rng: &mut Rng) -> Result<(), Str
         let (forced, again) = (end(&recovered), disk.open()?);
         if end(&again) != forced {
             return Err(format!(
-                "the forced log ends at {forced:?}, and after a crash at {:?}",
+                "the committed and the last entry of the forced log are {forced:?}, but after a crash {:?}",
                 end(&again)
             ));
         }

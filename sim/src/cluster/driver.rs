@@ -187,6 +187,9 @@ fn step(
     if process.alive.get() {
         cluster.observe_state(process, member);
         cluster.check_contract(process, |it| it.end_step(member));
+        if process.leads.get() && !removed {
+            targeted::leader_stepped(cluster, process.id);
+        }
     }
     removed
 }

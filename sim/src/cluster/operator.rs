@@ -75,8 +75,13 @@ impl Cluster {
         let (state, operator) = (&published.cluster, &self.operator);
         let mut wrong = None;
         if state.version < VERSION {
-            let has_own_alarm = state.alarms.iter().any(|it| it.until_bytes.is_some());
-            wrong = (state.history_id != 0 || has_own_alarm).then(|| format!("{state:?}"));
+            let field = match state.alarms.iter().find(|it| it.until_bytes.is_some()) {
+                Some(_) => Some("cluster.alarms.until_bytes"),
+                None => (state.history_id != 0).then_some("cluster.history_id"),
+            };
+            let entry = || self.reference.borrow().describe(published.applied);
+            wrong =
+                field.map(|it| format!("{it} is set at version {}\n{}", state.version, entry()));
         } else if !operator.has_current_version.replace(true) {
             let upgraded = operator.upgraded.borrow();
             // A member that starts for the first time may publish its release just after the version has risen.

@@ -48,7 +48,8 @@ enum CrashPoint {
 
 /// Writes the WAL of one process, as the server's WAL thread does.
 pub(crate) async fn write_log(cluster: Rc<Cluster>, process: Rc<Process>) -> Option<()> {
-    let disk = cluster.disk(process.id);
+    // At the end of a round, the node may be discarded before this task first runs.
+    let disk = cluster.nodes.borrow().disk(process.id)?;
     // The votes in the current batch.
     let mut votes = Vec::new();
     while process.alive.get() {

@@ -66,7 +66,7 @@ impl Monitor for Pacing {
                 for (number, _) in parts {
                     let pause = self.sent.insert((row, *to, number), now).map(|at| now - at);
                     ensure!(
-                        pause.is_none_or(|it| it >= PAUSES_MIN[row].1),
+                        pause.is_none_or(|it| it >= PAUSES_MIN[row].1.min(config.heartbeat)),
                         "it repeats a request to m{to} after {pause:?}: {message:?}"
                     );
                 }

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
+use metastore_core::api::error::RequestError;
 use metastore_core::member::{Member, Output};
+use metastore_core::raft::MessageKind;
 
 use super::{Monitor, Step, Verdict};
 
@@ -18,6 +20,10 @@ pub(super) struct Timers {
 impl Monitor for Timers {
     fn output(&mut self, step: &Step<'_>, output: &Output) -> Verdict {
         if !step.is_tick || self.timeout.is_some_and(|at| at <= step.now + SLACK) {
+            return Ok(());
+        }
+        if waits_for_heartbeat(output) {
+            self.timeout = Some(step.now);
             return Ok(());
         }
         let what = match output {
@@ -35,5 +41,15 @@ impl Monitor for Timers {
     fn end_step(&mut self, _: &Step<'_>, member: &Member) -> Verdict {
         self.timeout = member.poll_timeout();
         Ok(())
+    }
+}
+
+/// Two decisions have no timer of their own, because they arise only while heartbeats wake the member: to hand over, and
+/// to give up a lock request that was lost. Another monitor checks the timers for the deadlines of requests.
+fn waits_for_heartbeat(output: &Output) -> bool {
+    match output {
+        Output::Send { message, .. } => message.kind() == MessageKind::Transfer,
+        Output::Response { result, .. } => matches!(result, Err(RequestError::TimedOut)),
+        _ => false,
     }
 }

@@ -144,6 +144,21 @@ pub(crate) fn installed(cluster: &Rc<Cluster>, id: u64) {
     });
 }
 
+/// Called after each step of a leader. Sometimes crashes one that has just removed itself, so that it restarts without
+/// knowing that its removal is committed.
+pub(crate) fn leader_stepped(cluster: &Rc<Cluster>, id: u64) {
+    let is_removed = cluster
+        .checkers
+        .borrow()
+        .memberships
+        .newest()
+        .is_some_and(|it| !it.members.contains_key(&id));
+    if is_removed && cluster.targeted_faults.triggers(cluster) {
+        cluster.crash(id, "before it hands over", cluster.down_time());
+        cluster.targeted_faults.busy.set(false);
+    }
+}
+
 /// Called when a member starts a checkpoint. Sometimes cuts the member off and delays the write, so that a snapshot
 /// arrives before it finishes. Returns the delay.
 pub(crate) fn checkpoint_begins(cluster: &Rc<Cluster>, id: u64) -> Duration {

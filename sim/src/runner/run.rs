@@ -170,7 +170,9 @@ async fn begin(cluster: Rc<Cluster>) -> Verdict {
 async fn run_rounds(cluster: Rc<Cluster>) -> Verdict {
     let mut rng = Rng::new(cluster.world.seed, "restarts of a disk");
     if let Err(details) = restarts::run(cluster.world.disk_restarts, &mut rng) {
-        let details = format!("on a disk without a cluster: {details}");
+        let details = format!(
+            "before the cluster starts, a lone disk fails its test of crashes (`disk_restarts`): {details}"
+        );
         return (now(), Err(Failure::new("recovery", details)));
     }
     loop {

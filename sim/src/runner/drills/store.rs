@@ -84,7 +84,8 @@ pub(super) async fn delete_in_steps(cluster: &Cluster) -> Result<(), String> {
 /// Under steady writes, auto compaction runs once per period of its retention.
 pub(super) async fn compact_periodically(cluster: &Cluster) -> Result<(), String> {
     let period = Duration::from_millis(cluster.world.retention_ms);
-    if period.is_zero() {
+    // With a shorter period, the time of the writes would decide the count.
+    if period < Duration::from_millis(300) {
         return Ok(());
     }
     let (end, mut revisions) = (now() + 6 * period, BTreeSet::new());
@@ -133,7 +134,8 @@ pub(super) async fn count_down_leases(cluster: &Rc<Cluster>) -> Result<(), Strin
         )?;
     }
     let expected = if step_down(cluster).await? {
-        2993..=2995
+        // A new leader adds an election timeout.
+        2993..=2994 + cluster.world.election_ms.div_ceil(1000).cast_signed()
     } else {
         2991..=2993
     };

@@ -222,11 +222,17 @@ impl<'a> Delivered<'a> {
             // The previous record may be missing if its revision was compacted.
             let compacted = position.0 <= self.compact_revision(at);
             if event.prev_kv.as_ref() != due && !(compacted && event.prev_kv.is_none()) {
-                let details = format!("{} came after {:?}", self.describe(position), event.prev_kv);
-                return Err(Violation::new(
-                    Guarantee::PrevKv,
-                    format!("{details}, before was {due:?}"),
-                ));
+                let [found, due] = [event.prev_kv.as_ref(), due].map(|kv| match kv {
+                    Some(kv) => {
+                        format!("{} bytes from revision {}", kv.value.len(), kv.mod_revision)
+                    }
+                    None => "empty".into(),
+                });
+                let details = format!(
+                    "the prev_kv of {} is {found}, but should be {due}",
+                    self.describe(position)
+                );
+                return Err(Violation::new(Guarantee::PrevKv, details));
             }
         }
         Ok(())
