@@ -91,11 +91,11 @@ fn a_failing_seed_tells_its_story_and_its_replay_tells_the_same() {
 #[test]
 fn a_story_shows_the_cause_of_the_failure_that_the_run_has_without_it() {
     for (seed, fault, cause) in [
-        ("1", "renews-anywhere", "(renew lease "),
+        ("3", "renews-anywhere", "(renew lease "),
         ("2", "loses-watch-responses", "receives from m"),
         ("1", "vote-not-durable", " votes for m"),
         ("8", "checkpoint-without-leases", "wrote a checkpoint"),
-        ("1", "drops-responses", " asks m"),
+        ("4", "drops-responses", " asks m"),
     ] {
         let run = |how| text(&sim(&[seed, "--inject", fault, how]));
         let (brief, story) = (run("--brief"), run("--story"));
