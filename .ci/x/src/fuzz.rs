@@ -18,6 +18,7 @@ pub(crate) fn fuzz(arguments: &[String]) -> Outcome {
     let known = cargo_fuzz(&bin, "list").output()?;
     let targets: Vec<&str> = known.lines().map(str::trim).collect();
     match name {
+        "build" => build(&bin),
         "all" | "core" => {
             let core = targets.into_iter().filter(|it| *it != SERVER_TARGET);
             all(&bin, &Vec::from_iter(core), each)?;
@@ -46,9 +47,14 @@ fn task(arguments: &[String]) -> Result<(&str, Duration), Failure> {
     }
 }
 
+/// Builds the targets of the core without running them.
+fn build(bin: &Path) -> Outcome {
+    cargo_fuzz(bin, "build --target-dir target/fuzz").run()
+}
+
 /// Runs the targets in parallel, each on its own core and with its own log. A failing target does not stop the others.
 fn all(bin: &Path, targets: &[&str], each: Duration) -> Outcome {
-    cargo_fuzz(bin, "build --target-dir target/fuzz").run()?;
+    build(bin)?;
     std::fs::create_dir_all(at_root(LOGS))
         .map_err(|error| Failure::new(format!("cannot make {LOGS}: {error}")))?;
     let waiting = Mutex::new(targets.iter());

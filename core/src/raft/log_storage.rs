@@ -109,7 +109,7 @@ impl RecoveredLog {
     /// A checkpoint becomes durable independently of the WAL, so after a crash it may be ahead of the synced log. It
     /// may include entries that only other members had synced, or it may have arrived as a snapshot. The log then
     /// restarts right after the checkpoint. Calling this again does not change the log.
-    pub(super) fn follow_checkpoint(&mut self) -> Vec<Record> {
+    pub fn follow_checkpoint(&mut self) -> Vec<Record> {
         let Some(purged) = self.purged else {
             return Vec::new();
         };

@@ -96,6 +96,12 @@ impl Installer {
                 Err(reply) => return reply,
             }
             let installed = this.raft.install_full_snapshot(vote, snapshot).await;
+            // The WAL records that the log now begins after the snapshot. If the reply did not wait for that record, a
+            // member whose checkpoint is later lost could start without noticing that it lacks acknowledged entries.
+            let recorded = this.outbox.borrow_mut().write_synced(Vec::new());
+            if !matches!(recorded.await, Ok(Ok(()))) {
+                return Reply::Failed("the member is stopping".into());
+            }
             installed
                 .map(Reply::Snapshot)
                 .unwrap_or_else(|error| Reply::Failed(error.to_string()))

@@ -174,15 +174,21 @@ pub fn open<F: Files>(
         let log = decode_records(contents.replayed);
         Ok::<_, WalError>((wal, log, contents.torn, closed_cleanly))
     });
-    let (wal, log, torn, closed_cleanly) = opened?;
+    let (mut wal, log, torn, closed_cleanly) = opened?;
     let checkpoint = checkpoint.transpose()?;
     let directories = peer_directories::read(&*files, &wal_dir, identity.directory_id())?;
-    let log = log
+    let mut log = log
         .and_then(|log| after_checkpoint(log, newest.as_ref(), checkpoint.as_ref()))
         .map_err(|what| RecoveryError::Malformed {
             path: wal_dir,
             what,
         })?;
+    // The member will acknowledge the entries of its checkpoint, so the WAL must know of it first. Otherwise the loss
+    // of the checkpoint would go unnoticed.
+    for record in log.follow_checkpoint() {
+        wal.push(record)?;
+    }
+    wal.commit()?;
     Ok(OpenedData {
         recovered: Recovered {
             checkpoint,

@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use metastore_test_support::eventually::eventually;
 use metastore_test_support::http_client;
 use metastore_test_support::json_client::{JsonClient, bytes, key};
 use serde_json::json;
@@ -44,6 +45,17 @@ async fn a_put_of_any_size_that_is_refused_for_space_raises_the_alarm() {
         for _ in 0..puts {
             put(50_000).await.unwrap();
         }
+        // etcd counts a put only when it commits its batch, up to 100 ms after the response.
+        eventually("the puts count against the quota", async || {
+            let status = client.ok("Status", json!({})).await;
+            let size = status["dbSize"]
+                .as_str()
+                .map_or(0, |it| it.parse().unwrap());
+            (size >= 50_000 * puts)
+                .then_some(())
+                .ok_or(status.to_string())
+        })
+        .await;
         let error = put(1_000_000 - 40_000 * puts).await.unwrap_err();
         assert!(error.contains("database space exceeded"), "{error}");
         assert_eq!(
