@@ -80,7 +80,7 @@ const VERBS: &[Verb] = &[
     verb("clients", "[name]", "run the test suites of all real clients, or the named one, against MetaStore (minutes)", clients::clients),
     verb("sim", "[test|coverage|argument…]", "run the simulator, its tests or its coverage; see `cargo x sim --help`", sim::sim),
     verb("mutants", "[--seeds N] [--every N] [--draw SEED [--count N]] [name…]", "patch bugs into a copy of the code and report which ones the simulator finds (minutes)", mutants::mutants),
-    verb("fuzz", "NAME|core|all [time]", "run one fuzz target, the core's, or all; the time per target is SECONDS or --minutes N", fuzz::fuzz),
+    verb("fuzz", "NAME|core|all|build", "run one fuzz target, the core's, or all, for SECONDS or --minutes N each; or only build them", fuzz::fuzz),
     verb("fmt", "", "check that the code is formatted", verbs::fmt),
     verb("lint", "", "run clippy on all workspaces, with warnings as errors", verbs::lint),
     verb("docs", "", "build the Rust documentation, with warnings as errors", verbs::docs),
