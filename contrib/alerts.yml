@@ -26,7 +26,12 @@ groups:
         expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.85
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} is nearly full. Delete keys and compact, or raise quota and memory."}
+        annotations: {summary: "{{ $labels.instance }} is nearly full. Delete keys and compact, or raise quota, memory and disk space."}
+      - alert: MetaStoreDamagedValues
+        expr: metastore_values_damaged_total > 0
+        for: 0m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has found damaged values since its start. Check its disk, and see docs/operating/lost-disks.md."}
       - alert: MetaStoreLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total[15m]) > 3
         for: 5m

@@ -230,6 +230,9 @@ pub(crate) struct Compare {
     /// Number of keys in the large store, and number of keys that a member misses in the catch-up test
     #[arg(long)]
     pub(crate) keys: Option<u64>,
+    /// The memory limit of each server in the storage suite, in MiB
+    #[arg(long, value_name = "MIB", default_value_t = 1024)]
+    pub(crate) memory_limit: u64,
     /// Number of leader kills, and of leader transfers, in the cluster suite. The default is 100, or 10 with --quick
     #[arg(long)]
     pub(crate) trials: Option<usize>,
@@ -269,6 +272,8 @@ pub(crate) enum SuiteName {
     Cluster,
     /// The largest Kubernetes cluster: one search per server; ignores --rounds, --quick and --row
     Kubernetes,
+    /// A store of 8 kB values under --memory-limit: memory, disk, restart, cold reads; needs the right to create cgroups
+    Storage,
 }
 
 impl LoadArgs {

@@ -18,11 +18,13 @@ use crate::workloads::schedule::Until;
 
 use stream_suite::Scenario;
 
+mod cgroup;
 pub(crate) mod cluster;
 mod cluster_suite;
 mod kubernetes_suite;
 pub(crate) mod kv_suite;
 pub(crate) mod server;
+mod storage_suite;
 mod stream_suite;
 pub(crate) mod table;
 
@@ -52,6 +54,9 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     }
     if options.suite == SuiteName::Kubernetes {
         comparison.kubernetes_suite(&options.kubernetes)?;
+    }
+    if options.suite == SuiteName::Storage {
+        comparison.storage_suite(options, directory.path(), selected)?;
     }
     print!("{}", comparison.results);
     Ok(comparison.results.failures.is_empty())

@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::api::command::MemberAttributes;
+use crate::mvcc::{INLINE_BYTES_MAX, Store};
 use crate::storage::checkpoint;
+use crate::storage::plan::Plan;
 
 /// The configuration of a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -42,6 +44,8 @@ pub struct MemberConfig {
     pub checkpoint_wal_bytes: u64,
     /// The number of entries after which a checkpoint is written regardless of size. `None` disables this trigger.
     pub checkpoint_entries: Option<u64>,
+    /// Which values stay in memory.
+    pub values: ValueConfig,
     /// How often the remaining time of a lease is recorded in the log, for a new leader to resume from. With `None`, a
     /// new leader gives every lease its full TTL.
     pub lease_record_interval: Option<Duration>,
@@ -82,16 +86,67 @@ impl MemberConfig {
             catch_up_entries: 50,
             checkpoint_wal_bytes: 1 << 30,
             checkpoint_entries: None,
+            values: ValueConfig::with_budget(1 << 30),
             lease_record_interval: Some(Duration::from_secs(60)),
             auto_compaction: AutoCompaction::Off,
             learners_max: 1,
             auto_promote_learners: false,
             strict_reconfiguration: true,
             comparison_interval: Some(Duration::from_secs(5)),
-            limits: MemberLimits::default(),
+            limits: MemberLimits {
+                log_bytes_on_disk_max: 0,
+                ..MemberLimits::default()
+            },
             seed: id,
             incarnation: 0,
         }
+    }
+}
+
+/// Decides which values a member keeps in memory. Members of one cluster may differ in it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ValueConfig {
+    /// The total length of the large values that stay in memory after they are written to files.
+    pub budget_bytes: u64,
+    /// The bytes by which new values may exceed the budget before apply waits for a checkpoint.
+    pub slack_bytes: u64,
+    /// A value is large if it is longer than this, which is at most [`INLINE_BYTES_MAX`].
+    pub inline_bytes: usize,
+    /// The size at which a value file is full, in bytes.
+    pub file_bytes: u64,
+}
+
+impl ValueConfig {
+    /// The configuration of a server. With a budget of 0, even short values leave memory.
+    pub fn with_budget(budget_bytes: u64) -> Self {
+        Self {
+            budget_bytes,
+            slack_bytes: 16 << 20,
+            inline_bytes: if budget_bytes == 0 {
+                0
+            } else {
+                INLINE_BYTES_MAX
+            },
+            file_bytes: 32 << 20,
+        }
+    }
+
+    /// The plan for the first checkpoint of a store that somebody waits for.
+    pub fn plan(&self) -> Plan {
+        Plan {
+            inline_bytes: self.inline_bytes,
+            file_bytes: self.file_bytes,
+            index_bytes: 0,
+            finds_garbage: false,
+            defragments_below: 0,
+            is_urgent: true,
+            repaired: Vec::new(),
+        }
+    }
+
+    /// Whether a store has so many values in memory that it must not take more.
+    pub(crate) fn is_exceeded_by(&self, store: &Store) -> bool {
+        store.resident_value_bytes() > self.budget_bytes.saturating_add(self.slack_bytes)
     }
 }
 
@@ -112,6 +167,9 @@ pub struct MemberLimits {
     /// The maximum bytes of entries kept for active followers that lag. A quarter of the state's size is used if that
     /// is more.
     pub log_bytes_held_max: usize,
+    /// The maximum bytes of entries that a member with peers keeps for them in the WAL. The size of the state is used if
+    /// that is more, because beyond it a snapshot is smaller. With 0, followers are served only from memory.
+    pub log_bytes_on_disk_max: usize,
     /// How many bytes the log must grow before a postponed compaction is retried.
     pub log_bytes_step: usize,
     /// The maximum bytes of entries in one log read for a follower. A read always returns at least one entry.
@@ -149,6 +207,7 @@ impl Default for MemberLimits {
             log_bytes_max: 4 << 20,
             log_bytes_kept: 1 << 20,
             log_bytes_held_max: 64 << 20,
+            log_bytes_on_disk_max: 256 << 20,
             log_bytes_step: 1 << 20,
             read_bytes: 1 << 20,
             append_bytes: 2 << 20,

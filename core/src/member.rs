@@ -6,9 +6,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::eviction::Eviction;
+use self::value_repair::ValueRepair;
 use crate::api::command::Request;
 use crate::api::response::CommandResponse;
 use crate::config::MemberConfig;
+use crate::raft::disk_op::DiskReply;
 use crate::raft::log_compaction::{CompactionStatus, LogCompaction};
 use crate::raft::log_storage::LogStorage;
 use crate::raft::metrics::{self, RaftStatus};
@@ -33,6 +36,7 @@ mod checkpoints;
 mod context;
 mod corruption_check;
 mod divergence;
+mod eviction;
 mod input;
 mod input_batch;
 mod inspect;
@@ -58,6 +62,7 @@ mod snapshot_check;
 mod snapshot_install;
 mod stopping;
 mod timers;
+mod value_repair;
 mod wal_stall;
 
 pub use input::{Input, Recovered};
@@ -123,6 +128,8 @@ pub struct Member {
     auto_compactor: AutoCompactor,
     background_compaction: BackgroundCompaction,
     checkpoints: Checkpoints,
+    eviction: Eviction,
+    value_repair: ValueRepair,
     log_compaction: LogCompaction,
     wal_stall: WalStall,
     snapshot_install: SnapshotInstall,
@@ -144,8 +151,8 @@ impl Member {
         let mut executor = Executor::new(settings.seed, now);
         let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(settings.incarnation)));
         let machine_data = StateMachineData::of(recovered.checkpoint)?;
-        let log = recovered.log;
-        let is_new = machine_data.last_applied.is_none() && log.entries.is_empty();
+        let mut log = recovered.log;
+        log.defer_waits(&machine_data.state.kv().view, settings.values.slack_bytes);
         let checkpoints = Checkpoints::new(log.bytes(), machine_data.applied().unwrap_or(0));
         let state_machine = Rc::new(RefCell::new(machine_data));
         let log = LogStorage::new(log, Rc::clone(&outbox), settings.limits.read_bytes);
@@ -153,9 +160,8 @@ impl Member {
         let log_compaction = LogCompaction::new(log.clone(), Rc::clone(&retention), &settings);
         let machine = StateMachine::new(&settings, Rc::clone(&state_machine), Rc::clone(&outbox));
         let network = Network::new(Rc::clone(&outbox), &settings, retention);
-        let raft_config = Arc::new(openraft_config(&settings));
-        let starting = Raft::new(settings.id, raft_config, network, log.clone(), machine);
-        let raft = (executor.block_on(starting)).expect("the config is valid, the log has no gaps");
+        let value_repair = ValueRepair::new(network.clone());
+        let raft = start_raft(&mut executor, &settings, network, log.clone(), machine);
         state_machine.borrow_mut().is_started = true;
         let proposer = proposer::ProposalQueue::default();
         executor.enter(|| proposer.run(&executor, raft.clone(), Rc::clone(&outbox)));
@@ -196,12 +202,14 @@ impl Member {
             auto_compactor: AutoCompactor::new(config.auto_compaction, now),
             background_compaction: BackgroundCompaction::new(&cx),
             checkpoints,
+            eviction: Eviction::default(),
+            value_repair,
             log_compaction,
             wal_stall: WalStall::new(config),
             snapshot_install: SnapshotInstall::new(&cx),
             cx,
         };
-        member.bootstrap(is_new);
+        member.bootstrap();
         member.step();
         Ok(member)
     }
@@ -243,9 +251,20 @@ impl Member {
                     self.release_messages(up_to);
                 }
             }
-            Input::Checkpointed { index, result } => {
-                self.checkpoints.handle_result(cx, index, result);
-            }
+            Input::Checkpointed {
+                index,
+                result,
+                files,
+            } => self.checkpoints.handle_result(cx, index, result, files),
+            Input::DiskReply(call, reply) => self.handle_disk_reply(call, reply),
+            Input::Damaged(record) => self.value_repair.handle_damage(record),
+            Input::BackendQuota(bytes) => cx
+                .config
+                .attributes
+                .iter_mut()
+                .for_each(|it| it.backend_quota_bytes = bytes),
+            Input::LogRoom(bytes) => self.log_compaction.set_room(bytes),
+            Input::BrokenFile => self.checkpoints.handle_broken_file(),
             Input::LockCallEnded { call, end } => self.lock_keys.handle_end(cx, call, end),
         }
         self.step();
@@ -288,7 +307,9 @@ impl Member {
     }
 
     /// Creates the cluster if this is one of its first members. A single voter is elected at once.
-    fn bootstrap(&mut self, is_new: bool) {
+    fn bootstrap(&mut self) {
+        let is_new = self.cx.state_machine.borrow().last_applied.is_none()
+            && self.cx.log.last_id().is_none();
         self.cx.executor.run_until_idle(self.cx.now);
         let (cx, raft) = (&self.cx, self.cx.raft.clone());
         if is_new && !cx.config.initial_members.is_empty() {
@@ -320,6 +341,18 @@ impl Member {
         }
         self.snapshot_install.poll(&self.cx);
         self.checkpoints.poll(&mut self.cx);
+        let is_freeing = self.checkpoints.is_running() || self.background_compaction.is_running();
+        self.eviction.resume_apply(&self.cx, is_freeing);
+    }
+
+    fn handle_disk_reply(&mut self, call: u64, reply: DiskReply) {
+        if let DiskReply::Values(records) = &reply {
+            let damaged = records.iter().filter(|it| it.is_evicted());
+            damaged.for_each(|it| self.value_repair.handle_damage(it.clone()));
+        }
+        let cx = &self.cx;
+        cx.executor
+            .enter(|| cx.outbox.borrow_mut().finish_disk_call(call, reply));
     }
 
     /// The first half of a round: hands raft what waits for it, lets it run, publishes the new state and answers proposals and
@@ -336,6 +369,7 @@ impl Member {
         self.cx.executor.run_until_idle(self.cx.now);
         let finished = self.proposals.take_raft_results(&mut self.cx);
         self.flush_outbox();
+        self.eviction.poll(&self.cx);
         self.handle_raft_status();
         self.poll_peer_directories();
         self.respond_to_proposals(finished);
@@ -423,6 +457,10 @@ impl Member {
         for id in self.learner_promotion.poll(&self.cx) {
             has_work |= self.membership_changes.promote_learner(&self.cx, id);
         }
+        match self.value_repair.poll(&mut self.cx) {
+            Ok(has_more) => has_work |= has_more,
+            Err(last) => self.stop(*last),
+        }
         has_work |= self.poll_leader_transfer();
         let is_raft_leader = metrics::leads(&self.cx.raft);
         let (comparisons, is_corrupt) = (
@@ -483,7 +521,7 @@ impl Member {
         true
     }
 
-    /// A leader gives up leadership without a request if it is corrupt, or if its log is stalled.
+    /// A leader gives up leadership without a request if it is corrupt, if it lacks a value, or if its log is stalled.
     fn poll_leader_transfer(&mut self) -> bool {
         if self.cx.is_leader()
             && self.wal_stall.should_hand_over(self.cx.now)
@@ -493,7 +531,8 @@ impl Member {
             return true;
         }
         let is_corrupt = self.corruption_check.is_corrupt();
-        is_corrupt && self.leader_transfer.resign(&self.cx)
+        (is_corrupt || self.value_repair.is_stuck(&self.cx))
+            && self.leader_transfer.resign(&self.cx)
             || self.leader_transfer.poll(&mut self.cx)
     }
 
@@ -505,11 +544,33 @@ impl Member {
                 snapshot: status.snapshot,
                 replicated: status.replicated,
                 state_bytes: state_machine.state.kv().bytes_in_use(),
+                state_memory_bytes: state_machine.state.kv().index_record_bytes(),
+                has_peers: self.cx.published.members.len() > 1,
             }
         };
         self.log_compaction
             .poll(&self.cx.executor, &self.cx.raft, status);
     }
+}
+
+/// Starts openraft, which applies the entries that are known to be committed.
+fn start_raft(
+    executor: &mut Executor,
+    config: &MemberConfig,
+    network: Network,
+    log: LogStorage,
+    machine: StateMachine,
+) -> Raft {
+    let starting = Raft::new(
+        config.id,
+        Arc::new(openraft_config(config)),
+        network,
+        log,
+        machine,
+    );
+    executor
+        .block_on(starting)
+        .expect("the config is valid, the log has no gaps")
 }
 
 #[cfg(test)]

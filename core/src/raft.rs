@@ -30,13 +30,14 @@ pub(crate) mod snapshot_receive;
 pub(crate) mod snapshot_send;
 pub mod state_machine;
 pub mod types;
+pub(crate) mod values;
 mod wire;
 
 pub use force_new_cluster::force_new_cluster;
 pub use log_storage::RecoveredLog;
 pub use message::{MessageKind, PeerMessage};
 pub(crate) use offline::restored_metadata;
-pub use offline::{RESTORED_INDEX, replay, restored_members};
+pub use offline::{RESTORED_INDEX, ReplayError, replay, restored_members};
 pub use wire::PEER_PROTOCOL;
 
 use crate::state::checkpoint::BadMetadata;

@@ -35,6 +35,10 @@ pub enum Size {
     RequestNumbers,
     /// The work that one transaction in the log may cost.
     EntryWork,
+    /// Locations in a page of the table of values.
+    PageLocations,
+    /// Bytes of evicted values that a sort by value has in memory.
+    SortWindowsBytes,
     /// Terms of its own leadership that a member remembers.
     LedTerms,
 }

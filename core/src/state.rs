@@ -6,16 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use metastore_proto::etcdserverpb::TxnRequest;
 use metastore_proto::metastorepb::Quotas;
 use sha1::{Digest as _, Sha1};
 
 use crate::api::auth::AuthRequest;
 use crate::api::command::{Command, MemberAttributes, Request};
+use crate::api::error::KvError;
 use crate::api::error::{ApplyError, AuthError, MembershipError};
 use crate::api::lease::LeaseTerms;
 use crate::api::response::CommandResponse;
 use crate::auth::{Access, AuthStore};
 use crate::mvcc::leases::Leases;
+use crate::mvcc::missing_values::ComparedValues;
 use crate::mvcc::work::Work;
 use crate::mvcc::{Changes, CompactionProgress, Store, View};
 use crate::state::cluster::ClusterState;
@@ -26,12 +29,14 @@ pub mod checkpoint;
 pub mod cluster;
 pub mod concurrency;
 mod digest;
+pub mod disk_quota;
 mod large_delete;
 pub mod prefix_quota;
 pub mod published;
 pub mod quota;
 mod reserve;
 mod space;
+mod values;
 #[cfg(feature = "simulation")]
 pub mod whole;
 
@@ -60,6 +65,8 @@ pub struct State {
     applied: Option<u64>,
     /// The work since the last [`State::take_work`]. Local, not replicated.
     work: u64,
+    /// What the next entry needs to compare evicted values. Local, not replicated.
+    compared: Option<Box<ComparedValues>>,
 }
 
 /// An immutable copy of the state at one index. Taking it is O(1) in the number of keys.
@@ -126,6 +133,7 @@ impl State {
             digest: Digest::default(),
             applied: None,
             work: 0,
+            compared: None,
         }
     }
 
@@ -184,7 +192,8 @@ impl State {
         self.apply_entry(index, command, true)
     }
 
-    /// Like [`State::apply`], but for entries without a waiting client. Responses to transactions are not built.
+    /// Like [`State::apply`], but for entries without a waiting client. Responses to transactions are not built,
+    /// and other responses lack previous values.
     pub fn apply_without_response(
         &mut self,
         index: u64,
@@ -202,6 +211,7 @@ impl State {
         self.skip(index);
         let mut changes = Changes::default();
         let result = self.perform(index, command, &mut changes, with_response);
+        self.compared = None;
         self.end_alarms();
         self.work += Work::WRITE * changes.len().max(1) as u64;
         self.digest.add_entry(&self.kv, &changes, &result);
@@ -218,26 +228,20 @@ impl State {
         self.check_allowed(command)?;
         self.check_space(command)?;
         match command.request() {
-            Request::Put(put) => Ok(CommandResponse::Put(self.kv.put(put, changes)?)),
-            Request::DeleteRange(delete) => Ok(CommandResponse::DeleteRange(
-                self.kv.delete_range(delete, changes)?,
-            )),
-            Request::Txn(txn) => {
-                let mut work = Work::for_entry();
-                let response = self
-                    .kv
-                    .txn_with_limit(txn, changes, &mut work, with_response);
-                // The changes are added for every command, so do not count them twice.
-                self.work += work
-                    .done()
-                    .saturating_sub(Work::WRITE * changes.len() as u64);
-                let response = response?;
-                let succeeded = response.succeeded;
-                Ok(match with_response {
-                    true => CommandResponse::Txn(response),
-                    false => CommandResponse::TxnWithoutResponse { succeeded },
-                })
+            Request::Put(put) => {
+                self.kv.check_put(put)?;
+                Ok(CommandResponse::Put(self.kv.write(
+                    changes,
+                    with_response,
+                    |it| it.put(put),
+                )))
             }
+            Request::DeleteRange(delete) => Ok(CommandResponse::DeleteRange(self.kv.write(
+                changes,
+                with_response,
+                |it| it.delete_range(delete),
+            ))),
+            Request::Txn(txn) => self.perform_txn(txn, changes, with_response),
             Request::Compact(compact) => {
                 let response = self.kv.compact(compact)?;
                 Ok(CommandResponse::Compact {
@@ -265,6 +269,33 @@ impl State {
             Request::Quotas(change) => Ok(self.change_quotas(change)),
             Request::Login(_) => Ok(CommandResponse::LoggedIn { index }),
         }
+    }
+
+    fn perform_txn(
+        &mut self,
+        txn: &TxnRequest,
+        changes: &mut Changes,
+        with_response: bool,
+    ) -> Result<CommandResponse, ApplyError> {
+        let mut work = Work::for_entry();
+        work.compared = self.compared.take();
+        let response = self
+            .kv
+            .txn_with_limit(txn, changes, &mut work, with_response);
+        // The changes are added for every command, so do not count them twice.
+        self.work += work
+            .done()
+            .saturating_sub(Work::WRITE * changes.len() as u64);
+        assert!(
+            !matches!(response, Err(KvError::Unreadable)),
+            "the compared values are loaded"
+        );
+        let response = response?;
+        let succeeded = response.succeeded;
+        Ok(match with_response {
+            true => CommandResponse::Txn(response),
+            false => CommandResponse::TxnWithoutResponse { succeeded },
+        })
     }
 
     /// Rights and alarms may have changed since the request arrived. Those at its index decide.

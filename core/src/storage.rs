@@ -3,4 +3,6 @@
 pub mod checkpoint;
 pub mod codec;
 pub mod directories;
+pub mod plan;
+pub mod value_file;
 pub mod wal;

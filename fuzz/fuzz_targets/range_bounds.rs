@@ -99,7 +99,7 @@ fn in_pieces(store: &Store, model: &Model, request: &RangeRequest, chunk_bytes: 
     let whole = whole.expect("a stream succeeds only if the range does");
     let mut kvs: Vec<KeyValue> = Vec::new();
     let (mut count, mut more) = (0, false);
-    for piece in pieces {
+    for piece in pieces.map(|it| it.into_response()) {
         kvs.extend(piece.kvs);
         count = count.max(piece.count);
         more |= piece.more;

@@ -134,6 +134,7 @@ impl World {
     ) -> Result<(Vec<KeyValue>, i64, bool), KvError> {
         let (mut kvs, mut count, mut more) = (Vec::new(), 0, false);
         for piece in self.store.view().range_stream(request, chunk_bytes)? {
+            let piece = piece.read()?;
             kvs.extend(piece.kvs);
             count = count.max(piece.count);
             more |= piece.more;

@@ -106,7 +106,7 @@ impl Admin for AdminService {
 
     async fn key_history(&self, request: Request<KeyHistoryRequest>) -> Reply<KeyHistoryResponse> {
         let key = request.into_inner().key;
-        let read = move |it: &Published, _: &mut _| Ok(keys::history(&it.view, &key));
+        let read = move |it: &Published, work: &mut _| Ok(keys::history(&it.view, &key, work)?);
         blocking_read::run_from(&self.request, 0, read)
             .await
             .map(Response::new)

@@ -175,9 +175,9 @@ impl Backups {
                 Step::Wait => return Ok(WAIT_PAUSE),
                 Step::BeginSeries(reason) => self.begin_series(reason, &state).await?,
                 Step::Write(plan) => {
-                    views.clear();
                     let is_snapshot = plan.file.is_snapshot();
-                    self.write(*plan, &state, now).await?;
+                    self.write(*plan, &state, std::mem::take(&mut views), now)
+                        .await?;
                     if is_snapshot {
                         self.remove_expired().await?;
                         break;
@@ -247,12 +247,19 @@ impl Backups {
         self.read_folder().await
     }
 
-    async fn write(&mut self, plan: Plan, state: &StateView, planned: Clocks) -> Result<()> {
+    async fn write(
+        &mut self,
+        plan: Plan,
+        state: &StateView,
+        views: Vec<View>,
+        planned: Clocks,
+    ) -> Result<()> {
         self.bookmark.store(&plan.bookmark)?;
-        let selection = plan.changes.map_or(
-            Selection::Snapshot(LeaseTime::Remaining),
-            Selection::Changes,
-        );
+        let selection = plan
+            .changes
+            .map_or(Selection::Snapshot(LeaseTime::Remaining), |records| {
+                Selection::Changes(records, views)
+            });
         let chunks = stream::spawn(state.clone(), selection, ())?;
         self.location
             .write(

@@ -120,6 +120,8 @@ pub struct Config {
 
     /// The space quota in bytes, above which writes that add data are rejected. `None` means no quota.
     pub quota_backend_bytes: Option<u64>,
+    /// The memory for large values in bytes. `None` derives it from the memory limit.
+    pub value_memory_bytes: Option<u64>,
     /// The maximum number of operations in a transaction.
     pub max_txn_ops: u32,
     /// The maximum size of a request, in bytes.

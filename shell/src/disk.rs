@@ -2,6 +2,7 @@
 //! `shell/disk/`, which the simulator also runs.
 
 pub(crate) mod checkpoint_thread;
+pub(crate) mod read_threads;
 #[cfg(test)]
 pub(crate) mod scheduled_files;
 pub(crate) mod segment_thread;

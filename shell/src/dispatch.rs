@@ -51,6 +51,8 @@ pub(crate) struct Dispatcher {
     pub(crate) admin: Arc<AdminState>,
     pub(crate) connectivity: PeerConnectivity,
     pub(crate) compaction_hashes: CompactionHashes,
+    /// Whether files of the store wait for their deletion.
+    pub(crate) has_obsolete_files: tokio::sync::watch::Sender<bool>,
     pub(crate) compacted_views: Option<CompactedViews>,
 }
 
@@ -121,7 +123,8 @@ impl Dispatcher {
             Service::Cluster => call!(ClusterServer, ClusterService { request, connectivity: self.connectivity.clone() }),
             Service::Maintenance => {
                 let compaction_hashes = self.compaction_hashes.clone();
-                call!(MaintenanceServer, MaintenanceService { request, compaction_hashes })
+                let has_obsolete_files = self.has_obsolete_files.subscribe();
+                call!(MaintenanceServer, MaintenanceService { request, compaction_hashes, has_obsolete_files })
             }
             Service::Auth => call!(AuthServer, AuthService { request }),
             Service::Lock => call!(LockServer, LockService { request, renewals: renewals() }),

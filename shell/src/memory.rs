@@ -9,6 +9,7 @@ use std::fmt;
 use std::path::{Component, Path, PathBuf};
 
 pub(crate) use budget::MemoryBudget;
+pub use budget::index_bytes_max;
 
 /// A limit on the memory of this process.
 #[derive(Debug, Clone, PartialEq, Eq)]

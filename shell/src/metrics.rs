@@ -42,7 +42,7 @@ metrics! {
     APPLIED: IntGauge = register_int_gauge!("etcd_server_proposals_applied_total",
         "The index of the last applied entry.");
     QUOTA: IntGauge = register_int_gauge!("etcd_server_quota_backend_bytes",
-        "The size in bytes at which the store is full, as set by the quota or the memory limit.");
+        "The size in bytes at which the store is full, as set by the quota, the memory limit or the free disk space.");
     SIZE: IntGauge = register_int_gauge!("etcd_mvcc_db_total_size_in_bytes",
         "The size of the store in bytes, rounded up to whole pages.");
     SIZE_IN_USE: IntGauge = register_int_gauge!("etcd_mvcc_db_total_size_in_use_in_bytes",
@@ -86,7 +86,7 @@ metrics! {
     READ_INDEXES_FAILED: IntCounter = register_int_counter!("etcd_server_read_indexes_failed_total",
         "Reads that got no read index.");
     COMMIT_SECONDS: Histogram = register_histogram!("etcd_disk_backend_commit_duration_seconds",
-        "Duration of the steps that applied entries to the in-memory store.", doubling(0.001, 14));
+        "Duration of the steps that applied entries to the store.", doubling(0.001, 14));
     MEMBER_BUSY: Counter = register_counter!("metastore_member_busy_seconds_total",
         "Time that the member thread spent working.");
     SLOW_REQUESTS: IntCounterVec = register_int_counter_vec!("metastore_slow_requests_total",
@@ -105,6 +105,20 @@ metrics! {
         "Times that a WAL write waited for longer than half an election timeout.");
     CHECKPOINT_SECONDS: Histogram = register_histogram!("etcd_debugging_snap_save_total_duration_seconds",
         "Duration of checkpoint writes, including their pauses.", doubling(0.001, 14));
+
+    // The values in files.
+    RESIDENT_VALUE_BYTES: IntGauge = register_int_gauge!("metastore_values_in_memory_bytes",
+        "The size of the values that count against --value-memory-bytes.");
+    STORE_FILE_BYTES: IntGauge = register_int_gauge!("metastore_store_files_bytes",
+        "The size of the index files and value files of the newest checkpoint.");
+    COLD_READS: IntCounter = register_int_counter!("metastore_cold_reads_total",
+        "Responses, or parts of them, whose values were not in the page cache.");
+    VALUES_DAMAGED: IntCounter = register_int_counter!("metastore_values_damaged_total",
+        "Values that could not be read from their files, or did not match their checksums.");
+    VALUES_REPAIRED: IntCounter = register_int_counter!("metastore_values_repaired_total",
+        "Damaged values that were replaced with a copy from memory or from a peer.");
+    SCRUBS: IntCounter = register_int_counter!("metastore_scrubs_total",
+        "Completed passes of the scrub over all value files.");
 
     // Backups.
     BACKUP_INTERVAL: Gauge = register_gauge!("metastore_backup_interval_seconds",

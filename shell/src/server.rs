@@ -10,6 +10,8 @@
 //! | `wal` | writes the WAL, see `disk/wal_thread.rs` |
 //! | `wal-segments` | prepares and removes WAL segments, see `disk/segment_thread.rs` |
 //! | `checkpoint` | writes checkpoints, see `disk/checkpoint_thread.rs` |
+//! | `read-small`, `read-large` | read values and old entries for the member, see `disk/read_threads.rs` |
+//! | `disk-monitor` | scrubs the value files and watches the free space, see `server/disk_monitor.rs` |
 //! | `backup` | writes and checks backups, see `backup.rs` |
 //! | `snapshot` | encodes one snapshot, see `snapshot/stream.rs` |
 //! | `drop` | frees replaced views |
@@ -27,6 +29,7 @@
 
 mod client_connection;
 mod connections;
+mod disk_monitor;
 mod early_resets;
 mod http2;
 mod http2_response;
@@ -44,9 +47,13 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::published::Published;
+use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
 use metastore_disk::files::RealFiles;
 use metastore_disk::recovery::{self, Loading, OpenedData, RecoveryError};
+use metastore_disk::store::StoreFiles;
+use metastore_disk::store::StoreOptions;
+use tokio::sync::watch;
 
 use self::connections::{Connections, ThreadQueues};
 use self::threads::MemberThread;
@@ -60,6 +67,7 @@ use crate::cluster::bootstrap::{Bootstrap, bootstrap};
 use crate::cluster::discovery;
 use crate::cluster::peer_urls::check_advertised;
 use crate::config::{ClusterState, Config, Side, Url};
+use crate::disk::checkpoint_thread::Job;
 use crate::disk::wal_thread::WalThread;
 use crate::dispatch::Dispatcher;
 use crate::flight_recorder::FlightRecorder;
@@ -74,9 +82,11 @@ use crate::metrics;
 use crate::peers::admin::AdminQueue;
 use crate::peers::{Dialer, PeerConnectivity, PeerThread};
 use crate::sync::Instant;
+use crate::sync::mpsc::Sender;
 use crate::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
 use crate::sync::thread::JoinHandle;
 use crate::tls::Tls;
+use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::connection_limits::{self, TooFewFiles};
 use crate::transport::listeners::{self, ListenError};
 
@@ -153,6 +163,8 @@ pub struct Server {
     access_log: AccessLog,
     stopped: Receiver<Stopped>,
     signals_end_at_once: Arc<AtomicBool>,
+    /// Its thread ends when this is dropped.
+    _disk_monitor: std::sync::mpsc::Sender<()>,
     /// Kept for its lock.
     _data: DataDir,
 }
@@ -206,13 +218,14 @@ impl Server {
         let client_listeners = listeners::client_listeners(config)?;
         let peer_listeners = listeners::peer_listeners(config)?;
         let limits = connection_limits::raise_file_limit()?;
-        let (memory, origin) = (MemoryBudget::find(), Instant::now());
-        let mut data = DataDir::open(&config.data_dir)?;
+        let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
+        let disk_bytes =
+            disk_monitor::space(&config.data_dir).map_or(u64::MAX, |it| it.total_bytes);
+        let memory = MemoryBudget::find(config.value_memory_bytes).on_disk(disk_bytes);
         let (auth, client_tls, dialer) = load_keys(config).map_err(StartError::Security)?;
-        let (bootstrap, opened) = open_data(config, &mut data, memory, &dialer)?;
+        let (bootstrap, opened) = open_data(config, &mut data, memory, limits, &dialer)?;
         let identity = &bootstrap.identity;
-        let backups =
-            Backups::new(config, identity, &data.wal_dir()).map_err(StartError::Backup)?;
+        let backups = open_backups(config, identity, &data)?;
         let shared = Shared::new(config, identity.member_id, auth, dialer.clone())?;
         let (calls, receiver) = queue::new();
         let peers = PeerThread::start(
@@ -222,7 +235,7 @@ impl Server {
             calls.clone(),
             Arc::clone(&bootstrap.known_members),
         )?;
-        let wal = threads::spawn_wal(opened.wal, calls.clone())?;
+        let (wal, reads) = threads::spawn_wal(opened.wal, calls.clone())?;
         let queues = ThreadQueues::for_threads(options::connection_threads());
         let (ready, readiness) = sync_channel(2);
         let member = MemberThread {
@@ -231,7 +244,8 @@ impl Server {
             origin,
             calls: receiver,
             wal: wal.ops(),
-            checkpoints: threads::spawn_checkpoints(opened.checkpoints, calls.clone())?,
+            checkpoints: shared.spawn_checkpoints(opened.store, &calls)?,
+            reads,
             replaced: threads::spawn_dropper()?,
             compaction_hasher: shared.compaction_hashes.spawn()?,
             compacted_views: shared.compacted_views.clone(),
@@ -245,6 +259,7 @@ impl Server {
         .spawn(stop)?;
         let (published, unready) = wait_until_ready(config, readiness, &stopped)?;
         let handle = MemberHandle::new(calls.clone(), published);
+        let _disk_monitor = disk_monitor::spawn(handle.clone(), data.snap_dir(), config, memory)?;
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let options = options::connection_options(config, memory, client_tls);
         let connections =
@@ -261,6 +276,7 @@ impl Server {
             access_log: context.access_log.clone(),
             stopped,
             signals_end_at_once,
+            _disk_monitor,
             _data: data,
         })
     }
@@ -308,6 +324,7 @@ struct Shared {
     dialer: Dialer,
     queries: AdminQueue,
     compaction_hashes: CompactionHashes,
+    has_obsolete_files: watch::Sender<bool>,
     compacted_views: Option<CompactedViews>,
     access_log: AccessLog,
 }
@@ -328,9 +345,18 @@ impl Shared {
             dialer,
             queries: AdminQueue::default(),
             compaction_hashes: CompactionHashes::default(),
+            has_obsolete_files: watch::Sender::default(),
             compacted_views: config.pages.retention.map(CompactedViews::new),
             access_log,
         })
+    }
+
+    fn spawn_checkpoints(
+        &self,
+        store: StoreFiles<RealFiles>,
+        calls: &CallQueue,
+    ) -> io::Result<Sender<Job>> {
+        threads::spawn_checkpoints(store, self.has_obsolete_files.clone(), calls.clone())
     }
 
     fn into_dispatcher(
@@ -356,6 +382,7 @@ impl Shared {
             context: Arc::new(context),
             connectivity,
             compaction_hashes: self.compaction_hashes,
+            has_obsolete_files: self.has_obsolete_files,
             compacted_views: self.compacted_views,
         }
     }
@@ -395,6 +422,14 @@ fn first_failure(stopped: &Receiver<Stopped>) -> String {
     }
 }
 
+fn open_backups(
+    config: &Config,
+    identity: &MemberIdentity,
+    data: &DataDir,
+) -> Result<Option<Backups>, StartError> {
+    Backups::new(config, identity, &data.wal_dir()).map_err(StartError::Backup)
+}
+
 /// The flight recorder, if it is on. `origin` is the zero of the member's time.
 fn start_recorder(
     config: &Config,
@@ -429,6 +464,7 @@ fn open_data(
     config: &Config,
     data: &mut DataDir,
     memory: MemoryBudget,
+    limits: ConnectionLimits,
     dialer: &Dialer,
 ) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
     let fresh = data.identity().is_none();
@@ -444,7 +480,15 @@ fn open_data(
     let mut opened = recovery::open(
         data,
         &identity,
-        options::wal_options(config, memory),
+        (
+            options::wal_options(config, memory),
+            StoreOptions {
+                values: memory.values,
+                index_bytes_max: memory.index_bytes_max,
+                open_files_max: limits.value_files,
+                ..StoreOptions::default()
+            },
+        ),
         Loading::Parallel,
     )?;
     if fresh {

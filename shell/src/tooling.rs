@@ -5,6 +5,7 @@ pub use crate::backup::names as backup_names;
 pub use crate::cluster::ids::{ClusterIds, initial_ids};
 pub use crate::cluster::peer_urls::check_advertised;
 pub use crate::flight_recorder::ring::{FrameFile, Recording, Segment};
+pub use crate::memory::index_bytes_max;
 pub use crate::snapshot::{HASH_BYTES, stream as snapshot_stream};
 pub use crate::tls::client_config;
 

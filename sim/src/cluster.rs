@@ -51,6 +51,7 @@ mod process;
 mod recording;
 pub(crate) mod requests;
 pub(crate) mod storage;
+pub(crate) mod values;
 pub(crate) mod watch_streams;
 
 pub(crate) use process::{COMPARISON_INTERVAL, LEASE_RECORD_INTERVAL, PendingRequest, Process};

@@ -158,7 +158,8 @@ impl Contract {
 fn is_last(output: &Output) -> bool {
     matches!(
         output,
-        Output::Removed
+        Output::ValueLost { .. }
+            | Output::Removed
             | Output::Diverged { .. }
             | Output::Disputed { .. }
             | Output::LostDirectory { .. }

@@ -97,6 +97,8 @@ pub fn log_tail(log: &Path) -> String {
 }
 
 /// A command without the caller's `ETCD*` and `METASTORE_*` variables, which would change what the binary does.
+///
+/// If `METASTORE_TEST_VALUE_MEMORY_BYTES` is set, members get that budget for values. etcd only warns of its variable.
 pub fn clean_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
@@ -105,6 +107,9 @@ pub fn clean_command(program: &Path) -> Command {
             command.env_remove(&name);
         }
     }
+    command.envs(
+        env::var_os("METASTORE_TEST_VALUE_MEMORY_BYTES").map(|it| ("ETCD_VALUE_MEMORY_BYTES", it)),
+    );
     command
 }
 

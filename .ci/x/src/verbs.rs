@@ -61,6 +61,14 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     .variable("METASTORE_TEST_CHAINS", "10000")
     .run()?;
     crate::clients::clients(&words("etcd-e2e"))?;
+    for words in [
+        "test --workspace --exclude x --test differential --test crash --test chaos -- --include-ignored --nocapture",
+        "x clients",
+    ] {
+        Child::cargo(words)
+            .variable("METASTORE_TEST_VALUE_MEMORY_BYTES", "0")
+            .run()?;
+    }
     Child::cargo("test --workspace --exclude x --lib interleavings")
         .variable("METASTORE_TEST_ROUNDS", "20")
         .run()?;

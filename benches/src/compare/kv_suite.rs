@@ -31,7 +31,8 @@ pub(crate) fn rows(name: SuiteName) -> &'static [Row] {
         | SuiteName::Stm
         | SuiteName::Streams
         | SuiteName::Cluster
-        | SuiteName::Kubernetes => &[],
+        | SuiteName::Kubernetes
+        | SuiteName::Storage => &[],
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use metastore_launcher::{Member, Process, check_health, initial_cluster};
 
+use super::cgroup::Cgroup;
 use crate::client::request::{PreparedRequest, RangeOptions};
 use crate::client::session::Target;
 use crate::measurement::process::{self, Usage};
@@ -18,6 +19,8 @@ use crate::workloads::kv::Workload;
 pub(crate) struct ServerConfig {
     member: Member,
     log: PathBuf,
+    /// Limits the memory of the server from its next start.
+    pub(super) cgroup: Option<Cgroup>,
 }
 
 /// A running server. Killed when dropped; [`stop`](Self::stop) ends it gracefully.
@@ -60,7 +63,11 @@ impl ServerConfig {
             member.flags.extend(FLAGS.map(str::to_owned));
             member.flags.extend_from_slice(arguments);
             let log = directory.join("log");
-            configs.push(Self { member, log });
+            configs.push(Self {
+                member,
+                log,
+                cgroup: None,
+            });
         }
         let members = initial_cluster(configs.iter().map(|it| &it.member));
         for config in &mut configs {
@@ -89,8 +96,12 @@ impl ServerConfig {
 
     /// Starts the server without waiting for it.
     pub(crate) fn spawn(&self) -> io::Result<Server> {
+        let process = match &self.cgroup {
+            Some(cgroup) => Process::start(&mut cgroup.wrap(&self.member.command()), &self.log),
+            None => self.member.start(&self.log),
+        };
         Ok(Server {
-            process: self.member.start(&self.log)?,
+            process: process?,
             endpoint: self.member.client,
             first_response: Duration::ZERO,
         })

@@ -34,6 +34,8 @@ pub enum KvError {
     StreamSortUnsupported,
     /// A range stream requests a revision filter.
     StreamFilterUnsupported,
+    /// A read needs a value that is damaged on this member. No log entry has this result.
+    Unreadable,
 }
 
 impl fmt::Display for KvError {
@@ -49,6 +51,7 @@ impl fmt::Display for KvError {
             KvError::Compacted => "etcdserver: mvcc: required revision has been compacted",
             KvError::FutureRevision => "etcdserver: mvcc: required revision is a future revision",
             KvError::LeaseNotFound => "etcdserver: requested lease not found",
+            KvError::Unreadable => "a value is damaged on this member",
             KvError::StreamSortUnsupported => "RangeStream does not support custom sort orders",
             KvError::StreamFilterUnsupported => "RangeStream does not support revision filters",
         })
@@ -359,6 +362,17 @@ pub enum RequestError {
     /// The command would exceed a quota. Nothing changed. Each member finds this result in its own state machine, so it
     /// is never sent between members.
     NoSpace(SpaceError),
+    /// The command was applied, but this member cannot build its response. It is never sent between members.
+    NoResponse(NoResponse),
+}
+
+/// Why a member cannot load the values for the response to a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NoResponse {
+    /// One of them is damaged.
+    Damaged,
+    /// They do not fit into memory.
+    TooLarge,
 }
 
 impl From<ApplyError> for RequestError {
@@ -400,6 +414,15 @@ impl fmt::Display for RequestError {
                 f.write_str("the request timed out, possibly due to connection lost")
             }
             Self::Stopped => f.write_str("the member is stopping"),
+            Self::NoResponse(reason) => {
+                let why = match reason {
+                    NoResponse::Damaged => {
+                        "a value in its response is damaged; the log names the file"
+                    }
+                    NoResponse::TooLarge => "the values for its response do not fit into memory",
+                };
+                write!(f, "the request was executed, but {why}")
+            }
             Self::DeadlineExceeded => f.write_str("no leader took the request in time"),
         }
     }

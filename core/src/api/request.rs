@@ -25,4 +25,6 @@ pub enum ClientRequest {
     /// This member is about to stop. If it leads, it transfers leadership to the most up-to-date voter. Otherwise the
     /// request succeeds at once.
     StepDown,
+    /// Frees all disk space that compacted records still take on this member.
+    Defragment,
 }

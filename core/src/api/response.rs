@@ -25,6 +25,8 @@ pub enum ClientResponse {
     LeaderTransferred,
     /// The key of a Lock or Campaign call is in the queue.
     Lock(Box<LockResponse>),
+    /// The defragmentation has ended, or the disk has failed with this error.
+    Defragmented(Result<(), String>),
 }
 
 /// A member of the cluster, as in the member list.

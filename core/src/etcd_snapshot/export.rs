@@ -11,6 +11,7 @@ use super::bbolt::{Layout, Writer};
 use super::position_order::{BATCH_RECORDS, PositionOrder};
 use super::schema;
 use crate::mvcc::{NEVER_COMPACTED, Record, stored};
+use crate::mvcc::{View, Wait};
 use crate::state::StateView;
 
 /// etcd rejects a version above its own and raises a lower one. 3.7 stores nothing that 3.6 lacks, and 3.5 ignores this.
@@ -23,6 +24,7 @@ pub struct Export<'a> {
     records: Records<'a>,
     lease_time: LeaseTime,
     layout: Layout,
+    earlier_views: &'a [View],
 }
 
 /// How much time each lease has left after a restore.
@@ -55,6 +57,15 @@ impl<'a> Export<'a> {
         Self::measure(state, Records::Changes(records), LeaseTime::Remaining)
     }
 
+    /// Adds the views from which compacted records of [`Export::changes`] were taken. Only their files have the values.
+    #[must_use]
+    pub fn with_earlier_views(self, earlier_views: &'a [View]) -> Self {
+        Self {
+            earlier_views,
+            ..self
+        }
+    }
+
     /// The number of bytes that [`Export::write`] writes: a multiple of 4096.
     pub fn bytes(&self) -> u64 {
         self.layout.bytes()
@@ -63,7 +74,7 @@ impl<'a> Export<'a> {
     /// Writes the database in small pieces. To produce a snapshot file, the caller appends the SHA-256 of these bytes.
     ///
     /// # Errors
-    /// Only if writing to `output` fails.
+    /// If writing to `output` fails, or with [`io::ErrorKind::InvalidData`] if a value is damaged.
     pub fn write(mut self, output: &mut dyn Write) -> io::Result<()> {
         let written = self.buckets(Writer::writing(self.layout, output)?)?;
         assert_eq!(written, self.layout, "the state is immutable");
@@ -76,6 +87,7 @@ impl<'a> Export<'a> {
             records,
             lease_time,
             layout: Layout::default(),
+            earlier_views: &[],
         };
         export.layout = export
             .buckets(Writer::measuring())
@@ -111,7 +123,21 @@ impl<'a> Export<'a> {
     }
 
     fn keys(&mut self, writer: &mut Writer<'_>) -> io::Result<()> {
+        let (own, earlier) = (&self.state.kv, self.earlier_views);
+        let is_measuring = self.layout == Layout::default();
         let put = |record: &Record| {
+            let mut loaded;
+            let record = match record.is_evicted() && !is_measuring {
+                false => record,
+                true => {
+                    let mut views = [own].into_iter().chain(earlier);
+                    let view = views.find(|it| it.files.table.get(record.position()).is_some());
+                    loaded = [record.clone()];
+                    let read = view.unwrap_or(own).files.load(&mut loaded, Wait::ForDisk);
+                    read.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+                    &loaded[0]
+                }
+            };
             writer.put_with(
                 &stored::Key::of(record),
                 stored::value_len(record),

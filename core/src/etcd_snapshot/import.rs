@@ -115,6 +115,11 @@ impl<W: Write + Seek> Import<W> {
         })
     }
 
+    /// The least memory that a member needs for the records so far, in bytes. Large values do not count.
+    pub fn index_bytes(&self) -> u64 {
+        self.writer.index_bytes
+    }
+
     /// Takes the next record.
     pub fn push(&mut self, record: Record) -> io::Result<()> {
         if self

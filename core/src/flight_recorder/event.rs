@@ -170,10 +170,19 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             Ok(()) => write!(f, "WAL write {up_to} is done"),
             Err(error) => write!(f, "a WAL write has failed: {error}"),
         },
-        Input::Checkpointed { index, result } => match result {
+        Input::Checkpointed { index, result, .. } => match result {
             Ok(_) => write!(f, "the checkpoint at entry {index} is durable"),
             Err(error) => write!(f, "the checkpoint at entry {index} has failed: {error}"),
         },
+        Input::DiskReply(call, _) => write!(f, "disk call {call} is done"),
+        Input::Damaged(record) => write!(
+            f,
+            "a value of revision {} is damaged",
+            record.mod_revision()
+        ),
+        Input::BackendQuota(bytes) => write!(f, "the disk allows a quota of {bytes} bytes"),
+        Input::LogRoom(bytes) => write!(f, "the disk has room for {bytes} bytes of entries"),
+        Input::BrokenFile => write!(f, "a file of the store is broken"),
         Input::StepEnded => write!(f, "a long step has ended"),
         Input::LockCallEnded { call, end } => write!(f, "lock call {call} ends: {end:?}"),
     }
@@ -188,5 +197,6 @@ fn kind(request: &ClientRequest) -> String {
         ClientRequest::ChangeMembership(change) => format!("{change:x?}"),
         ClientRequest::TransferLeader(to) => format!("transfer to {to:x}"),
         ClientRequest::StepDown => "step_down".into(),
+        ClientRequest::Defragment => "defragment".into(),
     }
 }

@@ -67,7 +67,10 @@ impl Replay {
     /// If the base's checkpoint cannot be read.
     pub fn load(&mut self, base: LoadedBase) -> Result<(), RecordingError> {
         let recovered = base.recovered;
-        let state = StateMachineData::of(recovered.checkpoint.clone())?;
+        let mut state = StateMachineData::of(recovered.checkpoint.clone())?;
+        base.values
+            .into_iter()
+            .for_each(|it| state.state.kv_mut().replace(it));
         self.state = Some(state);
         self.log.clear();
         self.append(recovered.log.entries.clone());
@@ -172,7 +175,11 @@ impl Replay {
             let missing = || RecordingError::Malformed(format!("entry {index} is missing"));
             let entry = self.log.remove(&index).ok_or_else(missing)?;
             applying(index);
-            data.apply_offline(&entry);
+            // The value was damaged when the base was written. The state is unknown until the next base.
+            if data.apply_offline(&entry).is_err() {
+                self.state = None;
+                return Ok(());
+            }
             self.progress.entries += 1;
         }
         // No result depends on it, but the memory does.
@@ -205,7 +212,9 @@ impl Replay {
                 return;
             };
             applying(index);
-            ahead.apply_offline(entry);
+            if ahead.apply_offline(entry).is_err() {
+                return;
+            }
             if self.to_index == Some(index) {
                 self.state = Some(ahead);
                 return;

@@ -1,13 +1,18 @@
 //! The base at the start of each segment of a recording: a checkpoint, and the log after it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::frame::{self, RecordingError};
+use crate::api::key::KeyRange;
 use crate::config::MemberConfig;
 use crate::member::{Member, Recovered};
 use crate::mvcc::View;
+use crate::mvcc::file_set::take_batch;
+use crate::mvcc::keyspace::KeyspaceBuilder;
+use crate::mvcc::{FileSet, Record};
 use crate::raft::RecoveredLog;
 use crate::raft::types::{Entry, LogId, Vote};
 use crate::state::checkpoint::SnapshotMetadata;
@@ -19,6 +24,7 @@ const HEADER: u8 = 17;
 const ENTRY: u8 = 18;
 const CHUNK: u8 = 19;
 const END: u8 = 20;
+const VALUES: u8 = 21;
 
 /// A base to be written. It shares the keys and the commands with the member.
 pub struct Base {
@@ -42,6 +48,8 @@ struct Header {
     committed: Option<LogId>,
     purged: Option<LogId>,
     directories: Directories,
+    files: Arc<FileSet>,
+    has_evicted: bool,
 }
 
 /// A decoded base.
@@ -52,6 +60,8 @@ pub struct LoadedBase {
     pub config: Option<MemberConfig>,
     /// The checkpoint and the log.
     pub recovered: Recovered,
+    /// The records that are evicted in the checkpoint, with their values unless those were damaged.
+    pub values: Vec<Record>,
 }
 
 /// Reads a base frame by frame.
@@ -60,12 +70,23 @@ pub struct BaseDecoder {
     header: Header,
     entries: Vec<Entry>,
     checkpoint: Option<checkpoint::Decoder>,
+    values: Vec<Record>,
     has_ended: bool,
 }
 
 impl Base {
     /// Creates the first base of a process from the arguments of [`Member::new`].
-    pub fn at_start(config: &MemberConfig, recovered: &Recovered, now: Duration) -> Self {
+    ///
+    /// It gives the keyspace the shape that it will have in a replay, because the steps of a large delete follow its leaves.
+    pub fn at_start(config: &MemberConfig, recovered: &mut Recovered, now: Duration) -> Self {
+        if let Some((store, _)) = &mut recovered.checkpoint {
+            let mut keyspace = KeyspaceBuilder::default();
+            store
+                .view
+                .histories(KeyRange::ALL)
+                .for_each(|it| keyspace.push(it.clone()));
+            store.view.keyspace = keyspace.finish();
+        }
         let (log, checkpoint) = (&recovered.log, recovered.checkpoint.as_ref());
         Self {
             header: Header {
@@ -75,6 +96,10 @@ impl Base {
                 committed: log.committed,
                 purged: log.purged,
                 directories: recovered.directories.clone(),
+                files: checkpoint
+                    .map(|(it, _)| Arc::clone(&it.view.files))
+                    .unwrap_or_default(),
+                has_evicted: checkpoint.is_some_and(|(it, _)| it.view.has_evicted),
             },
             checkpoint: checkpoint.map(|(store, it)| (store.view(), Metadata::Encoded(it.clone()))),
             entries: log.entries.clone(),
@@ -94,13 +119,17 @@ impl Base {
         }
     }
 
-    /// The frames of this base, encoded lazily.
+    /// The frames of this base, encoded lazily. They wait for the disk if values are evicted.
     pub fn into_frames(self) -> impl Iterator<Item = Vec<u8>> {
         let first = [
             value_frame(RELEASE, &env!("CARGO_PKG_VERSION")),
             value_frame(HEADER, &self.header),
         ];
         let entries = self.entries.into_iter().map(|it| value_frame(ENTRY, &it));
+        let values = self
+            .checkpoint
+            .as_ref()
+            .map(|(view, _)| evicted_values(view.clone()));
         let chunks = self.checkpoint.into_iter().flat_map(|(view, metadata)| {
             let metadata = match metadata {
                 Metadata::Encoded(bytes) => bytes,
@@ -112,9 +141,27 @@ impl Base {
                 bytes
             })
         });
-        let frames = first.into_iter().chain(entries).chain(chunks);
+        let frames = first
+            .into_iter()
+            .chain(entries)
+            .chain(chunks)
+            .chain(values.into_iter().flatten());
         frames.chain([value_frame(END, &())])
     }
+}
+
+/// The checkpoint keeps its records as they are, because a replayed member must ask for the same values as the recorded one.
+fn evicted_values(view: View) -> impl Iterator<Item = Vec<u8>> {
+    let mut last = None;
+    std::iter::from_fn(move || {
+        let evicted = view
+            .retained_after(last.as_ref())
+            .filter(|it| it.is_evicted());
+        let mut batch = take_batch(evicted.cloned(), checkpoint::PAYLOAD_BYTES);
+        last = Some(batch.last()?.clone());
+        view.files.load_intact(&mut batch);
+        Some(value_frame(VALUES, &batch))
+    })
 }
 
 fn value_frame(tag: u8, value: &impl Serialize) -> Vec<u8> {
@@ -140,9 +187,12 @@ impl BaseDecoder {
             (HEADER, value) => self.header = codec::decode(value)?,
             (ENTRY, value) => self.entries.push(codec::decode(value)?),
             (CHUNK, value) => {
-                let decoder = self.checkpoint.get_or_insert_with(checkpoint::Decoder::new);
+                let decoder = self
+                    .checkpoint
+                    .get_or_insert_with(|| checkpoint::Decoder::index(None));
                 decoder.push(value).map_err(malformed)?;
             }
+            (VALUES, value) => self.values.extend(codec::decode::<Vec<Record>>(value)?),
             (END, _) => self.has_ended = true,
             (tag, _) => return Err(frame::unknown(tag)),
         }
@@ -158,11 +208,17 @@ impl BaseDecoder {
             return Err(RecordingError::Torn);
         }
         let checkpoint = self.checkpoint.map(checkpoint::Decoder::finish);
+        let mut checkpoint = checkpoint.transpose().map_err(malformed)?;
+        if let Some((store, _)) = &mut checkpoint {
+            store.set_files(self.header.files);
+            store.view.has_evicted |= self.header.has_evicted;
+        }
         Ok(LoadedBase {
+            values: self.values,
             time: self.header.time,
             config: self.header.config,
             recovered: Recovered {
-                checkpoint: checkpoint.transpose().map_err(malformed)?,
+                checkpoint,
                 log: RecoveredLog {
                     vote: self.header.vote,
                     committed: self.header.committed,

@@ -29,8 +29,8 @@ impl Recording {
             initial_members: BTreeMap::from([(1, vec!["http://one".into()])]),
             ..MemberConfig::usual(1)
         };
-        let (recovered, now) = (Recovered::default(), Duration::from_secs(1));
-        let base = Base::at_start(&config, &recovered, now);
+        let (mut recovered, now) = (Recovered::default(), Duration::from_secs(1));
+        let base = Base::at_start(&config, &mut recovered, now);
         let mut recording = Self {
             member: Member::new(config, recovered, now).expect("no checkpoint"),
             now,

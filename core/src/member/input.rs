@@ -1,10 +1,14 @@
 //! The inputs of a member.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::api::lock::LockCallEnd;
 use crate::api::request::ClientRequest;
 use crate::mvcc::Store;
+use crate::mvcc::{FileSet, Record};
+use crate::raft::disk_op::DiskReply;
 use crate::raft::{PeerMessage, RecoveredLog};
 use crate::storage::directories::Directories;
 
@@ -52,8 +56,10 @@ pub enum Input {
     Checkpointed {
         /// The index of the checkpoint.
         index: u64,
-        /// The size of its file in bytes, or the error.
+        /// The bytes that were written, without value files, or the error.
         result: Result<u64, String>,
+        /// The files of an incremental checkpoint that has succeeded.
+        files: Option<Arc<FileSet>>,
     },
     /// A call that began with [`ClientRequest::Lock`] has ended. This must not come before that request.
     LockCallEnded {
@@ -65,6 +71,16 @@ pub enum Input {
     /// The previous step has taken until now, so its WAL writes have only just begun. The caller may omit this input after
     /// a step that was short compared with the election timeout.
     StepEnded,
+    /// The disk has completed the call with this number.
+    DiskReply(u64, DiskReply),
+    /// A reader has found that the value of this evicted record is damaged.
+    Damaged(Record),
+    /// The backend quota that this member publishes from now on, in bytes, or 0 for none. It follows the free disk space.
+    BackendQuota(u64),
+    /// The bytes of entries that the disk has room to keep for lagging followers.
+    LogRoom(u64),
+    /// [`StoreFile::verify`](crate::mvcc::file_set::StoreFile::verify) has found a file that the next checkpoint must replace.
+    BrokenFile,
 }
 
 /// The contents of the disk at the start of a member.

@@ -28,7 +28,8 @@ impl InputBatch {
             ClientRequest::ReadIndex => 3,
             ClientRequest::ChangeMembership(_)
             | ClientRequest::TransferLeader(_)
-            | ClientRequest::StepDown => {
+            | ClientRequest::StepDown
+            | ClientRequest::Defragment => {
                 let input = Input::Requests(vec![(token, request)]);
                 return self.cluster_changes.push(input);
             }
@@ -40,7 +41,13 @@ impl InputBatch {
     pub fn push(&mut self, input: Input) {
         match input {
             Input::Tick | Input::StepEnded => {}
-            Input::Written { .. } | Input::Checkpointed { .. } => self.disk_results.push(input),
+            Input::Written { .. }
+            | Input::Checkpointed { .. }
+            | Input::DiskReply(..)
+            | Input::Damaged(_)
+            | Input::BackendQuota(_)
+            | Input::LogRoom(_)
+            | Input::BrokenFile => self.disk_results.push(input),
             Input::Peer { .. } | Input::Handshake { .. } | Input::PeerUnreachable { .. } => {
                 self.peer_messages.push(input)
             }

@@ -59,6 +59,11 @@ impl Member {
         self.log_compaction.log_bytes()
     }
 
+    /// Whether some entries of the log are only in the WAL.
+    pub fn has_unloaded_entries(&self) -> bool {
+        self.cx.log.id_bytes() > 0
+    }
+
     /// Checks the invariants of the replicated state.
     ///
     /// # Panics

@@ -248,7 +248,7 @@ impl LeaseRequests {
         self.send_by(send_at);
     }
 
-    /// This request needs a quorum check, except on the only voter.
+    /// This request needs a quorum check, except on the only member.
     fn confirm(&mut self, cx: &Context, request: PendingLeaseRequest) {
         match cx.published.reads_need_no_quorum {
             true => self.ready.push(request),

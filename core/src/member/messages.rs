@@ -8,7 +8,9 @@ use super::context::Context;
 use super::divergence::{Leader, check_append};
 use super::member_discovery::{is_from_removed, is_removed};
 use super::read_index;
+use super::value_repair::ValueRepair;
 use crate::member::Output;
+use crate::raft::MessageKind;
 use crate::raft::disk_op::DiskOp;
 use crate::raft::message::{Body, Forwarded, PeerMessage};
 use crate::raft::network::{Reply, Request};
@@ -20,6 +22,9 @@ use crate::storage::directories::Directories;
 /// A message whose term is further ahead than this is dropped: no real cluster has so many elections. A member keeps the
 /// highest term it has seen, and there is none after the last one, so accepting such a message would end all elections.
 const TERMS_AHEAD_MAX: u64 = 1 << 32;
+
+/// Apply is far behind if it lacks more committed entries than this.
+const UNAPPLIED_ENTRIES_MAX: u64 = 64;
 
 impl Member {
     /// Handles the handshake of a connection that another member has opened.
@@ -79,7 +84,10 @@ impl Member {
         if self.wal_stall.is_hung(self.cx.now) && waits_for_disk(&message.body) {
             return;
         }
-        self.snapshot_check.handle_message(&self.cx, from);
+        // A member that receives nothing keeps sending these two, and could never answer a comparison.
+        if !matches!(message.kind(), MessageKind::Vote | MessageKind::ListMembers) {
+            self.snapshot_check.handle_message(&self.cx, from);
+        }
         let PeerMessage { call, body } = message;
         match body {
             Body::Reply(reply) => self.handle_reply(from, call, reply),
@@ -115,6 +123,14 @@ impl Member {
     fn handle_request(&mut self, from: u64, call: u64, request: Request) {
         match request {
             Request::Chunk(chunk) => return self.handle_chunk(from, call, chunk),
+            Request::Values(wanted) => {
+                return ValueRepair::handle_values_request(&self.cx, from, call, wanted);
+            }
+            Request::Snapshot(index) => {
+                return self
+                    .value_repair
+                    .handle_snapshot_request(&self.cx, from, call, index);
+            }
             Request::Compare(hashes) => {
                 self.corruption_check.handle_hashes(&self.cx, from, &hashes);
                 return self.report_corruption();
@@ -139,12 +155,31 @@ impl Member {
             }
             self.check_quorum
                 .handle_leader_message(&self.cx, append.vote);
+            if !append.entries.is_empty() && self.is_apply_congested() {
+                let reply = Reply::Failed("too many entries wait to be applied".into());
+                return self.cx.outbox.borrow_mut().reply(from, call, reply);
+            }
         }
         let (raft, outbox) = (self.cx.raft.clone(), Rc::clone(&self.cx.outbox));
         self.cx.spawn(async move {
             let reply = rpc::serve(&raft, request).await;
             outbox.borrow_mut().reply(from, call, reply);
         });
+    }
+
+    /// Whether further entries would only pile up in memory, because apply waits for the disk or a repair, or is far behind.
+    fn is_apply_congested(&self) -> bool {
+        let (limits, published, bytes) = (
+            &self.cx.config.limits,
+            &self.cx.published,
+            self.cx.log.memory_bytes(),
+        );
+        let waits = &self.cx.state_machine.borrow().waits;
+        let is_waiting = waits.lacks_memory() || waits.damaged.is_some();
+        // A member that catches up needs its headroom for compactions, and decoded entries take several times their size.
+        let is_behind = published.committed > published.applied + UNAPPLIED_ENTRIES_MAX;
+        is_waiting && bytes > limits.log_bytes_held_max
+            || is_behind && bytes > limits.log_bytes_max + limits.log_bytes_held_max / 8
     }
 
     fn handle_chunk(&mut self, from: u64, call: u64, chunk: Chunk) {

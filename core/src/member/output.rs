@@ -96,6 +96,25 @@ pub enum Output {
     /// This member had deferred to its leader and declared itself corrupt, but a majority agrees with its state. It
     /// serves requests again.
     CorruptionCleared,
+    /// Damaged values were replaced with intact copies.
+    ValuesRepaired {
+        /// Their number.
+        count: u64,
+    },
+    /// An entry needs a damaged value that no peer has supplied. This member keeps asking, also for a snapshot.
+    AwaitsValue {
+        /// The index of the entry.
+        index: u64,
+        /// The revision that wrote the value.
+        revision: i64,
+    },
+    /// An entry needs a damaged value, and there is no peer to ask. This member no longer participates. Stop it.
+    ValueLost {
+        /// The index of the entry.
+        index: u64,
+        /// The revision that wrote the value.
+        revision: i64,
+    },
     /// This leader has promoted the learner with this id without a request.
     LearnerPromoted(u64),
     /// An attempt to delete the key of an abandoned Lock or Campaign call has failed with this error.

@@ -17,7 +17,7 @@ use crate::raft::state_machine::StateMachineData;
 use crate::raft::types::StoredMembership;
 use crate::state::State;
 use crate::state::published::Published;
-use crate::state::quota::{CHECKED_AT_APPLY_SINCE, Limit, Limits, Usage};
+use crate::state::quota::{CHECKED_AT_APPLY_SINCE, Limit, Limits};
 
 /// The published facts that do not come from the keys.
 #[derive(PartialEq, Eq)]
@@ -63,7 +63,8 @@ impl Member {
         let has_compacted =
             !self.background_compaction.is_running() && bytes_in_use != old.bytes_in_use;
         let has_discovered = self.member_discovery.take_changed();
-        let is_same = !has_new_revision && !has_compacted && !has_discovered;
+        let has_moved = kv.view.moves != old.view.moves;
+        let is_same = !has_moved && !has_new_revision && !has_compacted && !has_discovered;
         if is_same && status == Status::of(old) {
             return;
         }
@@ -90,8 +91,9 @@ impl Member {
             quotas: view.quotas,
             prefix_sizes: kv.prefix_sizes().clone(),
             removed_bytes: kv.removed_bytes(),
+            resident_value_bytes: kv.resident_value_bytes(),
             bytes_in_use,
-            usage: Usage::of(kv),
+            usage: state_machine.state.usage(),
             limits: self.limits(&state_machine.state),
             applied: status.applied,
             committed: status.committed,
@@ -150,12 +152,16 @@ impl Member {
         let applied = last_applied.map_or(0, |id| id.index());
         let has_applied_term =
             last_applied.is_some_and(|id| id.committed_leader_id().term == raft.term);
+        let is_alone =
+            |it: &StoredMembership| it.membership().nodes().map(|(id, _)| *id).eq([self.cx.id]);
         Status {
             applied,
             committed: raft.committed.max(applied),
             term: raft.term,
             leader,
-            reads_need_no_quorum: raft.is_only_voter(self.cx.id)
+            // A learner may apply an entry, and answer its client, while apply waits on this member.
+            reads_need_no_quorum: is_alone(&raft.membership)
+                && is_alone(&state_machine.membership)
                 && leader == Some(self.cx.id)
                 && has_applied_term
                 && !self.corruption_check.is_corrupt(),

@@ -45,6 +45,7 @@ impl Member {
                     self.leader_transfer.handle_transfer(cx, token, to)
                 }
                 ClientRequest::StepDown => self.leader_transfer.handle_step_down(cx, token),
+                ClientRequest::Defragment => self.checkpoints.handle_defragment(cx, token),
             }
         }
         self.confirm_lease_requests();

@@ -1,11 +1,14 @@
 //! Receives the chunks of the leader's snapshot, and installs the snapshot once it is complete.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Output;
 use super::context::Context;
 use super::divergence::{Leader, check_snapshot};
+use crate::mvcc::FileSet;
+use crate::raft::disk_op::{DiskOp, DiskReply, Stage};
 use crate::raft::metrics;
 use crate::raft::network::Reply;
 use crate::raft::snapshot_install::Installer;
@@ -24,8 +27,14 @@ pub(super) struct SnapshotInstall {
 impl SnapshotInstall {
     pub(super) fn new(cx: &Context) -> Self {
         Self {
-            incoming: IncomingSnapshot::new(cx.config.election_timeout),
-            installer: Installer::new(&cx.raft, &cx.outbox, &cx.log, &cx.state_machine),
+            incoming: IncomingSnapshot::new(cx.config.election_timeout, cx.config.values),
+            installer: Installer::new(
+                &cx.raft,
+                &cx.outbox,
+                &cx.log,
+                &cx.state_machine,
+                cx.config.values,
+            ),
         }
     }
 
@@ -46,7 +55,20 @@ impl SnapshotInstall {
             outbox.reply(from, call, snapshot_reply(own));
             return Ok(());
         }
-        let reply = match self.incoming.handle_chunk(call, chunk, cx.now) {
+        let result = self.incoming.handle_chunk(call, chunk, cx.now);
+        let overflow = self.incoming.take_overflow();
+        let reply = match result {
+            // The leader sends only a few chunks ahead, so this limits the transfer to the speed of the disk.
+            ChunkResult::Acknowledged if overflow.is_some() => {
+                let (staged, outbox) = (stage(cx, overflow), Rc::clone(&cx.outbox));
+                cx.spawn(async move {
+                    let reply = staged
+                        .await
+                        .map_or_else(Reply::Failed, |_| Reply::Acknowledged);
+                    outbox.borrow_mut().reply(from, call, reply);
+                });
+                return Ok(());
+            }
             ChunkResult::Acknowledged => Reply::Acknowledged,
             ChunkResult::Installing => return Ok(()),
             ChunkResult::Installed(reply) => reply,
@@ -57,7 +79,7 @@ impl SnapshotInstall {
                 installation,
             } => {
                 check_snapshot(cx, leader, vote, &snapshot)?;
-                self.install(cx, from, vote, *snapshot, installation);
+                self.install(cx, from, vote, *snapshot, overflow, installation);
                 Reply::Acknowledged
             }
         };
@@ -87,16 +109,43 @@ impl SnapshotInstall {
         cx: &Context,
         from: u64,
         vote: Vote,
-        snapshot: Snapshot,
+        mut snapshot: Snapshot,
+        overflow: Option<Stage>,
         installation: SharedInstallation,
     ) {
         let outbox = Rc::clone(&cx.outbox);
-        let installed = self.installer.install(vote, snapshot);
+        let (staged, installer) = (stage(cx, overflow), self.installer.clone());
         cx.spawn(async move {
-            let reply = installed.await;
+            let reply = match staged.await {
+                Ok(files) => {
+                    snapshot.snapshot.view.kv.files = files.unwrap_or_default();
+                    installer.install(vote, snapshot).await
+                }
+                Err(error) => Reply::Failed(error),
+            };
             if let Some(call) = installation.borrow_mut().finish(reply.clone()) {
                 outbox.borrow_mut().reply(from, call, reply);
             }
         });
+    }
+}
+
+/// Hands values to the disk at once. The future resolves as [`DiskReply::Staged`] describes.
+fn stage(
+    cx: &Context,
+    values: Option<Stage>,
+) -> impl Future<Output = Result<Option<Arc<FileSet>>, String>> + use<> {
+    let call = |values| {
+        cx.outbox
+            .borrow_mut()
+            .call_disk(|call| DiskOp::Stage(call, values))
+    };
+    let reply = cx.executor.enter(|| values.map(call));
+    async move {
+        let Some(reply) = reply else { return Ok(None) };
+        match reply.await {
+            Ok(DiskReply::Staged(result)) => result,
+            _ => Err("the member is stopping".into()),
+        }
     }
 }

@@ -15,6 +15,7 @@ impl Member {
         self.proposals.close(&mut self.cx, &error);
         self.lock_keys.close(&mut self.cx, &error);
         self.background_compaction.close(&mut self.cx, &error);
+        self.checkpoints.close(&mut self.cx, &error);
         self.read_index.close(&mut self.cx, &error);
         self.lease_requests.close(&mut self.cx, &error);
         self.membership_changes.close(&mut self.cx, &error);

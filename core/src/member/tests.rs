@@ -357,6 +357,7 @@ impl Cluster {
                     let durable = Input::Checkpointed {
                         index: checkpoint.index,
                         result: Ok(1),
+                        files: None,
                     };
                     self.members
                         .get_mut(&id)
@@ -385,6 +386,7 @@ impl Cluster {
                 Output::LearnerPromoted(learner) => self.promoted.push(learner),
                 Output::Corrupt { .. } => self.corrupt.push(id),
                 Output::CorruptionCleared => self.corruption_cleared.push(id),
+                _ => unreachable!("all values and entries are in memory"),
             }
         }
         busy

@@ -45,6 +45,12 @@ pub enum Timer {
     LearnerPromotion,
     /// The key of an abandoned lock call is deleted.
     LockKeyCleanup,
+    /// The next slice of values is evicted.
+    Eviction,
+    /// A failed checkpoint may be tried again.
+    Checkpoint,
+    /// A failed repair of values may be tried again.
+    ValueRepair,
 }
 
 impl Member {
@@ -58,7 +64,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 19] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 22] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -88,6 +94,9 @@ impl Member {
             (Timer::Attributes, self.attributes.deadline()),
             (Timer::LearnerPromotion, self.learner_promotion.deadline()),
             (Timer::LockKeyCleanup, self.lock_keys.deadline()),
+            (Timer::Eviction, self.eviction.deadline()),
+            (Timer::Checkpoint, self.checkpoints.deadline()),
+            (Timer::ValueRepair, self.value_repair.deadline()),
         ]
     }
 }

@@ -1,12 +1,9 @@
 //! Bulk delete: deletes many keys in one revision, but in small steps. The steps work on a private copy of the store,
 //! which replaces the original when the delete is complete.
 
-use std::sync::Arc;
-
 use metastore_proto::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, LeaseRevokeResponse};
 use metastore_proto::mvccpb::KeyValue;
 
-use super::record::RecordPacker;
 use super::{Record, Store, header, range};
 use crate::api::key::{Key, KeyRange, Keys};
 
@@ -71,18 +68,8 @@ impl Store {
     }
 
     fn begin_delete(&self, target: DeleteTarget, next: Option<Key>) -> BulkDelete {
-        let store = Store {
-            view: self.view.clone(),
-            bytes_in_use: self.bytes_in_use,
-            removed_bytes: self.removed_bytes,
-            usage: self.usage.fork(),
-            packer: RecordPacker::default(),
-            cursor: self.cursor,
-            leases: self.leases.clone(),
-            compactions: Arc::clone(&self.compactions),
-        };
         BulkDelete {
-            store,
+            store: self.fork(),
             target,
             next,
             tombstones: Vec::new(),
@@ -102,6 +89,9 @@ impl Store {
         let before = std::mem::replace(self, delete.store);
         let fork = std::mem::replace(&mut self.usage, before.usage);
         self.usage.join(fork);
+        // A checkpoint may have ended during the delete.
+        (self.view.files, self.view.moves) = (before.view.files, before.view.moves);
+        self.residency = before.residency;
         self.view.log.push(delete.tombstones);
         self.view.revision += 1;
         let header = header(self.view.revision);

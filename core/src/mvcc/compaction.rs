@@ -83,13 +83,18 @@ impl Store {
 
     fn trim(&mut self, key: &[u8], compact: i64, passing: i64) {
         // An edit copies the path to the key, so first check whether there is anything to remove.
-        if !self
+        let Some(history) = self
             .view
             .keyspace
             .get(key)
-            .is_some_and(|history| history.can_trim(compact, passing))
-        {
+            .filter(|it| it.can_trim(compact, passing))
+        else {
             return;
+        };
+        if self.residency.resident_bytes > 0 {
+            history
+                .trimmed(compact, passing)
+                .for_each(|it| self.residency.remove(it));
         }
         let freed = self
             .view

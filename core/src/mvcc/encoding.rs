@@ -7,6 +7,27 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, i
 
 use super::record::Record;
 
+/// Receives an encoded message. The provided methods copy keys and values.
+pub(crate) trait Sink {
+    /// The buffer for tags, lengths and numbers.
+    fn bytes(&mut self) -> &mut Vec<u8>;
+
+    fn append_key(&mut self, record: &Record) {
+        self.bytes().extend_from_slice(record.key());
+    }
+
+    fn append_value(&mut self, record: &Record) {
+        self.bytes().extend_from_slice(record.value());
+    }
+}
+
+impl Sink for Vec<u8> {
+    #[inline]
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        self
+    }
+}
+
 /// Selects which optional fields of a record a response includes. The key, revisions and version are always included.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fields {
@@ -30,47 +51,42 @@ impl Fields {
 
     pub(crate) fn key_value(self, record: &Record) -> KeyValue {
         KeyValue {
-            value: self.value(record).to_vec(),
+            value: if self.value {
+                record.value().to_vec()
+            } else {
+                Vec::new()
+            },
             lease: self.lease(record),
             ..record.to_key_only()
         }
     }
 
-    /// Appends a record as a `KeyValue` field of an enclosing message. `append` is called to write the key and the
-    /// value.
-    pub(crate) fn encode(
-        self,
-        tag: u32,
-        record: &Record,
-        bytes: &mut Vec<u8>,
-        append: impl FnMut(&[u8], &mut Vec<u8>),
-    ) {
-        encode_field_head(tag, self.len(record), bytes);
-        self.encode_fields(record, bytes, append);
+    /// Whether the value has to be loaded before the record can be encoded.
+    pub(crate) fn lacks_value(self, record: &Record) -> bool {
+        self.value && record.is_evicted()
+    }
+
+    /// Appends a record as a `KeyValue` field of an enclosing message.
+    pub(crate) fn encode(self, tag: u32, record: &Record, sink: &mut impl Sink) {
+        encode_field_head(tag, self.len(record), sink.bytes());
+        self.encode_fields(record, sink);
     }
 
     /// Appends the fields of a record's `KeyValue`, without a tag or length before them.
-    pub(super) fn encode_fields(
-        self,
-        record: &Record,
-        bytes: &mut Vec<u8>,
-        mut append: impl FnMut(&[u8], &mut Vec<u8>),
-    ) {
-        let mut field = |tag, content: &[u8], bytes: &mut Vec<u8>| {
-            if !content.is_empty() {
-                encode_field_head(tag, content.len(), bytes);
-                append(content, bytes);
-            }
-        };
-        field(TAG_KEY, record.key(), bytes);
+    pub(super) fn encode_fields(self, record: &Record, sink: &mut impl Sink) {
+        encode_field_head(TAG_KEY, record.key().len(), sink.bytes());
+        sink.append_key(record);
         for (tag, number) in numbers(record) {
             if number != 0 {
-                int64::encode(tag, &number, bytes);
+                int64::encode(tag, &number, sink.bytes());
             }
         }
-        field(TAG_VALUE, self.value(record), bytes);
+        if let len @ 1.. = self.value_len(record) {
+            encode_field_head(TAG_VALUE, len, sink.bytes());
+            sink.append_value(record);
+        }
         if self.lease(record) != 0 {
-            int64::encode(TAG_LEASE, &record.lease(), bytes);
+            int64::encode(TAG_LEASE, &record.lease(), sink.bytes());
         }
     }
 
@@ -81,11 +97,11 @@ impl Fields {
             .chain([(TAG_LEASE, self.lease(record))])
             .filter(|(_, number)| *number != 0)
             .map(|(tag, number)| int64::encoded_len(tag, &number));
-        bytes_len(record.key()) + numbers.sum::<usize>() + bytes_len(self.value(record))
+        field_len(record.key().len()) + numbers.sum::<usize>() + bytes_len(self.value_len(record))
     }
 
-    fn value(self, record: &Record) -> &[u8] {
-        if self.value { record.value() } else { &[] }
+    fn value_len(self, record: &Record) -> usize {
+        if self.value { record.value_len() } else { 0 }
     }
 
     fn lease(self, record: &Record) -> i64 {
@@ -94,8 +110,8 @@ impl Fields {
 }
 
 /// Appends a whole record as a `KeyValue` field of another message.
-pub(crate) fn encode_record(tag: u32, record: &Record, bytes: &mut Vec<u8>) {
-    Fields::ALL.encode(tag, record, bytes, |it, bytes| bytes.extend_from_slice(it));
+pub(crate) fn encode_record(tag: u32, record: &Record, sink: &mut impl Sink) {
+    Fields::ALL.encode(tag, record, sink);
 }
 
 pub(crate) fn record_len(record: &Record) -> usize {
@@ -116,11 +132,8 @@ fn numbers(record: &Record) -> [(u32, i64); 3] {
     ]
 }
 
-fn bytes_len(content: &[u8]) -> usize {
-    match content {
-        [] => 0,
-        content => field_len(content.len()),
-    }
+fn bytes_len(len: usize) -> usize {
+    if len == 0 { 0 } else { field_len(len) }
 }
 
 /// The encoded size of a length-delimited field with a one-byte tag and `len` bytes of content.

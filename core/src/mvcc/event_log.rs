@@ -32,10 +32,19 @@ enum RevisionRecords {
     Many(Arc<ManyRecords>),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ManyRecords {
     records: Vec<Record>,
     is_sorted_delete: bool,
+}
+
+impl From<Vec<Record>> for ManyRecords {
+    fn from(records: Vec<Record>) -> Self {
+        Self {
+            records,
+            is_sorted_delete: false,
+        }
+    }
 }
 
 impl Deref for ManyRecords {
@@ -89,10 +98,7 @@ impl EventLog {
     pub(crate) fn share(&self, revision: i64) -> Arc<ManyRecords> {
         match self.get(revision) {
             Some(RevisionRecords::Many(many)) => Arc::clone(many),
-            _ => Arc::new(ManyRecords {
-                records: self.records(revision).to_vec(),
-                is_sorted_delete: false,
-            }),
+            _ => Arc::new(self.records(revision).to_vec().into()),
         }
     }
 
@@ -144,11 +150,30 @@ impl EventLog {
             self.full.remove(&dropped);
         }
         self.first = revision;
-        let entries = match self.full.get_mut(&block) {
+        self.block_mut(block)[..count].fill(RevisionRecords::Many(Arc::default()));
+    }
+
+    /// Replaces the record that has the same position, if the log still has it.
+    pub(super) fn replace(&mut self, record: Record) {
+        let revision = record.mod_revision();
+        let Ok(index) = self
+            .records(revision)
+            .binary_search_by_key(&record.position(), Record::position)
+        else {
+            return;
+        };
+        let (block, entry) = (self.block_of(revision), self.index_in_block(revision));
+        match &mut self.block_mut(block)[entry] {
+            RevisionRecords::One(only) => *only = record,
+            RevisionRecords::Many(many) => Arc::make_mut(many).records[index] = record,
+        }
+    }
+
+    fn block_mut(&mut self, block: i64) -> &mut [RevisionRecords] {
+        match self.full.get_mut(&block) {
             Some(full) => Arc::make_mut(full),
             None => Arc::make_mut(&mut self.tail).as_mut_slice(),
-        };
-        entries[..count].fill(RevisionRecords::Many(Arc::default()));
+        }
     }
 
     fn append(&mut self, written: RevisionRecords) {

@@ -2,6 +2,7 @@
 
 use metastore_proto::etcdserverpb::HashKvResponse;
 
+use super::encoding::Sink;
 use super::{Record, Store, View, header, stored};
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
@@ -58,16 +59,18 @@ impl View {
             records.extend(recent.take_while(|record| record.mod_revision() <= revision));
         }
         records.sort_unstable_by_key(|record| record.position());
-        let mut bytes = Vec::new();
-        let hash = records.iter().fold(crc32c::crc32c(b"key"), |hash, record| {
-            bytes.clear();
-            bytes.extend_from_slice(&stored::Key::of(record));
-            stored::encode_value(record, &mut bytes);
-            crc32c::crc32c_append(hash, &bytes)
-        });
+        let mut hasher = Hasher {
+            crc: crc32c::crc32c(b"key"),
+            pending: Vec::new(),
+        };
+        for record in records {
+            hasher.pending.extend_from_slice(&stored::Key::of(record));
+            stored::encode_value(record, &mut hasher);
+            hasher.flush();
+        }
         HashKvResponse {
             header: header(self.revision),
-            hash,
+            hash: hasher.crc,
             compact_revision,
             hash_revision: revision,
         }
@@ -77,8 +80,7 @@ impl View {
     pub fn revision_hash(&self, revision: i64) -> u32 {
         self.records(revision)
             .iter()
-            .map(Record::as_bytes)
-            .fold(0, crc32c::crc32c_append)
+            .fold(0, |hash, record| record.append_to_crc(hash))
     }
 
     /// A hash of the whole logical state: the revision, the compact revision and every retained record.
@@ -86,10 +88,33 @@ impl View {
         let hash = crc32c::crc32c(&self.revision.to_le_bytes());
         let hash = crc32c::crc32c_append(hash, &self.compact_revision.to_le_bytes());
         self.retained().fold(hash, |hash, record| {
-            let bytes = record.as_bytes();
-            let hash = crc32c::crc32c_append(hash, &(bytes.len() as u64).to_le_bytes());
-            crc32c::crc32c_append(hash, bytes)
+            let len = record.loaded_len() as u64;
+            record.append_to_crc(crc32c::crc32c_append(hash, &len.to_le_bytes()))
         })
+    }
+}
+
+/// Hashes encoded records. An evicted value counts by its checksum, so no file is read.
+struct Hasher {
+    crc: u32,
+    pending: Vec<u8>,
+}
+
+impl Hasher {
+    fn flush(&mut self) {
+        self.crc = crc32c::crc32c_append(self.crc, &self.pending);
+        self.pending.clear();
+    }
+}
+
+impl Sink for Hasher {
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.pending
+    }
+
+    fn append_value(&mut self, record: &Record) {
+        self.flush();
+        self.crc = record.append_value_to_crc(self.crc);
     }
 }
 

@@ -179,6 +179,41 @@ impl History {
         }
     }
 
+    /// The records that [`History::trim`] would remove.
+    pub(super) fn trimmed(&self, compact: i64, passing: i64) -> impl Iterator<Item = &Record> {
+        let (end, count) = match (self.removable(compact, passing), self) {
+            (Some((end, Removal::Chunk)), History::Many(chunks)) => {
+                (end, chunks.closed.get_min().map_or(0, |it| it.1.len()))
+            }
+            (removable, _) => (removable.map_or((0, 0), |it| it.0), usize::MAX),
+        };
+        self.iter()
+            .take(count)
+            .take_while(move |it| it.position() < end)
+    }
+
+    /// The record at `position`, if a compaction at `compact` keeps it.
+    pub(super) fn retained_at(&self, position: Position, compact: i64) -> Option<&Record> {
+        let found = self.last_before((position.0, position.1.checked_add(1)?))?;
+        (found.position() == position && self.retained_from(compact) <= Some(position))
+            .then_some(found)
+    }
+
+    /// Replaces the record that has the same position, which must exist.
+    pub(super) fn replace(&mut self, record: Record) {
+        let position = record.position();
+        let chunk = match self {
+            History::One(only) => std::slice::from_mut(only),
+            History::Many(chunks) => match Arc::make_mut(chunks) {
+                Chunks { open, .. } if open[0].position() <= position => open,
+                Chunks { closed, .. } => {
+                    Arc::make_mut(closed.get_prev_mut(&position).expect("the record exists").1)
+                }
+            },
+        };
+        chunk[chunk.partition_point(|it| it.position() < position)] = record;
+    }
+
     /// Whether [`History::trim`] would remove anything.
     pub fn can_trim(&self, compact: i64, passing: i64) -> bool {
         self.removable(compact, passing).is_some()

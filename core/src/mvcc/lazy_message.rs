@@ -5,11 +5,15 @@
 //! records are and how slowly the client reads.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::vec;
 
 use bytes::{Buf, Bytes};
 
+use super::encoding::Sink;
 use super::encoding::{Fields, encode_field_head};
+use super::file_set::FileSet;
+use super::piece::Piece;
 use super::record::Record;
 use crate::sizes::Size;
 
@@ -19,12 +23,14 @@ const PIECE_BYTES: usize = 4 << 10;
 /// The field number of `kvs` in `RangeResponse`.
 pub(super) const TAG_KVS: u32 = 2;
 
-/// The bytes of a message, to be read through [`Buf`].
+/// The bytes of a message. They are read with [`LazyMessage::into_pieces`] if it [lacks values](LazyMessage::files), and
+/// otherwise through [`Buf`].
 #[derive(Clone, Debug, Default)]
 pub struct LazyMessage {
-    /// No part is empty, and the first one is encoded.
+    /// No part is empty. The first one is encoded, unless values are missing.
     parts: VecDeque<Part>,
     remaining: usize,
+    files: Option<Arc<FileSet>>,
 }
 
 #[derive(Clone, Debug)]
@@ -59,8 +65,46 @@ impl LazyMessage {
         bytes.sum::<usize>() + self.parts.len() * size_of::<Part>()
     }
 
+    /// The files with the values that the message lacks, or `None` if it has them all.
+    pub fn files(&self) -> Option<&Arc<FileSet>> {
+        self.files.as_ref()
+    }
+
+    /// Encodes the message in pieces, each of which ends with the record with which it reaches `bytes`.
+    pub fn into_pieces(mut self, bytes: usize) -> impl Iterator<Item = Piece> + Send {
+        let files = self.files.take().unwrap_or_default();
+        std::iter::from_fn(move || {
+            self.parts.front()?;
+            let mut piece = Piece::new(&files, self.remaining.min(bytes + bytes / 8));
+            while piece.bytes().len() < bytes
+                && let Some(part) = self.parts.front_mut()
+            {
+                match part {
+                    Part::Encoded(encoded) => piece.bytes().extend_from_slice(encoded),
+                    Part::Records(records, fields) => {
+                        fields.encode(
+                            TAG_KVS,
+                            &records.next().expect("no part is empty"),
+                            &mut piece,
+                        );
+                    }
+                }
+                if !matches!(part, Part::Records(records, _) if records.len() > 0) {
+                    self.parts.pop_front();
+                }
+            }
+            Some(piece)
+        })
+    }
+
+    /// Notes that the records that are appended next lack values, which are in `files`.
+    pub(super) fn set_files(&mut self, files: Option<Arc<FileSet>>) {
+        self.files = files.or(self.files.take());
+    }
+
     /// Appends the fields of another message.
     pub(super) fn append(&mut self, mut other: Self) {
+        self.set_files(other.files);
         self.remaining += other.remaining;
         self.parts.append(&mut other.parts);
     }
@@ -77,23 +121,21 @@ impl LazyMessage {
 
     /// Encodes the next piece if the first part is not encoded.
     fn encode_first(&mut self) {
-        let Some(Part::Records(records, fields)) = self.parts.front_mut() else {
+        let (Some(Part::Records(records, fields)), None) = (self.parts.front_mut(), &self.files)
+        else {
             return;
         };
-        let mut pieces: Vec<Bytes> = Vec::new();
-        let mut bytes = Vec::with_capacity(self.remaining.min(PIECE_BYTES + PIECE_BYTES / 4));
-        while !Size::RangePieceBytes.is_reached(bytes.len(), PIECE_BYTES)
-            && pieces.is_empty()
+        let mut sink = SharingSink {
+            pieces: Vec::new(),
+            bytes: Vec::with_capacity(self.remaining.min(PIECE_BYTES + PIECE_BYTES / 4)),
+        };
+        while !Size::RangePieceBytes.is_reached(sink.bytes.len(), PIECE_BYTES)
+            && sink.pieces.is_empty()
             && let Some(record) = records.next()
         {
-            fields.encode(TAG_KVS, &record, &mut bytes, |content, bytes| {
-                if !Size::RangePieceBytes.is_exceeded(content.len(), PIECE_BYTES) {
-                    return bytes.extend_from_slice(content);
-                }
-                pieces.push(std::mem::take(bytes).into());
-                pieces.push(record.share().slice_ref(content));
-            });
+            fields.encode(TAG_KVS, &record, &mut sink);
         }
+        let SharingSink { pieces, bytes } = sink;
         if records.len() == 0 {
             self.parts.pop_front();
         }
@@ -102,6 +144,37 @@ impl LazyMessage {
                 self.parts.push_front(Part::Encoded(piece));
             }
         }
+    }
+}
+
+/// Shares long keys and values with their records.
+struct SharingSink {
+    pieces: Vec<Bytes>,
+    /// What follows the pieces.
+    bytes: Vec<u8>,
+}
+
+impl SharingSink {
+    fn append(&mut self, record: &Record, content: &[u8]) {
+        if !Size::RangePieceBytes.is_exceeded(content.len(), PIECE_BYTES) {
+            return self.bytes.extend_from_slice(content);
+        }
+        self.pieces.push(std::mem::take(&mut self.bytes).into());
+        self.pieces.push(record.share().slice_ref(content));
+    }
+}
+
+impl Sink for SharingSink {
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    fn append_key(&mut self, record: &Record) {
+        self.append(record, record.key());
+    }
+
+    fn append_value(&mut self, record: &Record) {
+        self.append(record, record.value());
     }
 }
 

@@ -169,6 +169,17 @@ impl Leases {
         self.attach(id, key);
     }
 
+    /// Like [`Leases::move_key`] while a state is restored, when a lease exists only as long as it has keys.
+    pub(crate) fn move_restored(&mut self, key: &[u8], from: i64, to: i64) {
+        self.move_key(key, from, 0);
+        if self.get(from).is_some_and(|lease| lease.keys.is_empty()) {
+            self.by_id.remove(&from);
+        }
+        if to != 0 {
+            self.attach_restored(to, key);
+        }
+    }
+
     /// Adds the TTLs to the leases of a restored state.
     ///
     /// # Errors

@@ -10,12 +10,15 @@ use super::View;
 use super::encoding::Fields;
 use super::keyspace::Keyspace;
 use super::record::Record;
+use super::value_order;
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 use crate::mvcc::work::Work;
 
-/// Reads `request` at revision `at` and ignores the revision in the request. The caller sets the header.
-pub(crate) fn read(keyspace: &Keyspace, at: i64, request: &RangeRequest) -> RangeResponse {
+/// Reads `request` at revision `at` and ignores the revision in the request. The caller sets the header, and
+/// has loaded the values.
+pub(crate) fn read(view: &View, at: i64, request: &RangeRequest) -> RangeResponse {
+    let keyspace = &view.keyspace;
     if request.count_only {
         let range = KeyRange::new(&request.key, &request.range_end);
         return RangeResponse {
@@ -23,7 +26,8 @@ pub(crate) fn read(keyspace: &Keyspace, at: i64, request: &RangeRequest) -> Rang
             ..RangeResponse::default()
         };
     }
-    let found = find(keyspace, at, request, None);
+    let found =
+        find(view, at, request, None, &mut Work::for_entry()).expect("the values are in memory");
     let kvs = found.records.into_iter();
     RangeResponse {
         header: None,
@@ -44,12 +48,17 @@ pub(crate) struct RangeResult<'a> {
 
 /// Finds the records for [`read`]. The request must not be `count_only`. `count` is the number of keys in the range, if
 /// it is already known.
+///
+/// # Errors
+/// If the range is sorted by value, and `work` cannot read one.
 pub(crate) fn find<'a>(
-    keyspace: &'a Keyspace,
+    view: &'a View,
     at: i64,
     request: &'a RangeRequest,
     count: Option<usize>,
-) -> RangeResult<'a> {
+    work: &mut Work,
+) -> Result<RangeResult<'a>, KvError> {
+    let keyspace = &view.keyspace;
     let range = KeyRange::new(&request.key, &request.range_end);
     let limit = limit(request);
     let order = Order::of(request);
@@ -71,14 +80,23 @@ pub(crate) fn find<'a>(
         take.unwrap_or(usize::MAX),
         count,
     );
-    order.sort(&mut records);
+    match order {
+        Order::Sorted {
+            target: SortTarget::Value,
+            descending,
+            ..
+        } if records.iter().any(|it| it.is_evicted()) => {
+            value_order::sort(view, &mut records, descending, work)?;
+        }
+        _ => order.sort(&mut records),
+    }
     let more = limit.is_some_and(|limit| records.len() > limit);
     records.truncate(limit.unwrap_or(usize::MAX));
-    RangeResult {
+    Ok(RangeResult {
         records,
         more,
         count,
-    }
+    })
 }
 
 /// Counts the keys in the range, and adds the local cost of counting and of [`find`] to `work`. Unlike with

@@ -1,11 +1,13 @@
 //! Range stream: a range response split into chunks, all read from the same view.
 
-use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use prost::Message as _;
+use metastore_proto::etcdserverpb::RangeRequest;
 
-use super::range::{self, key_count, key_value, limit};
+use super::View;
+use super::encoding::Fields;
+use super::range::{self, limit};
+use super::record::Record;
+use super::selection::RangeSelection;
 use super::work::Work;
-use super::{View, header};
 use crate::api::error::KvError;
 use crate::api::key::KeyRange;
 
@@ -27,6 +29,8 @@ pub struct RangeStream {
     /// Number of keys in the whole range, if they were counted in advance.
     count: Option<usize>,
     done: bool,
+    /// The only chunk of a stream that is not in key order or only counts.
+    whole: Option<RangeSelection>,
 }
 
 /// A key that does not exist at the revision of the stream takes about as long to skip as so many bytes take to copy.
@@ -41,9 +45,18 @@ enum Stop {
 }
 
 impl RangeStream {
-    pub(crate) fn new(view: View, at: i64, request: RangeRequest, chunk_bytes: usize) -> Self {
+    pub(crate) fn new(
+        view: View,
+        at: i64,
+        request: RangeRequest,
+        chunk_bytes: usize,
+    ) -> Result<Self, KvError> {
+        let has_one_chunk = request.count_only || !range::is_in_key_order(&request);
+        let whole = has_one_chunk
+            .then(|| view.select_range(&request, &mut Work::unbounded()))
+            .transpose()?;
         let left = limit(&request).unwrap_or(usize::MAX);
-        RangeStream {
+        Ok(RangeStream {
             view,
             at,
             chunk_bytes,
@@ -52,7 +65,8 @@ impl RangeStream {
             request,
             count: None,
             done: false,
-        }
+            whole,
+        })
     }
 
     /// Counts the keys now, so that the last chunk costs no more than the others.
@@ -86,8 +100,8 @@ impl RangeStream {
     }
 
     /// The next chunk, and the first key of the one after it, if there are more keys.
-    fn fill(&self) -> (RangeResponse, Option<Stop>) {
-        let mut chunk = RangeResponse::default();
+    fn fill(&self) -> (Vec<&Record>, Option<Stop>) {
+        let mut chunk = Vec::new();
         let (mut bytes, mut skipped_bytes) = (0, 0);
         let end = &self.request.range_end;
         for history in self
@@ -102,47 +116,50 @@ impl RangeStream {
                 skipped_bytes += SKIPPED_KEY_BYTES;
                 continue;
             };
-            if chunk.kvs.len() == self.left || (bytes >= self.chunk_bytes && !chunk.kvs.is_empty())
-            {
+            if chunk.len() == self.left || (bytes >= self.chunk_bytes && !chunk.is_empty()) {
                 return (chunk, Some(Stop::Live(record.key().to_vec())));
             }
-            let entry = key_value(record, &self.request);
-            bytes += entry.encoded_len();
-            chunk.kvs.push(entry);
+            bytes += Fields::of(&self.request).len(record);
+            chunk.push(record);
         }
         (chunk, None)
     }
 }
 
 impl Iterator for RangeStream {
-    type Item = RangeResponse;
+    type Item = RangeSelection;
 
-    fn next(&mut self) -> Option<RangeResponse> {
+    fn next(&mut self) -> Option<RangeSelection> {
         if self.done {
             return None;
         }
-        if self.request.count_only || !range::is_in_key_order(&self.request) {
+        if self.whole.is_some() {
             self.done = true;
-            let response = range::read(&self.view.keyspace, self.at, &self.request);
-            return Some(RangeResponse {
-                header: header(self.view.revision),
-                ..response
-            });
+            return self.whole.take();
         }
-        let (mut chunk, next_key) = self.fill();
-        self.left -= chunk.kvs.len();
-        match next_key {
-            Some(Stop::Skipping(next_key)) => self.next_key = next_key,
-            Some(Stop::Live(next_key)) if self.left > 0 => self.next_key = next_key,
+        let (records, next_key) = self.fill();
+        let left = self.left - records.len();
+        let mut found = range::RangeResult {
+            records,
+            more: false,
+            count: 0,
+        };
+        let next_key = match next_key {
+            Some(Stop::Skipping(next_key)) => Some(next_key),
+            Some(Stop::Live(next_key)) if left > 0 => Some(next_key),
             next_key => {
-                self.done = true;
                 let all = KeyRange::new(&self.request.key, &self.request.range_end);
-                chunk.header = header(self.view.revision);
-                chunk.more = next_key.is_some();
-                let count = || self.view.keyspace.count(all, self.at);
-                chunk.count = key_count(self.count.unwrap_or_else(count));
+                found.more = next_key.is_some();
+                found.count = self
+                    .count
+                    .unwrap_or_else(|| self.view.keyspace.count(all, self.at));
+                None
             }
-        }
+        };
+        let mut chunk = self.view.selection(found, Fields::of(&self.request));
+        (self.left, self.done) = (left, next_key.is_none());
+        chunk.header.take_if(|_| !self.done);
+        self.next_key = next_key.unwrap_or_default();
         Some(chunk)
     }
 }
@@ -178,7 +195,11 @@ mod tests {
                 ..RangeRequest::default()
             };
             let stream = store.view().range_stream(&request, 9 * SKIPPED_KEY_BYTES);
-            let chunks = Vec::from_iter(stream.expect("the newest revision"));
+            let chunks = Vec::from_iter(
+                stream
+                    .expect("the newest revision")
+                    .map(RangeSelection::into_response),
+            );
             assert_eq!((chunks.len(), chunks[0].kvs.len()), (10, 1));
             assert_eq!(chunks[9].more, more);
         }

@@ -3,7 +3,10 @@
 use std::fmt;
 
 use metastore_proto::mvccpb::KeyValue;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use triomphe::Arc;
+
+use super::crc;
 
 /// The revision of a command, and the index of the change within it (etcd: main and sub revision).
 pub type Position = (i64, u32);
@@ -18,7 +21,11 @@ pub type Position = (i64, u32);
 /// mod revision 8 | create revision 8 | version 6 | sub revision 4 | key length 4 | flags 1 | 0
 /// [lease 8, if flagged] | key | value
 /// ```
-#[derive(Clone, PartialEq, Eq)]
+///
+/// An *evicted* record has the length and the CRC-32C of its value, four bytes each, in place of the value. The value is
+/// then in the [`FileSet`](super::FileSet) of the view that the record came from. Eviction changes neither the size nor
+/// the hash of a record, and both forms compare as equal.
+#[derive(Clone, Eq)]
 pub struct Record(Arc<[u8]>);
 
 impl Record {
@@ -70,13 +77,87 @@ impl Record {
     }
 
     /// The value. Empty for a tombstone.
+    ///
+    /// # Panics
+    /// If the record is evicted.
     pub fn value(&self) -> &[u8] {
-        &self.0[self.key_start() + self.short(KEY_LENGTH) as usize..]
+        assert!(!self.is_evicted(), "a value is loaded before it is used");
+        &self.0[self.value_start()..]
+    }
+
+    /// Whether the value is in a file and not in memory.
+    #[inline]
+    pub fn is_evicted(&self) -> bool {
+        self.0[FLAGS] & EVICTED != 0
+    }
+
+    /// The length of the value in bytes, whether or not it is in memory.
+    pub fn value_len(&self) -> usize {
+        match self.is_evicted() {
+            true => self.short(self.0.len() - REFERENCE_BYTES) as usize,
+            false => self.0.len() - self.value_start(),
+        }
+    }
+
+    /// The CRC-32C of the value, whether or not it is in memory.
+    pub fn value_checksum(&self) -> u32 {
+        match self.is_evicted() {
+            true => self.short(self.0.len() - 4),
+            false => crc32c::crc32c(self.value()),
+        }
+    }
+
+    /// This record without its value, which must not be empty.
+    #[must_use]
+    pub fn evicted(&self) -> Self {
+        let len = u32::try_from(self.value_len()).expect("a value is shorter than 4 GiB");
+        let reference = [len, self.value_checksum()].map(u32::to_le_bytes);
+        self.with_tail(EVICTED, reference.as_flattened())
+    }
+
+    /// This record with its value, which the caller has compared with the checksum.
+    pub(super) fn with_value(&self, value: &[u8]) -> Self {
+        self.with_tail(0, value)
+    }
+
+    fn with_tail(&self, flag: u8, tail: &[u8]) -> Self {
+        let mut bytes = [&self.0[..self.value_start()], tail].concat();
+        bytes[FLAGS] = bytes[FLAGS] & !EVICTED | flag;
+        Self(Arc::from(&bytes[..]))
+    }
+
+    /// Extends a CRC-32C by the packed bytes that this record has when its value is in memory.
+    pub(crate) fn append_to_crc(&self, crc: u32) -> u32 {
+        if !self.is_evicted() {
+            return crc32c::crc32c_append(crc, &self.0);
+        }
+        let parts = [
+            &self.0[..FLAGS],
+            &[self.0[FLAGS] & !EVICTED],
+            &self.0[FLAGS + 1..self.value_start()],
+        ];
+        self.append_value_to_crc(parts.into_iter().fold(crc, crc32c::crc32c_append))
+    }
+
+    /// Extends a CRC-32C by the value.
+    pub(super) fn append_value_to_crc(&self, crc: u32) -> u32 {
+        match self.is_evicted() {
+            true => crc::concatenate(crc, self.value_checksum(), self.value_len()),
+            false => crc32c::crc32c_append(crc, self.value()),
+        }
+    }
+
+    /// The number of packed bytes when the value is in memory.
+    pub(crate) fn loaded_len(&self) -> usize {
+        match self.is_evicted() {
+            true => self.0.len() - REFERENCE_BYTES + self.value_len(),
+            false => self.0.len(),
+        }
     }
 
     /// The size of this record for quotas and costs, in bytes. It must be the same on all members.
     pub fn size(&self) -> u64 {
-        (self.0.len() + OVERHEAD_BYTES) as u64
+        (self.loaded_len() + OVERHEAD_BYTES) as u64
     }
 
     /// The record as an API message. A tombstone has only key and mod revision.
@@ -110,10 +191,15 @@ impl Record {
         bytes::Bytes::from_owner(Arc::clone(&self.0))
     }
 
-    /// Restores a record from packed bytes. `None` if no store could have written them.
+    /// Restores a record from packed bytes. `None` if no store could have written them, or if the record is evicted.
     pub fn from_bytes(bytes: &[u8]) -> Option<Record> {
+        Self::from_index_bytes(bytes).filter(|it| !it.is_evicted())
+    }
+
+    /// Like [`Record::from_bytes`], but accepts an evicted record.
+    pub(crate) fn from_index_bytes(bytes: &[u8]) -> Option<Record> {
         if bytes.len() < HEADER
-            || bytes[FLAGS] & !(TOMBSTONE | LEASED) != 0
+            || bytes[FLAGS] & !(TOMBSTONE | LEASED | EVICTED) != 0
             || bytes[HEADER - 1] != 0
         {
             return None;
@@ -125,13 +211,22 @@ impl Record {
         if !key_fits || (leased && record.lease() == 0) {
             return None;
         }
+        let has_reference =
+            || bytes.len() - record.value_start() == REFERENCE_BYTES && record.value_len() > 0;
+        if record.is_evicted() && !has_reference() {
+            return None;
+        }
         let numbers_are_valid = if record.is_tombstone() {
             let is_empty = record.create_revision() == 0 && record.version() == 0 && !leased;
-            is_empty && record.value().is_empty()
+            is_empty && record.value_len() == 0
         } else {
             (1..=record.mod_revision()).contains(&record.create_revision()) && record.version() > 0
         };
         (numbers_are_valid && record.mod_revision() > 1).then_some(record)
+    }
+
+    fn value_start(&self) -> usize {
+        self.key_start() + self.short(KEY_LENGTH) as usize
     }
 
     fn key_start(&self) -> usize {
@@ -152,6 +247,28 @@ impl Record {
                 .try_into()
                 .expect("four bytes were sliced"),
         )
+    }
+}
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        match self.is_evicted() == other.is_evicted() {
+            true => self.0 == other.0,
+            false => self.evicted().0 == other.evicted().0,
+        }
+    }
+}
+
+impl Serialize for Record {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Record {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::from_index_bytes(Deserialize::deserialize(deserializer)?)
+            .ok_or_else(|| de::Error::custom("an invalid record"))
     }
 }
 
@@ -245,6 +362,10 @@ const HEADER: usize = 32;
 
 const TOMBSTONE: u8 = 1;
 const LEASED: u8 = 2;
+const EVICTED: u8 = 4;
+
+/// The length and the checksum of an evicted value.
+const REFERENCE_BYTES: usize = 8;
 
 /// The reference count, and a word for the allocator: mimalloc may add the alignment to the size of a block.
 const OVERHEAD_BYTES: usize = 2 * size_of::<usize>();
@@ -301,7 +422,7 @@ mod tests {
             bytes[at] = byte;
             Record::from_bytes(&bytes)
         };
-        assert_eq!(spoiled(FLAGS, 4), None, "unknown flag");
+        assert_eq!(spoiled(FLAGS, 8), None, "unknown flag");
         assert_eq!(spoiled(FLAGS, TOMBSTONE), None, "a tombstone with numbers");
         assert_eq!(spoiled(HEADER - 1, 1), None, "padding is zero");
         assert_eq!(spoiled(KEY_LENGTH, 0), None, "no key");

@@ -17,6 +17,42 @@ impl View {
         histories.flat_map(|history| history.retained(self.compact_revision))
     }
 
+    /// The part of [`View::retained`] that follows `last`, which may come from an earlier view. All of it for `None`.
+    pub fn retained_after<'a>(
+        &'a self,
+        last: Option<&'a Record>,
+    ) -> impl Iterator<Item = &'a Record> {
+        let (key, position) = last.map_or((&[][..], (0, 0)), |it| (it.key(), it.position()));
+        let compact = self.compact_revision;
+        let mut histories = self.histories(KeyRange::From(key)).peekable();
+        let begun = histories
+            .next_if(|it| it.key() == key)
+            .into_iter()
+            .flat_map(move |history| {
+                let is_passed = move |it: &&Record| {
+                    it.position() <= position
+                        || history.retained_at(it.position(), compact).is_none()
+                };
+                history.since(position.0).skip_while(is_passed)
+            });
+        begun.chain(histories.flat_map(move |it| it.retained(compact)))
+    }
+
+    /// The retained record that has the key and the position of `record`. It may be evicted even if `record` is not.
+    pub fn own_copy(&self, record: &Record) -> Option<&Record> {
+        self.history(record.key())?
+            .retained_at(record.position(), self.compact_revision)
+    }
+
+    /// Every record that a reader can reach, including compacted ones that are not removed yet. Those may come twice.
+    pub fn held(&self) -> impl Iterator<Item = &Record> {
+        let compacted =
+            (self.log.first_revision()..self.compact_revision).flat_map(|it| self.records(it));
+        self.histories(KeyRange::ALL)
+            .flat_map(History::iter)
+            .chain(compacted)
+    }
+
     /// The newest retained record of each key in `range`, in key order. This includes tombstones until they are
     /// compacted. The cost of scanning a range is the number of these records.
     pub(crate) fn newest_retained<'a>(

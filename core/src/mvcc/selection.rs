@@ -3,6 +3,8 @@
 //! The cost of a read is counted before its records are collected. A caller can therefore try a read with a low work
 //! limit, and repeat it on another thread if it turns out to be expensive.
 
+use std::sync::Arc;
+
 use metastore_proto::etcdserverpb::response_op::Response;
 use metastore_proto::etcdserverpb::{
     RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
@@ -10,7 +12,9 @@ use metastore_proto::etcdserverpb::{
 use prost::Message;
 
 use super::encoding::{Fields, field_len};
+use super::file_set::{FileSet, ValueError, Wait};
 use super::lazy_message::TAG_KVS;
+use super::piece::Load;
 use super::work::Work;
 use super::{LazyMessage, Record, View, header, range};
 use crate::api::error::KvError;
@@ -21,13 +25,17 @@ const TAG_RESPONSES: u32 = 3;
 const TAG_RESPONSE_RANGE: u32 = 1;
 
 /// The result of a range request. It keeps its records alive, but not the view.
-#[derive(Debug)]
+///
+/// If it [lacks values](RangeSelection::lacks_values), it must be [loaded](Load) before it is copied or encoded at once.
+#[derive(Clone, Debug)]
 pub struct RangeSelection {
     /// The header of the response. Only the revision is set.
     pub header: Option<ResponseHeader>,
     records: Vec<Record>,
     fields: Fields,
     kvs_bytes: usize,
+    /// The files with the values that are missing, if any are.
+    files: Option<Arc<FileSet>>,
     more: bool,
     count: i64,
 }
@@ -55,7 +63,7 @@ impl View {
             true => None,
             false => Some(self.count_keys(request, work)?),
         };
-        self.select(request, count)
+        self.select(request, count, work)
     }
 
     /// Like [`View::select_range`], but limits the encoded size of the records to `bytes_max`. The first record is
@@ -121,7 +129,7 @@ impl View {
         let ranges = requests.into_iter().zip(counts).map(|(request, count)| {
             // The read may have been cancelled.
             work.add(0)?;
-            self.select(request, Some(count))
+            self.select(request, Some(count), work)
         });
         Ok(Some(TxnSelection {
             header: header(self.revision),
@@ -139,6 +147,7 @@ impl View {
         &self,
         request: &RangeRequest,
         count: Option<usize>,
+        work: &mut Work,
     ) -> Result<RangeSelection, KvError> {
         let at = self.readable(request.revision)?;
         let found = match count {
@@ -147,21 +156,31 @@ impl View {
                 more: false,
                 count,
             },
-            _ => range::find(&self.keyspace, at, request, count),
+            _ => range::find(self, at, request, count, work)?,
         };
-        let (fields, mut kvs_bytes) = (Fields::of(request), 0);
+        Ok(self.selection(found, Fields::of(request)))
+    }
+
+    pub(super) fn selection(
+        &self,
+        found: range::RangeResult<'_>,
+        fields: Fields,
+    ) -> RangeSelection {
+        let (mut kvs_bytes, mut lacks_values) = (0, false);
         let records = found.records.into_iter().map(|record| {
             kvs_bytes += field_len(fields.len(record));
+            lacks_values |= fields.lacks_value(record);
             record.clone()
         });
-        Ok(RangeSelection {
+        RangeSelection {
             header: header(self.revision),
             records: records.collect(),
             fields,
             kvs_bytes,
+            files: lacks_values.then(|| Arc::clone(&self.files)),
             more: found.more,
             count: range::key_count(found.count),
-        })
+        }
     }
 }
 
@@ -187,7 +206,49 @@ fn fit<'a>(
     Ok((count, bytes))
 }
 
+impl Load for RangeSelection {
+    fn load(&mut self, wait: Wait) -> Result<(), ValueError> {
+        if let Some(files) = &self.files {
+            files.load(&mut self.records, wait)?;
+            self.files = None;
+        }
+        Ok(())
+    }
+
+    fn supply(&mut self, record: &Record) {
+        let same = self
+            .records
+            .iter_mut()
+            .filter(|it| it.position() == record.position());
+        same.for_each(|it| *it = record.clone());
+    }
+}
+
+impl Load for TxnSelection {
+    fn load(&mut self, wait: Wait) -> Result<(), ValueError> {
+        self.ranges.iter_mut().try_for_each(|it| it.load(wait))
+    }
+
+    fn supply(&mut self, record: &Record) {
+        self.ranges.iter_mut().for_each(|it| it.supply(record));
+    }
+}
+
 impl RangeSelection {
+    /// Whether any value of the response is not in memory.
+    pub fn lacks_values(&self) -> bool {
+        self.files.is_some()
+    }
+
+    /// Waits for the missing values, and returns the response.
+    ///
+    /// # Errors
+    /// [`KvError::Unreadable`] if a value is damaged.
+    pub fn read(mut self) -> Result<RangeResponse, KvError> {
+        self.load(Wait::ForDisk).map_err(|_| KvError::Unreadable)?;
+        Ok(self.into_response())
+    }
+
     /// The number of keys in the range, regardless of the limit and the filters.
     pub fn count(&self) -> i64 {
         self.count
@@ -220,9 +281,7 @@ impl RangeSelection {
         let (before, after) = self.around_records();
         before.encode_raw(bytes);
         for record in &self.records {
-            self.fields.encode(TAG_KVS, record, bytes, |it, bytes| {
-                bytes.extend_from_slice(it)
-            });
+            self.fields.encode(TAG_KVS, record, bytes);
         }
         after.encode_raw(bytes);
     }
@@ -231,6 +290,7 @@ impl RangeSelection {
     pub fn into_message(self) -> LazyMessage {
         let (before, after) = self.around_records();
         let mut message = LazyMessage::from(before.encode_to_vec());
+        message.set_files(self.files);
         message.append_records(self.records, self.fields, self.kvs_bytes);
         message.append(after.encode_to_vec().into());
         message

@@ -8,8 +8,10 @@ use metastore_proto::etcdserverpb::{
 };
 
 use super::compaction::CompactionCursor;
+use super::eviction::Residency;
 use super::hash::Compaction;
 use super::keyspace::Keyspace;
+use super::record::Record;
 use super::record::RecordPacker;
 use super::usage::Usage;
 use super::view::{FIRST_REVISION, NEVER_COMPACTED};
@@ -29,6 +31,7 @@ pub struct Store {
     pub(crate) bytes_in_use: u64,
     pub(crate) removed_bytes: u64,
     pub(crate) usage: Usage,
+    pub(crate) residency: Residency,
     pub(crate) packer: RecordPacker,
     pub(crate) cursor: CompactionCursor,
     pub(crate) leases: Leases,
@@ -66,6 +69,7 @@ impl Store {
         let cursor = CompactionCursor::finished_at(view.compact_revision);
         Store {
             usage: Usage::of(&view),
+            residency: Residency::default(),
             view,
             bytes_in_use,
             removed_bytes: 0,
@@ -73,6 +77,19 @@ impl Store {
             cursor,
             leases: Leases::default(),
             compactions: Arc::default(),
+        }
+    }
+
+    /// A copy for changes that may be abandoned. It takes O(1), and [`Usage::join`] merges its usage back.
+    pub(super) fn fork(&self) -> Self {
+        Store {
+            view: self.view.clone(),
+            usage: self.usage.fork(),
+            residency: Residency::default(),
+            packer: RecordPacker::default(),
+            leases: self.leases.clone(),
+            compactions: Arc::clone(&self.compactions),
+            ..*self
         }
     }
 
@@ -125,14 +142,31 @@ impl Store {
         self.usage.set_prefixes(&self.view, prefixes);
     }
 
-    /// The estimated memory, in bytes, of the uncompacted records, their indexes and the leases. It is the same on all
-    /// members.
+    /// The estimated memory, in bytes, of the uncompacted records, their indexes and the leases, if no value is evicted. It
+    /// is the same on all members.
     pub fn memory_bytes(&self) -> u64 {
-        let revisions = self.view.revision - self.view.compact_revision.max(FIRST_REVISION);
         self.retained_bytes()
-            + self.usage.total.index_bytes
-            + REVISION_BYTES * revisions.unsigned_abs()
+            + self.overhead_bytes()
             + LEASE_MEMORY_BYTES * self.leases.len() as u64
+    }
+
+    /// Like [`Store::memory_bytes`], if all large values are evicted.
+    ///
+    /// The overhead includes a tombstone for every key. Up to half of it is waived for values of several kilobytes, because
+    /// such a store could otherwise not be ten times as large as memory. The margin above the quota covers the tombstones.
+    pub fn index_memory_bytes(&self) -> u64 {
+        let evictable = self.usage.total.evictable_bytes;
+        self.memory_bytes() - evictable - (self.overhead_bytes() / 2).min(evictable / 48)
+    }
+
+    /// The approximate size of the uncompacted records without their large values, in bytes.
+    pub fn index_record_bytes(&self) -> u64 {
+        self.retained_bytes() - self.usage.total.evictable_bytes
+    }
+
+    fn overhead_bytes(&self) -> u64 {
+        let revisions = self.view.revision - self.view.compact_revision.max(FIRST_REVISION);
+        self.usage.total.index_bytes + REVISION_BYTES * revisions.unsigned_abs()
     }
 
     /// All leases and the keys attached to them.
@@ -196,6 +230,27 @@ impl Store {
         self.leases.restore_terms(terms)
     }
 
+    /// Adds a record of an index file to everything but the event log. `previous` is the live record that it replaces.
+    pub(crate) fn restore_change(&mut self, record: &Record, previous: Option<&Record>) {
+        self.leases.move_restored(
+            record.key(),
+            previous.map_or(0, Record::lease),
+            record.lease(),
+        );
+        self.usage.add(record, previous);
+        self.bytes_in_use += record.size();
+        self.view.has_evicted |= record.is_evicted();
+        self.view.keyspace.push(record.clone());
+    }
+
+    /// Repeats the compactions that an index file records, and removes their records.
+    pub(crate) fn restore_compaction(&mut self, revision: i64) {
+        self.view.compact_revision = revision;
+        self.usage.compact(revision);
+        self.remove_compacted(usize::MAX);
+        self.removed_bytes = 0;
+    }
+
     /// Puts one key.
     pub fn put(
         &mut self,
@@ -203,10 +258,20 @@ impl Store {
         changes: &mut Changes,
     ) -> Result<PutResponse, KvError> {
         self.check_put(request)?;
-        let mut write = Write::begin(self, changes);
-        let response = write.put(request);
+        Ok(self.write(changes, true, |it| it.put(request)))
+    }
+
+    /// Runs a command that has passed its checks. See [`Write::with_response`].
+    pub(crate) fn write<T>(
+        &mut self,
+        changes: &mut Changes,
+        with_response: bool,
+        run: impl FnOnce(&mut Write<'_>) -> T,
+    ) -> T {
+        let mut write = Write::begin(self, changes).with_response(with_response);
+        let response = run(&mut write);
         write.commit();
-        Ok(response)
+        response
     }
 
     /// Deletes a range of keys. The revision changes only if there were any.
@@ -215,10 +280,7 @@ impl Store {
         request: &DeleteRangeRequest,
         changes: &mut Changes,
     ) -> Result<DeleteRangeResponse, KvError> {
-        let mut write = Write::begin(self, changes);
-        let response = write.delete_range(request);
-        write.commit();
-        Ok(response)
+        Ok(self.write(changes, true, |it| it.delete_range(request)))
     }
 
     /// Sets the compact revision without reading any records. [`Store::remove_compacted`] removes the compacted ones

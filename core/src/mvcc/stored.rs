@@ -3,6 +3,7 @@
 use std::ops::Deref;
 
 use super::Record;
+use super::encoding::Sink;
 use super::encoding::{self, Fields, TAG_KEY};
 use super::record::Position;
 
@@ -46,12 +47,12 @@ impl Deref for Key {
 }
 
 /// Appends the record's encoded `KeyValue`. For a tombstone it contains only the key.
-pub(crate) fn encode_value(record: &Record, bytes: &mut Vec<u8>) {
+pub(crate) fn encode_value(record: &Record, sink: &mut impl Sink) {
     if record.is_tombstone() {
-        encoding::encode_field_head(TAG_KEY, record.key().len(), bytes);
-        bytes.extend_from_slice(record.key());
+        encoding::encode_field_head(TAG_KEY, record.key().len(), sink.bytes());
+        sink.append_key(record);
     } else {
-        Fields::ALL.encode_fields(record, bytes, |it, bytes| bytes.extend_from_slice(it));
+        Fields::ALL.encode_fields(record, sink);
     }
 }
 

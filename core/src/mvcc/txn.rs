@@ -6,6 +6,8 @@ use metastore_proto::etcdserverpb::{
     Compare, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 
+use super::file_set::Wait;
+use super::piece::Load;
 use crate::api::error::KvError;
 use crate::mvcc::work::Work;
 use crate::mvcc::write::{Write, count_delete, count_put};
@@ -88,7 +90,7 @@ impl Store {
         } else {
             (work, Some((self.savepoint(), changes.len())))
         };
-        let mut write = Write::begin(self, changes);
+        let mut write = Write::begin(self, changes).with_response(with_response);
         match branch.apply(&mut write, work, with_response) {
             Ok(response) => {
                 let revision = write.revision();
@@ -111,10 +113,14 @@ impl Store {
 }
 
 impl View {
-    /// Runs a transaction for which [`is_read_only`] is true.
+    /// Runs a transaction for which [`is_read_only`] is true. It may wait for the disk.
     pub fn txn_read_only(&self, request: &TxnRequest) -> Result<TxnResponse, KvError> {
         let selection = self.select_txn(request, &mut Work::unbounded(), usize::MAX)?;
-        Ok(selection.expect("there is no limit").into_response())
+        let mut selection = selection.expect("there is no limit");
+        selection
+            .load(Wait::ForDisk)
+            .map_err(|_| KvError::Unreadable)?;
+        Ok(selection.into_response())
     }
 
     /// Evaluates the compares of a read-only transaction. Returns their result and the ranges of the chosen branch.
@@ -140,9 +146,10 @@ impl View {
     ///
     /// Operations after the first write are not counted, because the write may reduce their cost.
     pub fn txn_exceeds(&self, request: &TxnRequest, work_max: u64) -> bool {
-        let work = &mut Work::at_most(work_max);
-        let Ok(branch) = Branch::choose(self, request, work) else {
-            return true;
+        let work = &mut Work::blocking(work_max);
+        let branch = match Branch::choose(self, request, work) {
+            Ok(branch) => branch,
+            Err(error) => return error == KvError::TooManyOperations,
         };
         // If another check rejects it, it costs nothing.
         let is_valid = branch.check(self, &|_| Ok(())).is_ok();
@@ -151,12 +158,12 @@ impl View {
 }
 
 /// The chosen branch of a transaction, with the chosen branches of its nested transactions.
-struct Branch<'a> {
+pub(super) struct Branch<'a> {
     succeeded: bool,
     operations: Vec<Operation<'a>>,
 }
 
-enum Operation<'a> {
+pub(super) enum Operation<'a> {
     Range(&'a RangeRequest),
     Put(&'a metastore_proto::etcdserverpb::PutRequest),
     DeleteRange(&'a metastore_proto::etcdserverpb::DeleteRangeRequest),
@@ -166,7 +173,7 @@ enum Operation<'a> {
 
 impl<'a> Branch<'a> {
     /// Evaluates all compares, including nested ones, on the state before the transaction.
-    fn choose(
+    pub(super) fn choose(
         view: &View,
         request: &'a TxnRequest,
         work: &mut Work,
@@ -198,6 +205,18 @@ impl<'a> Branch<'a> {
         })
     }
 
+    /// The operations in the order in which they run, with those of nested transactions in their place.
+    pub(super) fn flatten(self) -> Vec<Operation<'a>> {
+        let mut all = Vec::with_capacity(self.operations.len());
+        for operation in self.operations {
+            match operation {
+                Operation::Txn(nested) => all.extend(nested.flatten()),
+                operation => all.push(operation),
+            }
+        }
+        all
+    }
+
     /// Whether no operation changes the cost of another. Then the whole cost is known before the first change, so no
     /// savepoint is needed. A savepoint shares the keyspace, so that every change must copy.
     fn has_known_cost(&self) -> bool {
@@ -225,7 +244,7 @@ impl<'a> Branch<'a> {
     }
 
     /// Checks all operations of the branch on the state before the transaction.
-    fn check(
+    pub(super) fn check(
         &self,
         view: &View,
         check_put: &dyn Fn(&metastore_proto::etcdserverpb::PutRequest) -> Result<(), KvError>,
@@ -281,7 +300,7 @@ impl<'a> Branch<'a> {
 
 impl Operation<'_> {
     /// Whether the operation changes one key without reading it.
-    fn only_writes(&self) -> bool {
+    pub(super) fn only_writes(&self) -> bool {
         match self {
             Operation::Put(request) => !request.prev_kv && !request.ignore_value,
             Operation::DeleteRange(request) => !request.prev_kv && request.range_end.is_empty(),
@@ -291,7 +310,7 @@ impl Operation<'_> {
 
     /// Adds the cost of the operation on this state. Nested transactions add their operations one at a time when they
     /// run, because these see each other's changes.
-    fn count_work(&self, view: &View, work: &mut Work) -> Result<(), KvError> {
+    pub(super) fn count_work(&self, view: &View, work: &mut Work) -> Result<(), KvError> {
         match self {
             Operation::Range(request) => range::count_work(view, request, work),
             Operation::Put(request) => count_put(view, request, work),

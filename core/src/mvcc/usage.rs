@@ -16,6 +16,19 @@ const RECORD_INDEX_BYTES: u64 = 48;
 /// The tombstone takes this charge over, and frees it when it is compacted.
 const KEY_INDEX_BYTES: u64 = 144;
 
+/// A value up to this length stays in its record and counts against the memory quota. It is the same on all members.
+pub const INLINE_BYTES_MAX: usize = 256;
+/// The memory that an evicted value still takes: its length, its checksum and its location.
+const EVICTED_VALUE_BYTES: usize = 32;
+
+/// The memory that is freed when a large value is evicted, and 0 for any other record.
+pub(crate) fn evictable_bytes(record: &Record) -> u64 {
+    match record.value_len() {
+        ..=INLINE_BYTES_MAX => 0,
+        len => (len - EVICTED_VALUE_BYTES) as u64,
+    }
+}
+
 /// The space of some records, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Amount {
@@ -23,6 +36,8 @@ pub(super) struct Amount {
     pub(super) record_bytes: u64,
     /// The memory of the indexes that find them.
     pub(super) index_bytes: u64,
+    /// The sum of their [`evictable_bytes`].
+    pub(super) evictable_bytes: u64,
 }
 
 /// The usage of a store. It depends only on the retained records.
@@ -45,6 +60,7 @@ struct Garbage {
     revision: i64,
     record_bytes: u32,
     index_bytes: u32,
+    evictable_bytes: u32,
 }
 
 impl Usage {
@@ -87,6 +103,7 @@ impl Usage {
     #[inline]
     pub(super) fn add(&mut self, record: &Record, previous: Option<&Record>) {
         self.total.record_bytes += record.size();
+        self.total.evictable_bytes += evictable_bytes(record);
         self.total.index_bytes += RECORD_INDEX_BYTES;
         if previous.is_none() {
             self.total.index_bytes += KEY_INDEX_BYTES;
@@ -105,6 +122,7 @@ impl Usage {
         let freed = self.queue.take_until(revision);
         self.total.record_bytes -= freed.record_bytes;
         self.total.index_bytes -= freed.index_bytes;
+        self.total.evictable_bytes -= freed.evictable_bytes;
         let sizes = self.prefix_sizes.bytes_mut().iter_mut();
         for (bytes, queue) in sizes.zip(&mut self.prefix_queues) {
             *bytes -= queue.take_until(revision).record_bytes;
@@ -162,6 +180,7 @@ impl Garbage {
             revision,
             record_bytes: narrow(record.size()),
             index_bytes: narrow(index_bytes),
+            evictable_bytes: narrow(evictable_bytes(record)),
         }
     }
 
@@ -172,6 +191,7 @@ impl Garbage {
             revision: self.revision,
             record_bytes: self.record_bytes.checked_add(other.record_bytes)?,
             index_bytes: self.index_bytes.checked_add(other.index_bytes)?,
+            evictable_bytes: self.evictable_bytes + other.evictable_bytes,
         })
     }
 }
@@ -180,6 +200,7 @@ impl Amount {
     fn add(&mut self, garbage: Garbage) {
         self.record_bytes += u64::from(garbage.record_bytes);
         self.index_bytes += u64::from(garbage.index_bytes);
+        self.evictable_bytes += u64::from(garbage.evictable_bytes);
     }
 }
 
@@ -237,6 +258,7 @@ fn count(view: &View, prefix: &[u8]) -> (Amount, GarbageQueue) {
         let mut live = None;
         for record in history.retained(view.compact_revision) {
             amount.record_bytes += record.size();
+            amount.evictable_bytes += evictable_bytes(record);
             amount.index_bytes += RECORD_INDEX_BYTES;
             match live.take() {
                 Some(previous) => all.push(Garbage::of_replaced(previous, record)),

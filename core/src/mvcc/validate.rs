@@ -25,6 +25,20 @@ impl Store {
         self.validate_log();
         self.validate_leases();
         self.usage.validate(view);
+        let records = view.histories(KeyRange::ALL).flat_map(|it| it.iter());
+        let resident_bytes: u64 = records.map(|it| self.residency.bytes_of(it)).sum();
+        assert_eq!(
+            resident_bytes,
+            self.resident_value_bytes(),
+            "the values in memory are counted"
+        );
+        for record in view.held().filter(|it| it.is_evicted()) {
+            let is_stored = view.files.table.get(record.position()).is_some();
+            assert!(
+                view.has_evicted && is_stored,
+                "an evicted value is in a file: {record:?}"
+            );
+        }
     }
 
     fn validate_leases(&self) {
@@ -87,6 +101,10 @@ impl Store {
                         event,
                         Some(record),
                         "every record at or after the compact revision has an event"
+                    );
+                    assert!(
+                        event.is_some_and(|it| it.is_evicted() == record.is_evicted()),
+                        "an event is evicted with its record"
                     );
                 }
                 previous = Some(record);

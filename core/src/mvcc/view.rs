@@ -1,9 +1,13 @@
 //! View: the whole state at one revision, for readers on any thread.
 
+use std::sync::Arc;
+
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use metastore_proto::mvccpb::KeyValue;
 
 use super::event_log::EventLog;
 use super::events::Events;
+use super::file_set::FileSet;
 use super::hash::Compaction;
 use super::history::History;
 use super::keyspace::Keyspace;
@@ -23,6 +27,12 @@ pub struct View {
     pub(crate) log: EventLog,
     pub(crate) revision: i64,
     pub(crate) compact_revision: i64,
+    /// Has the value of every evicted record.
+    pub(crate) files: Arc<FileSet>,
+    /// False if no record is evicted.
+    pub(crate) has_evicted: bool,
+    /// Counts the changes of where values are. An older view keeps memory or files that this one has released.
+    pub(crate) moves: u64,
 }
 
 impl View {
@@ -32,6 +42,9 @@ impl View {
             log: EventLog::starting_at(FIRST_REVISION + 1),
             revision: FIRST_REVISION,
             compact_revision: NEVER_COMPACTED,
+            files: Arc::default(),
+            has_evicted: false,
+            moves: 0,
         }
     }
 
@@ -45,14 +58,25 @@ impl View {
         self.compact_revision
     }
 
-    /// Reads a range at the revision of the request.
+    /// The files that have the values of the evicted records.
+    pub fn files(&self) -> &Arc<FileSet> {
+        &self.files
+    }
+
+    /// Reads a range at the revision of the request. It may wait for the disk.
     ///
     /// The header has the revision of the view, not the requested one. The request must have passed
     /// [`crate::api::validate::range`].
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, KvError> {
-        Ok(self
-            .select_range(request, &mut Work::unbounded())?
-            .into_response())
+        self.select_range(request, &mut Work::unbounded())?.read()
+    }
+
+    /// A record of this view as an API message. It may wait for the disk.
+    ///
+    /// # Errors
+    /// [`KvError::Unreadable`] if its value is damaged.
+    pub fn key_value(&self, record: &Record) -> Result<KeyValue, KvError> {
+        Ok(Work::unbounded().load(self, record)?.to_key_value())
     }
 
     /// Reads a range in chunks of about `chunk_bytes`. All chunks read this view.
@@ -64,12 +88,7 @@ impl View {
         chunk_bytes: usize,
     ) -> Result<RangeStream, KvError> {
         let at = self.readable(request.revision)?;
-        Ok(RangeStream::new(
-            self.clone(),
-            at,
-            request.clone(),
-            chunk_bytes,
-        ))
+        RangeStream::new(self.clone(), at, request.clone(), chunk_bytes)
     }
 
     /// The changes of at most `revisions_max` revisions, from `from_revision` on, oldest first.

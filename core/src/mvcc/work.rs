@@ -11,16 +11,24 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::file_set::{Damage, ValueError, Wait};
+use super::missing_values::ComparedValues;
+use super::record::Record;
+use super::view::View;
 use crate::api::error::KvError;
 use crate::sizes::Size;
 
-/// A counter that adds up costs and enforces a limit on the total.
+/// A counter that adds up costs and enforces a limit on the total. It also says how the operation may get at evicted values.
 #[derive(Debug)]
 pub struct Work {
     done: u64,
     max: u64,
     /// Only reads have it. Log entries are never cancelled.
     cancelled: Option<Arc<AtomicBool>>,
+    /// How evicted values are read. A log entry reads none, and has `compared` instead.
+    wait: Option<Wait>,
+    pub(crate) compared: Option<Box<ComparedValues>>,
+    damage: Option<Box<Damage>>,
 }
 
 impl Work {
@@ -42,28 +50,42 @@ impl Work {
 
     /// A counter with the limit for log entries.
     pub(crate) fn for_entry() -> Self {
-        Self::at_most(Size::EntryWork.or(ENTRY_UNITS_MAX) as u64)
+        Self {
+            wait: None,
+            ..Self::at_most(Size::EntryWork.or(ENTRY_UNITS_MAX) as u64)
+        }
     }
 
-    /// A counter without a limit.
+    /// A counter without a limit, for a thread that may wait for the disk.
     pub(crate) fn unbounded() -> Self {
-        Self::at_most(u64::MAX)
+        Self::blocking(u64::MAX)
     }
 
-    /// A counter with the limit `max`.
+    /// A counter with the limit `max`, for a thread that may wait for the disk.
+    pub(super) fn blocking(max: u64) -> Self {
+        Self {
+            wait: Some(Wait::ForDisk),
+            ..Self::at_most(max)
+        }
+    }
+
+    /// A counter with the limit `max`. A wait for the disk exceeds any such limit.
     pub fn at_most(max: u64) -> Self {
         Self {
             done: 0,
             max,
             cancelled: None,
+            wait: Some(Wait::Never),
+            compared: None,
+            damage: None,
         }
     }
 
-    /// A counter for a read. Once `cancelled` is set, it behaves as if the limit were exceeded.
+    /// A counter for a read that may wait for the disk. Once `cancelled` is set, it behaves as if the limit were exceeded.
     pub fn cancellable(max: u64, cancelled: Arc<AtomicBool>) -> Self {
         Self {
             cancelled: Some(cancelled),
-            ..Self::at_most(max)
+            ..Self::blocking(max)
         }
     }
 
@@ -83,6 +105,39 @@ impl Work {
             true => Ok(()),
             false => Err(KvError::TooManyOperations),
         }
+    }
+
+    /// A record of `view` with its value.
+    ///
+    /// # Errors
+    /// [`KvError::TooManyOperations`] if the read is too expensive for this counter, and [`KvError::Unreadable`] if the
+    /// value is damaged.
+    pub fn load(&mut self, view: &View, record: &Record) -> Result<Record, KvError> {
+        let mut record = record.clone();
+        if !record.is_evicted() {
+            return Ok(record);
+        }
+        let wait = self
+            .wait
+            .expect("the values of a log entry are loaded before it is applied");
+        self.add(if wait == Wait::Never {
+            Self::for_bytes(record.size())
+        } else {
+            0
+        })?;
+        match view.files.load(std::slice::from_mut(&mut record), wait) {
+            Ok(()) => Ok(record),
+            Err(ValueError::WouldBlock) => Err(KvError::TooManyOperations),
+            Err(ValueError::Damaged(damage)) => {
+                self.damage = Some(damage);
+                Err(KvError::Unreadable)
+            }
+        }
+    }
+
+    /// The reason for a [`KvError::Unreadable`].
+    pub fn take_damage(&mut self) -> Option<Box<Damage>> {
+        self.damage.take()
     }
 
     /// The cost of copying or comparing bytes.

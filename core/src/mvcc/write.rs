@@ -18,6 +18,7 @@ pub(crate) struct Write<'a> {
     changes: &'a mut Changes,
     /// Index of the first change of this command.
     first: usize,
+    with_response: bool,
 }
 
 impl<'a> Write<'a> {
@@ -27,6 +28,15 @@ impl<'a> Write<'a> {
             store,
             changes,
             first,
+            with_response: true,
+        }
+    }
+
+    /// Says whether anybody reads the responses. If not, they have no previous values, which need not be in memory.
+    pub(crate) fn with_response(self, with_response: bool) -> Self {
+        Self {
+            with_response,
+            ..self
         }
     }
 
@@ -64,7 +74,7 @@ impl<'a> Write<'a> {
         });
         let prev_kv = previous
             .as_ref()
-            .filter(|_| request.prev_kv)
+            .filter(|_| request.prev_kv && self.with_response)
             .map(Record::to_key_value);
         self.record_change(record, previous);
         PutResponse {
@@ -85,7 +95,7 @@ impl<'a> Write<'a> {
             }
         };
         let deleted = range::key_count(deleted_records.len());
-        let prev_kvs = if request.prev_kv {
+        let prev_kvs = if request.prev_kv && self.with_response {
             deleted_records.iter().map(Record::to_key_value).collect()
         } else {
             Vec::new()
@@ -112,7 +122,7 @@ impl<'a> Write<'a> {
     /// Reads a range inside the command. Revision 0 includes the changes of the command.
     pub(crate) fn range(&self, request: &RangeRequest) -> RangeResponse {
         let at = range::at_revision(request);
-        let response = range::read(&self.store.view.keyspace, at, request);
+        let response = range::read(&self.store.view, at, request);
         RangeResponse {
             header: header(self.revision()),
             ..response
@@ -123,6 +133,7 @@ impl<'a> Write<'a> {
     pub(crate) fn commit(self) {
         let changes = &self.changes.as_slice()[self.first..];
         for change in changes {
+            self.store.residency.add(&change.record);
             self.store
                 .usage
                 .add(&change.record, change.previous.as_ref());

@@ -151,10 +151,11 @@ where
                 None => Poll::Ready(None),
             };
         };
-        let needs_purged_entries = first.last.is_some_and(|last| {
-            let retention = this.retention.borrow();
-            first.prev != Some(last) && retention.is_released(last.index())
-        });
+        let needs_purged_entries = match first.last.filter(|it| first.prev != Some(*it)) {
+            Some(last) => this.retention.borrow().is_released(last.index()),
+            // openraft purges no entry while it tries to send it, and sends empty appends while it cannot read it.
+            None => first.prev.map(|it| it.index()) < this.retention.borrow().unreadable,
+        };
         let reply = match Pin::new(&mut first.call).poll(cx) {
             Poll::Ready(reply) => reply.map_err(|error| error.to_string()),
             Poll::Pending if needs_purged_entries => {

@@ -1,5 +1,11 @@
 //! The disk operations of raft.
 
+use std::ops::Range;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::mvcc::{self, FileSet};
 use crate::state::checkpoint::Checkpoint;
 use crate::storage::directories::Directories;
 use crate::storage::wal::Record;
@@ -18,10 +24,43 @@ pub enum DiskOp {
     /// Replaces the ids of the peers' data directories. They must be durable when the next write is confirmed.
     Directories(Directories),
     /// Writes the state to a checkpoint file, concurrently with WAL writes. It is confirmed separately.
-    Checkpoint(Checkpoint),
+    Checkpoint(Box<Checkpoint>),
     /// Deletes the WAL segments that hold no entries after `index`, where a checkpoint is now durable.
     DropCovered {
         /// The index of the last entry that the checkpoint covers.
         index: u64,
     },
+    /// Reads from the disk, in any order with other operations. The reply carries the number of the call.
+    Read(u64, Read),
+    /// Stores values of an incoming snapshot, in order with the checkpoints. The reply is [`DiskReply::Staged`].
+    Stage(u64, Stage),
+}
+
+/// What a member needs from its disk.
+pub enum Read {
+    /// The values of these evicted records. The reply is [`DiskReply::Values`].
+    Values(Arc<FileSet>, Vec<mvcc::Record>),
+    /// The durable entries with these indexes. The reply is [`DiskReply::Entries`].
+    Entries(Range<u64>),
+}
+
+/// Values of an incoming snapshot that do not fit into memory.
+pub struct Stage {
+    /// Its address identifies the transfer. Once the member has dropped it, the files of the transfer are not needed.
+    pub transfer: Arc<()>,
+    /// The records with their values.
+    pub records: Vec<mvcc::Record>,
+    /// Whether no more follow.
+    pub is_last: bool,
+}
+
+/// The result of a [`DiskOp::Read`] or a [`DiskOp::Stage`].
+#[derive(Serialize, Deserialize)]
+pub enum DiskReply {
+    /// The records in the order of the request. Those with damaged values are still evicted.
+    Values(Vec<mvcc::Record>),
+    /// The encoded entries from the first index on. They end early if the next one cannot be read.
+    Entries(Vec<Vec<u8>>),
+    /// The files of the whole transfer after its last values, and `None` before. After an error, all later ones fail too.
+    Staged(Result<Option<Arc<FileSet>>, String>),
 }

@@ -3,6 +3,8 @@
 //!
 //! The WAL and the in-memory log are compacted independently. openraft purges the entries before its in-memory
 //! snapshot. The WAL keeps all entries after the last *checkpoint*, because a restart replays them.
+//!
+//! When the entries take too much memory, the older ones keep only their ids and are read back from the WAL for a follower.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -15,10 +17,16 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 
+use self::unloaded::Unloaded;
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, TypeConfig, Vote};
+use crate::api::command::Command;
+use crate::mvcc::missing_values::for_each_put;
+use crate::mvcc::{Store, View};
 use crate::storage::codec;
 use crate::storage::wal::Record;
+
+mod unloaded;
 
 /// The log. It has one writer (openraft) and any number of readers (replication), all on the member's thread.
 #[derive(Clone)]
@@ -43,7 +51,7 @@ pub struct RecoveredLog {
 }
 
 impl LogStorage {
-    /// The approximate size of the entries in memory, in bytes.
+    /// The approximate size of the entries in bytes, including unloaded ones.
     pub(crate) fn bytes(&self) -> usize {
         self.log.borrow().bytes
     }
@@ -130,6 +138,68 @@ impl RecoveredLog {
         records
     }
 
+    /// Loads the evicted values that the entries may need, up to `bytes_max`. It waits for the disk.
+    pub fn preload(&self, store: &mut Store, mut bytes_max: u64) {
+        for (_, command) in self.commands() {
+            let needed = store
+                .view
+                .possible_inputs(command.request())
+                .unwrap_or_default();
+            let mut records = Vec::from_iter(needed.into_iter().cloned());
+            let Some(left) = bytes_max.checked_sub(records.iter().map(|it| it.size()).sum()) else {
+                return;
+            };
+            bytes_max = left;
+            store.view.files.load_intact(&mut records);
+            records.into_iter().for_each(|it| store.replace(it));
+        }
+    }
+
+    /// Lowers the commit position, which may lag anyway, to before the first entry that may have to wait. That is one that
+    /// needs an evicted value, or with which `ignore_value` may have added more than `bytes_max`. A member that is starting
+    /// cannot wait for its disk or its peers, so it applies that entry later.
+    pub(crate) fn defer_waits(&mut self, view: &View, bytes_max: u64) {
+        let (mut longest, mut added) = (0, 0);
+        let mut adds_too_much = |command: &Command| {
+            for_each_put(command.request(), &mut |put| match put.ignore_value {
+                true => {
+                    added += view
+                        .history(&put.key)
+                        .map_or(0, |it| it.newest().value_len())
+                        .max(longest) as u64
+                }
+                false => longest = put.value.len().max(longest),
+            });
+            added > bytes_max
+        };
+        let reads = |command: &Command| {
+            view.possible_inputs(command.request())
+                .is_none_or(|it| !it.is_empty())
+        };
+        let first = self
+            .commands()
+            .find(|(_, command)| reads(command) || adds_too_much(command))
+            .map(|(at, _)| at);
+        if let Some(at) = first {
+            self.committed = self.committed.min(
+                self.entries[..at]
+                    .last()
+                    .map(RaftEntry::log_id)
+                    .or(self.purged),
+            );
+        }
+    }
+
+    fn commands(&self) -> impl Iterator<Item = (usize, &Command)> {
+        self.entries
+            .iter()
+            .enumerate()
+            .filter_map(|(at, entry)| match &entry.payload {
+                openraft::EntryPayload::Normal(command) => Some((at, command)),
+                _ => None,
+            })
+    }
+
     /// The approximate size of the entries, in bytes.
     pub fn bytes(&self) -> u64 {
         self.entries
@@ -147,11 +217,14 @@ struct Log {
     entries: VecDeque<StoredEntry>,
     /// The size of all entries.
     bytes: usize,
+    unloaded: Unloaded,
 }
 
 struct StoredEntry {
     entry: Entry,
     bytes: usize,
+    /// The ticket of its write, or 0 if it was recovered.
+    ticket: u64,
 }
 
 impl LogStorage {
@@ -178,6 +251,7 @@ impl LogStorage {
         let entries = recovered.entries.into_iter().map(|entry| StoredEntry {
             bytes: entry_bytes(&entry),
             entry,
+            ticket: 0,
         });
         let log = Log {
             vote: recovered.vote,
@@ -185,6 +259,7 @@ impl LogStorage {
             purged: recovered.purged,
             entries: entries.collect(),
             bytes,
+            unloaded: Unloaded::default(),
         };
         Self {
             log: Rc::new(RefCell::new(log)),
@@ -218,6 +293,19 @@ impl Log {
             .back()
             .map(|stored| stored.entry.log_id())
             .or(self.purged)
+    }
+
+    /// The first entries of `[start, end)` that fit into `bytes_left`, but at least one.
+    fn limited(&self, start: u64, end: u64, mut bytes_left: usize) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        for stored in self.range(start, end) {
+            if !entries.is_empty() && stored.bytes > bytes_left {
+                break;
+            }
+            bytes_left = bytes_left.saturating_sub(stored.bytes);
+            entries.push(stored.entry.clone());
+        }
+        entries
     }
 
     /// The entries in memory with indexes in `[start, end)`.
@@ -260,6 +348,11 @@ impl RaftLogReader<TypeConfig> for LogStorage {
             Bound::Excluded(&end) => end,
             Bound::Unbounded => u64::MAX,
         };
+        let unloaded = self.log.borrow().unloaded.indexes.clone();
+        assert!(
+            unloaded.is_empty() || start >= unloaded.end,
+            "only applied entries are unloaded"
+        );
         Ok(self
             .log
             .borrow()
@@ -277,17 +370,19 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let log = self.log.borrow();
-        let mut bytes_left = self.read_bytes;
-        let mut entries = Vec::new();
-        for stored in log.range(start, end) {
-            if !entries.is_empty() && stored.bytes > bytes_left {
-                break;
-            }
-            bytes_left = bytes_left.saturating_sub(stored.bytes);
-            entries.push(stored.entry.clone());
-        }
-        Ok(entries)
+        let unloaded = self.log.borrow().unloaded.indexes.clone();
+        // One read is either in memory or on disk.
+        let border = [unloaded.start, unloaded.end]
+            .into_iter()
+            .find(|it| *it > start);
+        let end = border
+            .filter(|_| !unloaded.is_empty())
+            .map_or(end, |it| it.min(end));
+        let entries = self.log.borrow().limited(start, end, self.read_bytes);
+        Ok(match unloaded.contains(&start) {
+            true => self.read_back(entries).await,
+            false => entries,
+        })
     }
 }
 
@@ -343,7 +438,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         I::IntoIter: OptionalSend,
     {
         let mut log = self.log.borrow_mut();
-        let entries = entries.into_iter();
+        let (entries, ticket) = (entries.into_iter(), self.outbox.borrow().next_ticket());
         let mut records = Vec::with_capacity(entries.size_hint().0);
         for entry in entries {
             if let Some(last) = log.last_log_id() {
@@ -361,7 +456,11 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 payload,
             });
             log.bytes += bytes;
-            log.entries.push_back(StoredEntry { entry, bytes });
+            log.entries.push_back(StoredEntry {
+                entry,
+                bytes,
+                ticket,
+            });
         }
         self.outbox
             .borrow_mut()
@@ -404,7 +503,9 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
             .front()
             .is_some_and(|stored| stored.entry.index() <= log_id.index())
         {
-            log.bytes -= log.entries.pop_front().map_or(0, |stored| stored.bytes);
+            let stored = log.entries.pop_front().expect("it was just found");
+            log.bytes -= stored.bytes;
+            log.unloaded.forget(&stored);
         }
         log.shrink();
         log.purged = Some(log_id);

@@ -234,7 +234,9 @@ impl PeerMessage {
             Body::Forwarded(Forwarded::LeaseRequests(_)) => MessageKind::LeaseRequests,
             Body::Request(Request::ListMembers) => MessageKind::ListMembers,
             Body::Request(Request::Compare(_)) => MessageKind::Compare,
-            Body::Reply(_) | Body::Forwarded(_) => MessageKind::Other,
+            Body::Request(Request::Values(_) | Request::Snapshot(_))
+            | Body::Reply(_)
+            | Body::Forwarded(_) => MessageKind::Other,
         }
     }
 
@@ -283,7 +285,7 @@ impl PeerMessage {
         match &self.body {
             Body::Request(Request::Append(rpc)) => !rpc.entries.is_empty(),
             Body::Request(Request::AppendInOrder(_)) => true,
-            Body::Request(Request::Chunk(_)) => true,
+            Body::Request(Request::Chunk(_)) | Body::Reply(Reply::Values(_)) => true,
             Body::Forwarded(Forwarded::LeaseResponses(_)) => self.encoded_size() > URGENT_BYTES_MAX,
             _ => false,
         }
@@ -308,6 +310,9 @@ impl fmt::Debug for PeerMessage {
             Body::Request(Request::Compare(_)) => "comparison",
             Body::Request(Request::ListMembers) => "who are the members",
             Body::Request(Request::Transfer(_)) => "transfer",
+            Body::Request(Request::Values(_)) => "request for values",
+            Body::Request(Request::Snapshot(_)) => "request for a snapshot",
+            Body::Reply(Reply::Values(_)) => "values",
             Body::Reply(Reply::Append(reply)) => {
                 return write!(f, "#{} append reply {reply}", self.call);
             }

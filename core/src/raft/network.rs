@@ -17,6 +17,7 @@ use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
 use super::append_stream::AppendStream;
+use super::openraft_config::INSTALL_TIMEOUT_MS;
 use super::outbox::SharedOutbox;
 use super::retention::{self, SharedLogRetention};
 use super::rpc::Call;
@@ -24,6 +25,7 @@ use super::snapshot_send::{self, Chunk};
 use super::state_machine::{SnapshotData, StateDigest};
 use super::types::{Peer, Snapshot, TypeConfig, Vote};
 use crate::config::{MemberConfig, MemberLimits};
+use crate::mvcc::Record;
 
 /// The longest pause before an unreachable peer is tried again. Replication to a peer that is reachable again starts at
 /// most this late.
@@ -45,6 +47,10 @@ pub(crate) enum Request {
     Compare(Vec<StateDigest>),
     /// Asks for the member list. A sender that was removed gets `Reply::Removed` instead.
     ListMembers,
+    /// Asks for the values of these evicted records, because the sender's are damaged. From cluster version 4.
+    Values(Vec<Record>),
+    /// Asks the leader for a snapshot, because the sender lacks a value for the entry at this index. From cluster version 4.
+    Snapshot(u64),
 }
 
 /// A reply to a request.
@@ -62,9 +68,12 @@ pub(crate) enum Reply {
     Failed(String),
     /// The members that the peer knows, with their peer URLs.
     Members(Vec<(u64, Vec<String>)>),
+    /// The requested records in the same order. Those whose values the peer lacks are still evicted.
+    Values(Vec<Record>),
 }
 
 /// Makes a client for each peer.
+#[derive(Clone)]
 pub struct Network {
     outbox: SharedOutbox,
     timeout: Duration,
@@ -94,6 +103,20 @@ impl Network {
             timeout: config.election_timeout,
             retention,
             limits: config.limits,
+        }
+    }
+
+    /// Sends a snapshot that a follower has asked for, unless it is receiving one already.
+    pub(crate) async fn send_snapshot(mut self, target: u64, vote: Vote, snapshot: Snapshot) {
+        if !self.retention.borrow().receivers().contains(&target) {
+            let mut client = self.new_client(target, &Peer::default()).await;
+            let option = RPCOption::new(Duration::from_millis(INSTALL_TIMEOUT_MS));
+            // The follower asks again if it still needs one.
+            drop(
+                client
+                    .full_snapshot(vote, snapshot, std::future::pending(), option)
+                    .await,
+            );
         }
     }
 }

@@ -13,8 +13,9 @@ use super::types::{Entry, LogId, Peer, SnapshotMeta, StoredMembership, Vote};
 use crate::api::lease::LeaseTerms;
 use crate::auth::AuthStore;
 use crate::mvcc::Store;
+use crate::mvcc::ValueError;
 use crate::state::State;
-use crate::state::checkpoint::{BadMetadata, EncodedMetadata};
+use crate::state::checkpoint::EncodedMetadata;
 use crate::state::cluster::{ClusterState, VERSION};
 use crate::storage::codec;
 
@@ -76,31 +77,38 @@ pub fn restored_members(log: &RecoveredLog, metadata: &[u8]) -> Option<BTreeMap<
     Some(members.map(|(id, peer)| (*id, peer.urls.clone())).collect())
 }
 
+/// Why [`replay`] has failed: invalid metadata, or a damaged value that an entry needs.
+pub type ReplayError = Box<dyn std::error::Error + Send + Sync>;
+
 /// The state after all entries of a log, committed or not.
 ///
 /// # Errors
-/// If the checkpoint cannot be read.
+/// See [`ReplayError`].
 pub fn replay(
     checkpoint: Option<(Store, Vec<u8>)>,
     mut log: RecoveredLog,
-) -> Result<State, BadMetadata> {
+) -> Result<State, ReplayError> {
     let mut data = StateMachineData::of(checkpoint)?;
     log.follow_checkpoint();
-    log.entries.iter().for_each(|it| data.apply_offline(it));
+    log.entries
+        .iter()
+        .try_for_each(|it| data.apply_offline(it))?;
     Ok(data.state)
 }
 
 impl StateMachineData {
     /// Applies the next entry synchronously, without building a response.
-    pub(crate) fn apply_offline(&mut self, entry: &Entry) {
+    pub(crate) fn apply_offline(&mut self, entry: &Entry) -> Result<(), ValueError> {
         match &entry.payload {
             EntryPayload::Normal(command) => {
+                self.state.load_values(command, false)?;
                 drop(self.state.apply_without_response(entry.index(), command))
             }
             EntryPayload::Blank => self.state.skip(entry.index()),
             EntryPayload::Membership(it) => self.apply_membership(entry.log_id(), it),
         }
         self.last_applied = Some(entry.log_id());
+        Ok(())
     }
 
     /// A copy that shares the keys.

@@ -13,7 +13,7 @@ const HEARTBEAT_SHARE: u64 = 4;
 /// How long a peer may take to install a received snapshot, in milliseconds. Writing a large one to a slow disk takes
 /// minutes, and after a timeout all of it is sent again. Meanwhile the sender checks that the peer still has the
 /// snapshot, and a peer that lost it says so.
-const INSTALL_TIMEOUT_MS: u64 = 60 * 60 * 1000;
+pub(super) const INSTALL_TIMEOUT_MS: u64 = 60 * 60 * 1000;
 
 /// The configuration of openraft for this member.
 pub(crate) fn openraft_config(member: &MemberConfig) -> Config {

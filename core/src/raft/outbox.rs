@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use openraft::errors::{ForwardReason, ForwardToLeader};
 use openraft::storage::IOFlushed;
@@ -14,11 +15,14 @@ use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{OneshotReceiverOf, OneshotSenderOf};
 use openraft::type_config::async_runtime::OneshotSender;
 
+use super::disk_op::DiskReply;
 use super::message::{Body, PeerMessage};
 use super::network::{Reply, Request};
 use super::types::TypeConfig;
+use crate::api::error::NoResponse;
 use crate::api::error::{ApplyError, RequestError};
 use crate::api::response::CommandResponse;
+use crate::mvcc::FileSet;
 use crate::raft::disk_op::DiskOp;
 use crate::raft::request_id::first_request_id;
 use crate::state::checkpoint::Checkpoint;
@@ -56,10 +60,15 @@ pub(crate) struct Outbox {
     proposal_results: VecDeque<(u64, ProposalResult)>,
     /// The response to the entry that was just applied. Its responder runs next.
     response: Option<Result<CommandResponse, ApplyError>>,
+    /// Why that response is incomplete, if it is.
+    no_response: Option<NoResponse>,
     last_ticket: u64,
+    confirmed_ticket: u64,
+    /// The channels that wait for a [`DiskReply`], by the number of the call.
+    disk_calls: BTreeMap<u64, OneshotSenderOf<TypeConfig, DiskReply>>,
     pending_writes: VecDeque<(u64, PendingWrite)>,
     /// The index of the snapshot that is installed once it is durable, and the channel that waits for that.
-    checkpoint: Option<(u64, DurabilitySender)>,
+    checkpoint: Option<(u64, OneshotSenderOf<TypeConfig, CheckpointResult>)>,
     /// Pending requests: the receiver and the channel that waits for the reply.
     calls: BTreeMap<u64, (u64, ReplySender)>,
     next_call: u64,
@@ -80,6 +89,9 @@ impl SnapshotRequest {
         let _ = self.allowed.send(());
     }
 }
+
+/// The files of a durable checkpoint, if it is incremental, or why it was not written.
+type CheckpointResult = Result<Option<Arc<FileSet>>, String>;
 
 /// Tells openraft that something is durable, or why not.
 type DurabilitySender = OneshotSenderOf<TypeConfig, Result<(), io::Error>>;
@@ -143,12 +155,39 @@ impl Outbox {
     pub(crate) fn write_checkpoint(
         &mut self,
         mut checkpoint: Checkpoint,
-    ) -> OneshotReceiverOf<TypeConfig, Result<(), io::Error>> {
+    ) -> OneshotReceiverOf<TypeConfig, CheckpointResult> {
         let (sender, receiver) = TypeConfig::oneshot();
         checkpoint.awaited = true;
         self.checkpoint = Some((checkpoint.index, sender));
-        self.disk.push_back(DiskOp::Checkpoint(checkpoint));
+        self.disk.push_back(DiskOp::Checkpoint(checkpoint.into()));
         receiver
+    }
+
+    /// Starts the operation that `op` builds from the number of the call. The receiver resolves with its reply.
+    pub(crate) fn call_disk(
+        &mut self,
+        op: impl FnOnce(u64) -> DiskOp,
+    ) -> OneshotReceiverOf<TypeConfig, DiskReply> {
+        let (call, (sender, receiver)) = (self.next_number(), TypeConfig::oneshot());
+        self.disk_calls.insert(call, sender);
+        self.disk.push_back(op(call));
+        receiver
+    }
+
+    pub(crate) fn finish_disk_call(&mut self, call: u64, reply: DiskReply) {
+        if let Some(sender) = self.disk_calls.remove(&call) {
+            drop(sender.send(reply));
+        }
+    }
+
+    /// The ticket that the next write gets.
+    pub(crate) fn next_ticket(&self) -> u64 {
+        self.last_ticket + 1
+    }
+
+    /// Whether the write with this ticket has completed.
+    pub(crate) fn is_confirmed(&self, ticket: u64) -> bool {
+        ticket <= self.confirmed_ticket
     }
 
     /// The receivers of the pending calls.
@@ -168,6 +207,7 @@ impl Outbox {
 
     /// Completes all writes up to and including ticket `up_to` with the disk's result.
     pub(crate) fn confirm_writes(&mut self, up_to: u64, result: &Result<(), String>) {
+        self.confirmed_ticket = up_to;
         while self
             .pending_writes
             .front()
@@ -191,9 +231,9 @@ impl Outbox {
     }
 
     /// Passes the result of writing the checkpoint at `index` to the task that waits for it, if there is one.
-    pub(crate) fn confirm_checkpoint(&mut self, index: u64, result: &Result<(), String>) {
+    pub(crate) fn confirm_checkpoint(&mut self, index: u64, result: CheckpointResult) {
         if let Some((_, sender)) = self.checkpoint.take_if(|(awaited, _)| *awaited == index) {
-            drop(sender.send(result.clone().map_err(io::Error::other)));
+            drop(sender.send(result));
         }
     }
 
@@ -286,7 +326,12 @@ impl Outbox {
 
     /// Drops the response to an entry that has no client on this member.
     pub(crate) fn clear_response(&mut self) {
-        self.response = None;
+        (self.response, self.no_response) = (None, None);
+    }
+
+    /// Notes that the next entry is applied without the response that a client waits for.
+    pub(crate) fn omit_response(&mut self, reason: NoResponse) {
+        self.no_response = Some(reason);
     }
 
     pub(crate) fn finish_applied(&mut self, proposal: u64, index: u64) {
@@ -294,8 +339,11 @@ impl Outbox {
             .response
             .take()
             .expect("apply sets the response before the responder runs");
-        self.proposal_results
-            .push_back((proposal, ProposalResult::Applied(index, response)));
+        let result = match (response, self.no_response) {
+            (Ok(_), Some(reason)) => ProposalResult::Rejected(RequestError::NoResponse(reason)),
+            (response, _) => ProposalResult::Applied(index, response),
+        };
+        self.proposal_results.push_back((proposal, result));
     }
 
     pub(crate) fn finish_forward(&mut self, proposal: u64, forward: &ForwardToLeader<TypeConfig>) {

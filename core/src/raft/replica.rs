@@ -26,7 +26,9 @@ impl Replica {
     /// If the entry does not follow the last one.
     pub fn apply(&mut self, entry: &Entry) -> Option<Result<CommandResponse, ApplyError>> {
         let Some(command) = command_of(entry) else {
-            self.0.apply_offline(entry);
+            self.0
+                .apply_offline(entry)
+                .expect("only commands read values");
             return None;
         };
         let result = self.0.state.apply(entry.log_id.index(), command);

@@ -14,6 +14,8 @@ pub(crate) struct LogRetention {
     snapshots: BTreeMap<u64, u64>,
     /// Entries up to this index are purged, even if a peer needs them.
     released: Option<u64>,
+    /// An entry that cannot be sent and is about to be purged.
+    pub(crate) unreadable: Option<u64>,
 }
 
 /// A guard that retains the entries after a snapshot until the guard is dropped.

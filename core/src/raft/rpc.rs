@@ -123,9 +123,12 @@ pub(crate) async fn serve(raft: &Raft, request: Request) -> Reply {
             .await
             .map(Reply::Transfer)
             .map_err(|e| e.to_string()),
-        Request::Chunk(_) | Request::RemovalNotice | Request::Compare(_) | Request::ListMembers => {
-            Err("openraft does not handle this request".into())
-        }
+        Request::Chunk(_)
+        | Request::RemovalNotice
+        | Request::Compare(_)
+        | Request::ListMembers
+        | Request::Values(_)
+        | Request::Snapshot(_) => Err("openraft does not handle this request".into()),
     };
     served.unwrap_or_else(Reply::Failed)
 }

@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use openraft::async_runtime::Mutex as _;
+use openraft::raft::SnapshotResponse;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::type_config::TypeConfigExt;
 
@@ -27,6 +28,8 @@ use super::runtime::Mutex;
 use super::snapshot_receive::snapshot_reply;
 use super::state_machine::{StateMachineData, checkpoint_from};
 use super::types::{LogId, Raft, Snapshot, TypeConfig, Vote};
+use crate::config::ValueConfig;
+use crate::state::cluster::VALUE_FILES_SINCE;
 
 /// The pause before a failed write of a snapshot is repeated. The disk may have room again soon.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -38,6 +41,7 @@ pub(crate) struct Installer {
     outbox: SharedOutbox,
     log: LogStorage,
     data: Rc<RefCell<StateMachineData>>,
+    values: ValueConfig,
     lock: Rc<Mutex<()>>,
     /// The number of the newest snapshot.
     newest: Rc<Cell<u64>>,
@@ -51,12 +55,14 @@ impl Installer {
         outbox: &SharedOutbox,
         log: &LogStorage,
         data: &Rc<RefCell<StateMachineData>>,
+        values: ValueConfig,
     ) -> Self {
         Self {
             raft: raft.clone(),
             outbox: Rc::clone(outbox),
             log: log.clone(),
             data: Rc::clone(data),
+            values,
             lock: Rc::new(Mutex::new(())),
             newest: Rc::default(),
             waiting: Rc::default(),
@@ -81,31 +87,42 @@ impl Installer {
                 true => None,
                 false => this.waiting.borrow_mut().take(),
             };
-            let Some(snapshot) = snapshot else {
+            let Some(mut snapshot) = snapshot else {
                 return superseded();
             };
             let Some(last) = snapshot.meta.last_log_id else {
                 return Reply::Failed("the snapshot is empty".into());
             };
-            if let Err(reply) = this.write(number, vote, last.index(), &snapshot).await {
+            if let Err(reply) = this.write(number, vote, last.index(), &mut snapshot).await {
                 return reply;
             }
+            this.data.borrow_mut().offer(&snapshot);
             match this.is_in_log(vote, last).await {
                 Ok(false) => {}
                 Ok(true) => return snapshot_reply(vote),
                 Err(reply) => return reply,
             }
-            let installed = this.raft.install_full_snapshot(vote, snapshot).await;
+            let installed = this.install_offering(vote, snapshot).await;
             // The WAL records that the log now begins after the snapshot. If the reply did not wait for that record, a
             // member whose checkpoint is later lost could start without noticing that it lacks acknowledged entries.
             let recorded = this.outbox.borrow_mut().write_synced(Vec::new());
             if !matches!(recorded.await, Ok(Ok(()))) {
                 return Reply::Failed("the member is stopping".into());
             }
-            installed
-                .map(Reply::Snapshot)
-                .unwrap_or_else(|error| Reply::Failed(error.to_string()))
+            installed.map_or_else(Reply::Failed, Reply::Snapshot)
         }
+    }
+
+    /// openraft first applies the entries that it has begun with. One of them may turn out to lack a value.
+    async fn install_offering(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<SnapshotResponse<TypeConfig>, String> {
+        self.data.borrow_mut().waits.installing = Some(snapshot.clone().into());
+        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
+        self.data.borrow_mut().waits.installing = None;
+        installed.map_err(|error| error.to_string())
     }
 
     /// Writes the snapshot until it is durable, and repeats failed writes. Returns a reply for the leader if the
@@ -115,15 +132,21 @@ impl Installer {
         number: u64,
         vote: Vote,
         index: u64,
-        snapshot: &Snapshot,
+        snapshot: &mut Snapshot,
     ) -> Result<(), Reply> {
         loop {
             self.check_needed(number, vote, index)?;
             let state = (*snapshot.snapshot.view).clone();
-            let checkpoint = checkpoint_from(&snapshot.meta, state, index);
+            let plan =
+                (state.cluster.version >= VALUE_FILES_SINCE).then(|| self.values.plan().into());
+            let mut checkpoint = checkpoint_from(&snapshot.meta, state, index);
+            checkpoint.plan = plan;
             let written = self.outbox.borrow_mut().write_checkpoint(checkpoint);
             match written.await {
-                Ok(Ok(())) => return Ok(()),
+                Ok(Ok(files)) => {
+                    snapshot.snapshot.view.kv.files = files.unwrap_or_default();
+                    return Ok(());
+                }
                 Ok(Err(_)) => TypeConfig::sleep(PAUSE).await,
                 Err(_) => return Err(Reply::Failed("the member is stopping".into())),
             }

@@ -1,4 +1,4 @@
-//! Receives a snapshot in chunks and decodes it. Memory use is bounded by the number of bytes received.
+//! Receives a snapshot in chunks and decodes it. Values beyond half of their budget go straight to files.
 //!
 //! A repeated chunk is acknowledged again. Once all chunks have arrived, a repeat of the last one is a request for the
 //! result of the installation. While the installation is running, only the newest such request is answered when it
@@ -7,14 +7,19 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::SnapshotResponse;
 
+use super::disk_op::Stage as StagedValues;
 use super::network::Reply;
 use super::snapshot_send::{self, CHUNKS_MAX, Chunk};
+use super::state_machine::decode_metadata;
 use super::state_machine::snapshot_from;
 use super::types::{Snapshot, Vote};
+use crate::config::ValueConfig;
+use crate::state::cluster::VALUE_FILES_SINCE;
 use crate::storage::checkpoint::Decoder;
 
 /// The minimum time without chunks after which an incomplete snapshot is dropped.
@@ -27,6 +32,9 @@ pub(crate) struct IncomingSnapshot {
     stage: Stage,
     /// The newest transfer, by term and number. Chunks of earlier ones are late copies or come from a former leader.
     newest: Option<(u64, u64)>,
+    values: ValueConfig,
+    /// What the last chunk has left for the disk.
+    overflow: Option<StagedValues>,
 }
 
 #[derive(Default)]
@@ -41,6 +49,10 @@ enum Stage {
 
 struct PartialSnapshot {
     decoder: Decoder,
+    /// The limit on values, until the metadata has shown whether the cluster version allows value files.
+    values: Option<ValueConfig>,
+    /// Identifies the transfer to the disk, once values have gone there.
+    staged: Option<Arc<()>>,
     /// The chunk that is decoded next.
     next: u64,
     /// Later chunks that have already arrived.
@@ -107,11 +119,13 @@ impl Installation {
 impl IncomingSnapshot {
     /// Creates an idle receiver. It waits for the next chunk at least twice as long as the leader waits before
     /// resending one.
-    pub(crate) fn new(election_timeout: Duration) -> Self {
+    pub(crate) fn new(election_timeout: Duration, values: ValueConfig) -> Self {
         Self {
             timeout: TIMEOUT_MIN.max(snapshot_send::chunk_timeout(election_timeout) * 2),
             stage: Stage::Idle,
             newest: None,
+            values,
+            overflow: None,
         }
     }
 
@@ -122,6 +136,8 @@ impl IncomingSnapshot {
             self.newest = Some(transfer);
             self.stage = Stage::Receiving(Box::new(PartialSnapshot {
                 decoder: Decoder::new(),
+                values: Some(self.values),
+                staged: None,
                 next: 0,
                 early: BTreeMap::new(),
                 last_chunk_at: now,
@@ -140,11 +156,18 @@ impl IncomingSnapshot {
         };
         incoming.last_chunk_at = now;
         let vote = chunk.vote;
-        match incoming.handle_chunk(chunk) {
+        let handled = incoming.handle_chunk(chunk);
+        self.overflow = incoming.take_overflow(handled == Ok(true));
+        match handled {
             Ok(false) => ChunkResult::Acknowledged,
             Ok(true) => self.finish(vote),
             Err(reason) => self.give_up(reason),
         }
+    }
+
+    /// The values that must be on disk before the last chunk is acknowledged or its snapshot is installed.
+    pub(crate) fn take_overflow(&mut self) -> Option<StagedValues> {
+        self.overflow.take()
     }
 
     fn finish(&mut self, vote: Vote) -> ChunkResult {
@@ -193,6 +216,26 @@ impl IncomingSnapshot {
 }
 
 impl PartialSnapshot {
+    fn limit_values(&mut self) {
+        if let Some(extra) = self.decoder.extra()
+            && let Some(values) = self.values.take()
+            && decode_metadata(extra).is_ok_and(|(it, _)| it.cluster.version >= VALUE_FILES_SINCE)
+        {
+            // The member still has its own values in memory, too.
+            self.decoder
+                .limit_values(values.inline_bytes, values.budget_bytes / 2);
+        }
+    }
+
+    fn take_overflow(&mut self, is_last: bool) -> Option<StagedValues> {
+        let records = self.decoder.take_overflow();
+        (!records.is_empty() || is_last && self.staged.is_some()).then(|| StagedValues {
+            transfer: Arc::clone(self.staged.get_or_insert_default()),
+            records,
+            is_last,
+        })
+    }
+
     /// Handles a chunk. Returns whether the last one is decoded.
     fn handle_chunk(&mut self, chunk: Chunk) -> Result<bool, String> {
         if chunk.number < self.next {
@@ -206,6 +249,7 @@ impl PartialSnapshot {
             let pushed = self.decoder.push(&chunk.frame);
             pushed.map_err(|error| error.to_string())?;
             self.next += 1;
+            self.limit_values();
             if chunk.last {
                 return Ok(true);
             }

@@ -23,6 +23,7 @@ use super::rpc::{Call, CallError};
 use super::runtime::{Instant, Stepped};
 use super::state_machine::checkpoint_from;
 use super::types::{Snapshot, TypeConfig, Vote};
+use super::values;
 use crate::storage::checkpoint::Encoder;
 
 /// The maximum number of unacknowledged chunks.
@@ -134,14 +135,17 @@ impl SnapshotSender {
         let transfer = self.outbox.borrow_mut().next_number();
         let checkpoint = checkpoint_from(&snapshot.meta, *snapshot.snapshot.view, index);
         let about = checkpoint.description.encode();
-        let mut frames = Encoder::with_frames(checkpoint.view, &about, self.chunk_bytes).peekable();
+        let files = Arc::clone(checkpoint.view.files());
+        let mut frames = Encoder::with_frames(checkpoint.view, &about, self.chunk_bytes);
         let mut pending = VecDeque::new();
         let mut number = 0;
         loop {
-            while pending.len() < CHUNKS_MAX
-                && let Some(frame) = frames.next()
-            {
-                let last = frames.peek().is_none();
+            while pending.len() < CHUNKS_MAX && !frames.is_finished() {
+                if !values::load(&self.outbox, &files, frames.read_ahead()).await {
+                    return Err("a value of the snapshot is damaged".into());
+                }
+                let frame = frames.next().expect("the encoder has not finished");
+                let last = frames.is_finished();
                 let chunk = Chunk::new(vote, transfer, number, last, frame.into());
                 number += 1;
                 let call = self.start(&chunk, chunk_timeout(self.timeout));
@@ -153,7 +157,7 @@ impl SnapshotSender {
             match self.await_acknowledgement(&chunk, call).await? {
                 Reply::Acknowledged if chunk.last => {
                     // Otherwise the snapshot would stay in memory while the peer installs it.
-                    drop(frames);
+                    drop((frames, files));
                     return self.await_installation(&chunk).await;
                 }
                 Reply::Acknowledged => {}

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::entry::RaftEntry;
@@ -13,6 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use self::waits::ApplyWaits;
 use super::membership::{self, MembershipConfig};
 use super::outbox::SharedOutbox;
 use super::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -20,6 +22,7 @@ use crate::api::auth::Login;
 use crate::api::command::{Command, Origin, Request};
 use crate::api::lease::{self};
 use crate::auth::AuthStore;
+use crate::config::ValueConfig;
 use crate::config::{MemberConfig, MemberLimits};
 use crate::mvcc::work::Work;
 use crate::mvcc::{Store, txn};
@@ -28,6 +31,8 @@ use crate::sizes::Size;
 use crate::state::checkpoint::{BadMetadata, Checkpoint, EncodedMetadata, SnapshotMetadata};
 use crate::state::{Digest, LargeDelete, State, StateHasher, StateMetadata, StateView};
 use crate::storage::codec;
+
+mod waits;
 
 /// The replicated state and its position in the log.
 pub(crate) struct StateMachineData {
@@ -52,6 +57,7 @@ pub(crate) struct StateMachineData {
     pub(crate) members_changed: bool,
     /// An index for which the leader wants a state hash. The hash is stored when that entry is applied.
     pub(crate) wanted_digest: Option<u64>,
+    pub(crate) waits: ApplyWaits,
     /// Hashes at indexes that are the same on every member, oldest first.
     digests: VecDeque<StateDigest>,
     hasher: RefCell<StateHasher>,
@@ -90,6 +96,7 @@ impl StateMachineData {
             is_deleting: false,
             members_changed: true,
             wanted_digest: None,
+            waits: ApplyWaits::default(),
             digests: VecDeque::new(),
             hasher: RefCell::default(),
         }
@@ -215,7 +222,17 @@ impl StateMachineData {
         }
     }
 
-    fn snapshot(&self) -> Snapshot {
+    /// Replaces the state with a durable snapshot at `index`.
+    fn install(&mut self, meta: &SnapshotMeta, data: &SnapshotData, index: u64) {
+        *self = Self {
+            replaced_by_snapshot: true,
+            installed: Some(index),
+            is_started: true,
+            ..Self::at(State::from_view(&data.view, index), meta.clone())
+        };
+    }
+
+    pub(crate) fn snapshot(&self) -> Snapshot {
         Snapshot {
             meta: self.meta(),
             snapshot: SnapshotData {
@@ -260,6 +277,7 @@ pub(super) fn checkpoint_from(meta: &SnapshotMeta, view: StateView, index: u64) 
         view: view.kv,
         description,
         awaited: false,
+        plan: None,
     }
 }
 
@@ -274,6 +292,9 @@ pub struct StateMachine {
     /// well. Keeping an old root would keep everything alive that was replaced since.
     has_snapshot: Rc<Cell<bool>>,
     limits: MemberLimits,
+    values: ValueConfig,
+    /// How often an entry that lacks a value looks for it again.
+    repair_interval: Duration,
     /// The memory that this member has for the state, in bytes.
     memory_bytes_max: u64,
     /// The work of the entries in this batch since the last pause.
@@ -308,6 +329,8 @@ impl StateMachine {
             outbox,
             has_snapshot: Rc::new(Cell::new(has_snapshot)),
             limits: config.limits,
+            values: config.values,
+            repair_interval: config.heartbeat,
             memory_bytes_max: config
                 .attributes
                 .as_ref()
@@ -357,7 +380,13 @@ impl StateMachine {
             return false;
         }
         let compacted_bytes = kv.bytes_in_use().saturating_sub(kv.retained_bytes());
-        let lacks_memory = kv.memory_bytes() + compacted_bytes > self.memory_bytes_max;
+        // Large values have their own budget. Their share of the compacted records is assumed to be that of the others.
+        let compacted_bytes = match data.state.has_value_files() {
+            true => compacted_bytes / (kv.retained_bytes() / kv.index_record_bytes().max(1)).max(1),
+            false => compacted_bytes,
+        };
+        let lacks_memory =
+            data.state.usage().memory_bytes + compacted_bytes > self.memory_bytes_max;
         match command.request() {
             Request::Put(_) => lacks_memory,
             Request::Txn(txn) => {
@@ -474,10 +503,23 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.work = 0;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let with_response = self.needs_response(&entry, responder.is_some());
+            let mut with_response = self.needs_response(&entry, responder.is_some());
             self.await_compaction(&entry).await;
+            let mut loaded = Vec::new();
+            if self.may_wait() {
+                self.await_memory(&entry).await;
+                self.await_values(&entry, &mut with_response, &mut loaded)
+                    .await;
+                // A client of a skipped entry gets a timeout, as it does after any other snapshot.
+                if self.data.borrow_mut().skip_for_snapshot(entry.index()) {
+                    continue;
+                }
+            }
             let deleted = self.prepare_large_delete(&entry, with_response).await;
             self.apply_entry(&entry, with_response, deleted);
+            for evicted in loaded {
+                self.data.borrow_mut().state.kv_mut().replace(evicted);
+            }
             match (responder, &entry.payload) {
                 (Some(responder), _) => responder.send(()),
                 (None, EntryPayload::Normal(command)) => {
@@ -511,12 +553,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .last_log_id
             .map(|id| id.index())
             .ok_or_else(|| io::Error::other("the snapshot is empty"))?;
-        *self.data.borrow_mut() = StateMachineData {
-            replaced_by_snapshot: true,
-            installed: Some(index),
-            is_started: true,
-            ..StateMachineData::at(State::from_view(&data.view, index), meta.clone())
-        };
+        self.data.borrow_mut().install(meta, &data, index);
         self.has_snapshot.set(true);
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use super::log_storage::entry_bytes;
 use super::message::{Body, Forwarded, PeerMessage};
+use super::network::Reply;
 use super::network::Request;
 use crate::api::lease::LeaseResponse;
 use crate::storage::codec::{self, DecodeError};
@@ -34,6 +35,9 @@ impl PeerMessage {
                 rpc.entries.iter().map(entry_bytes).sum()
             }
             Body::Request(Request::Chunk(chunk)) => chunk.bytes(),
+            Body::Request(Request::Values(records)) | Body::Reply(Reply::Values(records)) => {
+                records.iter().map(|it| it.as_bytes().len()).sum()
+            }
             Body::Forwarded(Forwarded::Proposals { proposals, .. }) => {
                 let commands = proposals.iter().map(|(_, command)| command);
                 commands.map(|command| command.encoded_len() + 8).sum()

@@ -36,11 +36,11 @@ pub(super) fn of(request: &Request, view: &View) -> u64 {
 
 /// The charge of a put. A transaction cannot put a key twice, so `ignore_value` always keeps the value in `view`.
 pub(super) fn of_put(put: &PutRequest, view: &View) -> u64 {
-    let value = match put.ignore_value {
-        true => live(view, &put.key).map_or(&[][..], Record::value),
-        false => &put.value,
+    let value_len = match put.ignore_value {
+        true => live(view, &put.key).map_or(0, Record::value_len),
+        false => put.value.len(),
     };
-    PUT_OVERHEAD_BYTES + (put.key.len() + value.len()) as u64
+    PUT_OVERHEAD_BYTES + (put.key.len() + value_len) as u64
 }
 
 fn of_txn(txn: &TxnRequest, view: &View) -> u64 {

@@ -13,6 +13,7 @@ use crate::mvcc::View;
 use crate::mvcc::leases::Leases;
 use crate::state::Digest;
 use crate::state::cluster::ClusterState;
+use crate::storage::plan::Plan;
 
 /// A state to write to disk. A restart needs only this and the log after it.
 #[derive(Clone)]
@@ -26,6 +27,8 @@ pub struct Checkpoint {
     /// Whether this is a snapshot received from the leader. It is installed only once it is durable, so the member
     /// cannot catch up until the write finishes.
     pub awaited: bool,
+    /// How to continue the files of the view. With `None`, the whole state goes into one file that older releases can read.
+    pub plan: Option<Box<Plan>>,
 }
 
 /// Everything in a checkpoint except the keys.

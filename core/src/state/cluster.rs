@@ -25,7 +25,11 @@ use crate::api::command::{MemberAttributes, Request};
 /// | 1 | 0.1 | auth, alarms |
 /// | 2 | after 0.1 | quotas of prefixes, rate limits |
 /// | 3 | after 0.1 | ids of data directories and of the history, space is checked at apply |
-pub const VERSION: u32 = 3;
+/// | 4 | after 0.1 | large values do not count against the memory quota; value files and their repair |
+pub const VERSION: u32 = 4;
+
+/// The first cluster version in which members write value files and evict values.
+pub const VALUE_FILES_SINCE: u32 = 4;
 
 /// The cluster version and the alarms.
 #[derive(Clone, PartialEq, Eq, prost::Message)]

@@ -112,6 +112,7 @@ impl StateHasher {
             limits: _,
             applied: _,
             work: _,
+            compared: _,
         } = state;
         let mut hash = *digest;
         if cluster.version < 3 {

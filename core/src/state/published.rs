@@ -36,6 +36,8 @@ pub struct Published {
     pub bytes_in_use: u64,
     /// Bytes that compactions have freed since this member started or installed a snapshot.
     pub removed_bytes: u64,
+    /// The total length of the large values that are in memory.
+    pub resident_value_bytes: u64,
     /// The usage that counts against the limits.
     pub usage: Usage,
     /// The limits of the store. Below cluster version 3, the backend quota is that of this member.
@@ -50,7 +52,7 @@ pub struct Published {
     /// `None` if no quorum has responded for that long.
     pub leader: Option<u64>,
     /// Whether reading this view is linearizable without a read index. This holds if this member is the leader and the
-    /// only voter, because then no write is acknowledged before it is in a published view.
+    /// only member, because then no write is acknowledged before it is in a published view.
     pub reads_need_no_quorum: bool,
     /// The error for all client requests, including serializable reads. `None` if they are served.
     pub rejection: Option<RequestError>,
@@ -114,6 +116,7 @@ impl Published {
             quotas: Arc::default(),
             prefix_sizes: PrefixSizes::default(),
             removed_bytes: 0,
+            resident_value_bytes: 0,
             leases: Leases::default(),
             bytes_in_use,
             usage: Usage::default(),

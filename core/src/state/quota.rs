@@ -15,6 +15,7 @@ use metastore_proto::metastorepb::Quotas;
 
 use super::charge;
 use super::cluster::ClusterState;
+use super::cluster::VALUE_FILES_SINCE;
 use super::{prefix_quota, reserve};
 use crate::api::alarm::Alarm;
 use crate::api::command::{Command, MemberAttributes, Request};
@@ -74,14 +75,22 @@ pub struct Usage {
     pub bytes: u64,
     /// An estimate of the memory that the same data and their indexes take.
     pub memory_bytes: u64,
+    /// Whether large values may leave memory, and are therefore not part of `memory_bytes`.
+    pub evicts: bool,
 }
 
 impl Usage {
     /// The usage of a store.
-    pub fn of(store: &Store) -> Self {
+    pub fn of(store: &Store, cluster: &ClusterState) -> Self {
+        let evicts = cluster.version >= VALUE_FILES_SINCE;
         Self {
             bytes: store.retained_bytes() + LEASE_QUOTA_BYTES * store.leases().len() as u64,
-            memory_bytes: store.memory_bytes(),
+            memory_bytes: if evicts {
+                store.index_memory_bytes()
+            } else {
+                store.memory_bytes()
+            },
+            evicts,
         }
     }
 
@@ -96,12 +105,20 @@ impl Usage {
             .any(|(used, limit)| limit.is_some_and(|it| is_near(*used, it.bytes)))
     }
 
-    /// The value of [`Usage::bytes`] at which the store is full, assuming that each further byte takes one byte of
-    /// memory. `None` if there is no limit.
+    /// The value of [`Usage::bytes`] at which the store is full, assuming that further data resembles what is
+    /// stored. `None` if there is no limit.
     pub fn bytes_max(self, limits: Limits) -> Option<u64> {
         let by_memory = limits.memory.map(|limit| {
             let free = limit.bytes.saturating_sub(self.memory_bytes);
-            self.bytes.saturating_add(free)
+            // An almost empty store says nothing about its future values, so they are assumed to be large.
+            let assumed = if self.evicts { limit.bytes } else { 0 };
+            let (bytes, memory) = (
+                self.bytes.saturating_add(assumed),
+                (self.memory_bytes + assumed / 64).max(1),
+            );
+            let more = u128::from(free) * u128::from(bytes.max(memory)) / u128::from(memory);
+            self.bytes
+                .saturating_add(u64::try_from(more).unwrap_or(u64::MAX))
         });
         by_memory
             .into_iter()

@@ -59,7 +59,7 @@ pub(super) fn admits(space: &Space<'_>, request: &Request, after: u64, quota: u6
 }
 
 fn overwrites(view: &View, put: &PutRequest) -> bool {
-    let old = live(view, &put.key).map(|record| record.value().len());
+    let old = live(view, &put.key).map(|record| record.value_len());
     old.is_some_and(|old| put.value.len() <= old + GROWTH_BYTES.max(old / 8))
 }
 

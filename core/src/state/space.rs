@@ -17,6 +17,11 @@ impl State {
         self.limits
     }
 
+    /// The usage that counts against the limits.
+    pub fn usage(&self) -> Usage {
+        Usage::of(&self.kv, &self.cluster)
+    }
+
     /// Tells the state which members are learners. Their limits do not count until they are promoted.
     pub(crate) fn set_learners(&mut self, learners: BTreeSet<u64>) {
         self.learners = learners;
@@ -75,7 +80,7 @@ impl State {
             cluster: &self.cluster,
             quotas: &self.quotas,
             prefix_sizes: self.kv.prefix_sizes(),
-            usage: Usage::of(&self.kv),
+            usage: self.usage(),
             limits: self.limits,
         })
     }

@@ -54,6 +54,7 @@ impl State {
             digest,
             applied,
             work: _,
+            compared: _,
         } = self;
         let Store {
             view,
@@ -64,10 +65,15 @@ impl State {
             bytes_in_use: _,
             removed_bytes: _,
             packer: _,
+            residency: _,
             cursor: _,
             compactions: _,
         } = kv;
         let View {
+            // Where values are is local.
+            files: _,
+            has_evicted: _,
+            moves: _,
             revision,
             compact_revision,
             keyspace: _,
@@ -85,7 +91,7 @@ impl State {
             learners: learners.clone(),
             removed: Arc::clone(removed),
             limits: *limits,
-            usage: Usage::of(kv),
+            usage: self.usage(),
             prefix_sizes: kv.prefix_sizes().clone(),
             digest: *digest,
         }

@@ -11,19 +11,23 @@
 //!
 //! All numbers are little-endian. Only retained records are written. So equal states give equal bytes, whatever the
 //! progress of background compaction. The event log is not written, because it is the same records ordered by position.
+//!
+//! Index files use the same frames, with large values evicted. One that continues another has all records of the revisions
+//! in between, ordered by position.
 
 use std::collections::VecDeque;
 use std::fmt;
 
-use crate::api::key::KeyRange;
-use crate::mvcc::record::Position;
+use crate::mvcc::file_set::take_batch;
 use crate::mvcc::{Record, Store, View};
 
 mod decoder;
+mod increment;
+pub mod manifest;
 mod writer;
 
-pub use decoder::Decoder;
 pub(crate) use decoder::follows;
+pub use decoder::{Decoder, index_bytes};
 pub(crate) use writer::Writer;
 
 /// Encodes a snapshot. Each item is one frame of at most [`FRAME_BYTES_MAX`].
@@ -36,8 +40,15 @@ pub struct Encoder {
     frame_bytes: usize,
     /// Encoded records that are not in a frame yet.
     pending: Vec<u8>,
-    /// The last encoded record. The next one follows it.
-    last: Option<(Vec<u8>, Position)>,
+    /// Records that were taken from the view and are not encoded yet.
+    ahead: Vec<Record>,
+    /// The last record that was taken. The next one follows it.
+    last: Option<Record>,
+    /// The revision after which an incremental index file begins.
+    after: Option<i64>,
+    /// Longer values are left out.
+    inline_bytes: usize,
+    left_out: Vec<Record>,
     records: u64,
     hash: u32,
     stage: Stage,
@@ -102,38 +113,70 @@ impl Encoder {
             ready,
             frame_bytes: FRAME_HEAD_BYTES + 1 + payload_bytes,
             pending: begin_frame(KIND_RECORDS, &[], 0),
+            ahead: Vec::new(),
             last: None,
+            after: None,
+            inline_bytes: usize::MAX,
+            left_out: Vec::new(),
             records: 0,
             hash: 0,
             stage: Stage::Records,
         }
     }
 
+    /// Encodes an index file, in which values longer than `inline_bytes` are evicted. With `after`, it has only the
+    /// revisions after that one, all of which the view must still have.
+    pub fn index(view: View, after: Option<i64>, inline_bytes: usize) -> Self {
+        Self {
+            after,
+            inline_bytes,
+            ..Self::new(view, &[])
+        }
+    }
+
+    /// The records whose values were in memory and have been left out since the last call.
+    pub fn take_left_out(&mut self) -> Vec<Record> {
+        std::mem::take(&mut self.left_out)
+    }
+
+    /// The records that the next frame needs. Evicted ones are encoded as such, unless the caller loads them now.
+    pub fn read_ahead(&mut self) -> &mut [Record] {
+        let (view, last) = (&self.view, self.last.as_ref());
+        let bytes = self.frame_bytes.saturating_sub(self.pending.len());
+        if self.ahead.is_empty() && bytes > 0 {
+            self.ahead = match self.after {
+                None => take_batch(view.retained_after(last).cloned(), bytes),
+                Some(after) => {
+                    let (revision, taken) = last.map_or((after + 1, 0), |it| {
+                        (it.mod_revision(), it.sub_revision() + 1)
+                    });
+                    let records = (revision..=view.revision()).flat_map(|it| view.records(it));
+                    take_batch(records.skip(taken as usize).cloned(), bytes)
+                }
+            };
+            self.last = self.ahead.last().cloned().or(self.last.take());
+        }
+        &mut self.ahead
+    }
+
+    /// Whether the last frame has been returned.
+    pub fn is_finished(&self) -> bool {
+        self.stage == Stage::Done
+    }
+
     /// Encodes records until a payload is full. Returns whether it is.
     fn fill(&mut self) -> bool {
-        let resume = self.last.take();
-        let from = resume.as_ref().map_or(&[][..], |(key, _)| key);
-        let compact = self.view.compact_revision();
-        let mut last = None;
-        'all: for history in self.view.keyspace.histories(KeyRange::From(from)) {
-            let taken = resume
-                .as_ref()
-                .filter(|(key, _)| key == history.key())
-                .map(|&(_, position)| position);
-            for record in history
-                .retained(compact)
-                .skip_while(|record| Some(record.position()) <= taken)
-            {
-                if self.pending.len() >= self.frame_bytes {
-                    break 'all;
+        while !self.read_ahead().is_empty() {
+            self.records += self.ahead.len() as u64;
+            for record in self.ahead.drain(..) {
+                if record.value_len() > self.inline_bytes && !record.is_evicted() {
+                    append_record(&record.evicted(), &mut self.pending);
+                    self.left_out.push(record);
+                } else {
+                    append_record(&record, &mut self.pending);
                 }
-                append_record(record, &mut self.pending);
-                self.records += 1;
-                last = Some(record);
             }
         }
-        let last = last.map(|record| (record.key().to_vec(), record.position()));
-        self.last = last.or(resume);
         self.pending.len() >= self.frame_bytes
     }
 

@@ -79,7 +79,7 @@ mod segment;
 mod tests;
 
 pub use batch::{
-    BATCH_HEADER_BYTES, BATCH_PAYLOAD_BYTES_MAX, BatchFull, BatchView, Encoder, Records,
+    BATCH_HEADER_BYTES, BATCH_PAYLOAD_BYTES_MAX, BatchFull, BatchView, Encoder, Records, read_batch,
 };
 pub use chain::{Chain, ChainError, SEGMENT_END_BYTES, UnfinishedEnd, segment_end};
 pub use record::{Record, RecordError, RecordRef};

@@ -2,6 +2,7 @@
 
 use super::config::HubConfig;
 use super::event::{Event, previous_of};
+use super::large_revision::LargeEvents;
 use super::large_revision::{LargeRevisions, Selection};
 use super::response::Parts;
 use super::watcher::Watcher;
@@ -50,13 +51,18 @@ pub(super) fn read(
         };
     }
     CatchUp {
-        events: batch.into_parts(),
+        events: batch.into_parts(view),
         next,
     }
 }
 
 /// Reads the history of a single key. The cost does not depend on changes of other keys.
-fn read_key(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: usize) -> i64 {
+fn read_key<'a>(
+    view: &'a View,
+    watcher: &Watcher,
+    batch: &mut Batch<'a>,
+    changes_max: usize,
+) -> i64 {
     let history = view.keyspace.get(watcher.range.start.as_bytes());
     let records = history.into_iter().flat_map(|it| it.since(watcher.next));
     let mut last = 0;
@@ -75,7 +81,12 @@ fn read_key(view: &View, watcher: &Watcher, batch: &mut Batch, changes_max: usiz
 }
 
 /// Stops before a revision that is too large for one step, also if that is the first.
-fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, settings: &HubConfig) -> i64 {
+fn read_range<'a>(
+    view: &'a View,
+    watcher: &Watcher,
+    batch: &mut Batch<'a>,
+    settings: &HubConfig,
+) -> i64 {
     let mut looked_at = 0;
     for revision in watcher.next..=view.revision() {
         if batch.is_full() || looked_at >= settings.step_changes() {
@@ -87,38 +98,39 @@ fn read_range(view: &View, watcher: &Watcher, batch: &mut Batch, settings: &HubC
             "revision {revision} is not compacted, so it has events"
         );
         looked_at += records.len();
-        let (before, bytes_before) = (batch.ends.len(), batch.bytes.len());
+        let (before, bytes_before) = (batch.events.len(), batch.bytes);
         let selection = Selection::of(view, records, watcher);
         let are_too_many = selection.len() > settings.step_changes();
         for index in selection {
-            if are_too_many || batch.bytes.len() - bytes_before > settings.step_bytes() {
-                batch.ends.truncate(before);
-                batch.bytes.truncate(bytes_before);
+            if are_too_many || batch.bytes - bytes_before > settings.step_bytes() {
+                batch.events.truncate(before);
+                batch.bytes = bytes_before;
                 return revision;
             }
             batch.add(view, watcher, &records[index]);
         }
-        batch.revisions += usize::from(batch.ends.len() > before);
+        batch.revisions += usize::from(batch.events.len() > before);
     }
     view.revision() + 1
 }
 
 /// The events of one response.
 #[derive(Default)]
-struct Batch {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
+struct Batch<'a> {
+    events: Vec<Event<'a>>,
+    /// Their encoded size.
+    bytes: usize,
     revisions: usize,
     bytes_max: usize,
 }
 
-impl Batch {
+impl<'a> Batch<'a> {
     fn is_full(&self) -> bool {
-        self.bytes.len() >= self.bytes_max
+        self.bytes >= self.bytes_max
             || Size::WatchRevisions.is_reached(self.revisions, BATCH_REVISIONS)
     }
 
-    fn add(&mut self, view: &View, watcher: &Watcher, record: &Record) {
+    fn add(&mut self, view: &'a View, watcher: &Watcher, record: &'a Record) {
         if !watcher.options.matches(record) {
             return;
         }
@@ -128,24 +140,19 @@ impl Batch {
             .then(|| previous_of(view, record))
             .flatten();
         let event = Event { record, previous };
-        self.reserve(event.entry_len());
-        event.encode(&mut self.bytes);
-        self.ends.push(self.bytes.len());
+        self.bytes += event.entry_len();
+        self.events.push(event);
     }
 
-    /// A batch that is not small will probably become full. Doubling would copy all its events a second time.
-    fn reserve(&mut self, bytes: usize) {
-        let needed = self.bytes.len() + bytes;
-        if needed > self.bytes.capacity() {
-            let is_small = needed <= self.bytes_max / 8;
-            let rest = self.bytes_max.saturating_sub(self.bytes.len());
-            self.bytes
-                .reserve(if is_small { bytes } else { rest + bytes });
+    fn into_parts(self, view: &View) -> Option<Parts> {
+        if self.events.iter().any(Event::lacks_value) {
+            return Some(Parts::Large(LargeEvents::of(view, &self.events).into()));
         }
-    }
-
-    fn into_parts(self) -> Option<Parts> {
-        let Batch { bytes, ends, .. } = self;
+        let mut bytes = Vec::with_capacity(self.bytes);
+        let ends = Vec::from_iter(self.events.into_iter().map(|event| {
+            event.encode(&mut bytes);
+            bytes.len()
+        }));
         (!ends.is_empty()).then_some(Parts::Packed { bytes, ends })
     }
 }

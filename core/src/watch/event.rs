@@ -5,6 +5,7 @@ use std::sync::Arc;
 use metastore_proto::mvccpb::event::EventType;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, key_len};
 
+use crate::mvcc::encoding::Sink;
 use crate::mvcc::encoding::{encode_record, field_len, record_len};
 use crate::mvcc::{Record, View};
 
@@ -20,6 +21,11 @@ pub(super) struct Event<'a> {
 }
 
 impl Event<'_> {
+    /// Whether a value is not in memory, so that the event cannot be encoded now.
+    pub(super) fn lacks_value(&self) -> bool {
+        self.record.is_evicted() || self.previous.is_some_and(Record::is_evicted)
+    }
+
     pub(super) fn to_shared(self) -> EncodedEvent {
         let mut bytes = Vec::with_capacity(self.entry_len());
         self.encode(&mut bytes);
@@ -27,15 +33,16 @@ impl Event<'_> {
     }
 
     /// Appends the encoded entry.
-    pub(super) fn encode(self, bytes: &mut Vec<u8>) {
+    pub(super) fn encode(self, sink: &mut impl Sink) {
+        let bytes = sink.bytes();
         encode_key(TAG_EVENTS, WireType::LengthDelimited, bytes);
         encode_varint(self.len() as u64, bytes);
         if self.record.is_tombstone() {
             int32::encode(TAG_TYPE, &(EventType::Delete as i32), bytes);
         }
-        encode_record(TAG_KV, self.record, bytes);
+        encode_record(TAG_KV, self.record, sink);
         if let Some(previous) = self.previous {
-            encode_record(TAG_PREV_KV, previous, bytes);
+            encode_record(TAG_PREV_KV, previous, sink);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! One request can delete a million keys, and a response must contain a whole revision. Such a response holds only
 //! references to the records, which all watchers share. Its encoded size is computed in steps once it reaches the front
-//! of its stream's queue, and it is encoded as it is read.
+//! of its stream's queue, and it is encoded as it is read. Events whose values are not in memory take the same way.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -12,6 +12,7 @@ use super::config::HubConfig;
 use super::event::{Event, previous_of};
 use super::watcher::Watcher;
 use crate::mvcc::event_log::ManyRecords;
+use crate::mvcc::{FileSet, Piece};
 use crate::mvcc::{Record, View};
 use crate::sizes::Size;
 
@@ -74,6 +75,7 @@ struct LargeRevision {
     /// The previous values, a block for each step. Empty if they are not wanted.
     previous: Vec<OnceLock<Vec<Option<Record>>>>,
     records_per_step: usize,
+    files: Arc<FileSet>,
 }
 
 impl LargeRevision {
@@ -126,6 +128,7 @@ impl LargeRevisions {
                     records,
                     previous: vec![OnceLock::new(); blocks],
                     records_per_step,
+                    files: Arc::clone(view.files()),
                 });
                 self.shared.retain(|_, it| it.strong_count() > 0);
                 self.shared
@@ -179,6 +182,28 @@ pub(super) struct LargeEvents {
 }
 
 impl LargeEvents {
+    /// Holds the events of one step, which may belong to several revisions, until their values are read.
+    pub(super) fn of(view: &View, events: &[Event<'_>]) -> Self {
+        let previous = Vec::from_iter(events.iter().map(|it| it.previous.cloned()));
+        let bytes = events.iter().map(|it| it.entry_len()).sum();
+        let first = |count| Selection {
+            span: 0..count,
+            listed: None,
+        };
+        Self {
+            revision: Arc::new(LargeRevision {
+                records: Arc::new(Vec::from_iter(events.iter().map(|it| it.record.clone())).into()),
+                previous: vec![previous.into()],
+                records_per_step: events.len(),
+                files: Arc::clone(view.files()),
+            }),
+            selection: first(events.len()),
+            unmeasured: first(0),
+            bytes,
+            queued_bytes: bytes,
+        }
+    }
+
     /// Computes the encoded size of one step's worth of events. Returns whether all events have been measured, which
     /// the other methods require.
     pub(super) fn measure(&mut self) -> bool {
@@ -207,16 +232,21 @@ impl LargeEvents {
     }
 
     /// Encodes the events in pieces. Each piece is smaller than `bytes_max` or consists of a single event.
-    pub(super) fn pieces(self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> {
+    pub(super) fn pieces(self, bytes_max: usize) -> impl Iterator<Item = Piece> {
         let mut rest = Some(self);
         std::iter::from_fn(move || {
             let mut piece = rest.take()?;
             rest = piece.cut(Size::WatchPieceBytes.or(bytes_max));
             Size::WatchPieceBytes.counted(rest.is_some());
-            let mut bytes = Vec::with_capacity(piece.bytes);
-            piece.events().for_each(|it| it.encode(&mut bytes));
-            Some(bytes)
+            Some(piece.to_piece())
         })
+    }
+
+    /// Encodes all events.
+    fn to_piece(&self) -> Piece {
+        let mut piece = Piece::new(&self.revision.files, self.bytes);
+        self.events().for_each(|it| it.encode(&mut piece));
+        piece
     }
 
     fn events(&self) -> impl Iterator<Item = Event<'_>> {

@@ -1,6 +1,7 @@
 //! The responses of a watch stream. Encoded events can be shared by many responses.
 
 use crate::api::error::AuthError;
+use crate::mvcc::{Load, Piece, Wait};
 use bytes::BufMut;
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use prost::Message as _;
@@ -89,6 +90,10 @@ impl Response {
     }
 
     /// Appends the encoded `WatchResponse`. `stamp` supplies all header fields except the revision.
+    ///
+    /// # Panics
+    /// If the response has [`Response::pieces`] with a damaged value. This method also waits for the disk then, so a server
+    /// loads the pieces itself.
     pub fn encode(&self, stamp: &ResponseHeader, bytes: &mut impl BufMut) {
         let envelope = self.envelope(stamp);
         envelope.encode(bytes).expect("the buffer grows");
@@ -106,9 +111,13 @@ impl Response {
         self.envelope(stamp).encoded_len() + events
     }
 
-    /// For a large revision, returns the bytes of [`Response::encode`] in pieces of up to 64 KiB, or of one larger
-    /// event. Returns `None` for other responses, which are quick to encode at once.
-    pub fn pieces(&self, stamp: &ResponseHeader) -> Option<impl Iterator<Item = Vec<u8>> + use<>> {
+    /// For a large revision and for events with evicted values, returns the bytes of [`Response::encode`]: the fields before
+    /// the events, and the events in pieces of up to 64 KiB, or of one larger event. Returns `None` for other responses,
+    /// which are quick to encode at once.
+    pub fn pieces(
+        &self,
+        stamp: &ResponseHeader,
+    ) -> Option<(Vec<u8>, impl Iterator<Item = Piece> + use<>)> {
         let Content::Events(Events {
             parts: Parts::Large(large),
             ..
@@ -116,10 +125,10 @@ impl Response {
         else {
             return None;
         };
-        Some(
-            std::iter::once(self.envelope(stamp).encode_to_vec())
-                .chain(large.clone().pieces(PIECE_BYTES)),
-        )
+        Some((
+            self.envelope(stamp).encode_to_vec(),
+            large.clone().pieces(PIECE_BYTES),
+        ))
     }
 
     /// Continues computing the encoded size of a large revision. Returns whether the response is ready to be sent.
@@ -257,10 +266,12 @@ impl Events {
             Parts::One(event) => bytes.put_slice(event),
             Parts::Many(events) => events.iter().for_each(|event| bytes.put_slice(event)),
             Parts::Packed { bytes: packed, .. } => bytes.put_slice(packed),
-            Parts::Large(large) => large
-                .clone()
-                .pieces(PIECE_BYTES)
-                .for_each(|it| bytes.put_slice(&it)),
+            Parts::Large(large) => {
+                for mut piece in large.clone().pieces(PIECE_BYTES) {
+                    piece.load(Wait::ForDisk).expect("no value is damaged");
+                    bytes.put_slice(&piece.into_bytes());
+                }
+            }
         }
     }
 }

@@ -43,7 +43,21 @@ pub struct CheckpointError {
     pub source: io::Error,
 }
 
+impl CheckpointError {
+    pub(crate) fn of(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self {
+            action,
+            path: path.to_owned(),
+            source,
+        }
+    }
+}
+
 impl<F: Files> Checkpoints<F> {
+    pub(crate) fn location(&self) -> (&Arc<F>, &Path) {
+        (&self.files, &self.dir)
+    }
+
     /// Refers to the directory without reading or changing it.
     pub fn at(files: Arc<F>, dir: &Path) -> Self {
         Checkpoints {
@@ -96,7 +110,18 @@ impl<F: Files> Checkpoints<F> {
         pace: Pace,
         chunks: impl IntoIterator<Item = Vec<u8>>,
     ) -> Result<CheckpointFile, CheckpointError> {
-        let file = self.write(index, pace, chunks)?;
+        self.replace_with(index, pace, chunks.into_iter().map(Ok), || ())
+    }
+
+    /// Like [`Checkpoints::replace`], for chunks that can fail. It calls `before_rename` when the contents are durable.
+    pub(crate) fn replace_with(
+        &self,
+        index: u64,
+        pace: Pace,
+        chunks: impl IntoIterator<Item = io::Result<Vec<u8>>>,
+        before_rename: impl FnOnce(),
+    ) -> Result<CheckpointFile, CheckpointError> {
+        let file = self.write(index, pace, chunks, before_rename)?;
         // The new checkpoint is valid even if the older ones stay. The next one tries again to remove them.
         if let Err(error) = self.remove_older_than(&file) {
             tracing::warn!(%error, "cannot remove older checkpoints, so they keep using disk space");
@@ -105,15 +130,16 @@ impl<F: Files> Checkpoints<F> {
     }
 
     /// Durably writes one checkpoint, replacing any that has the same index.
-    pub(crate) fn write(
+    fn write(
         &self,
         index: u64,
         pace: Pace,
-        chunks: impl IntoIterator<Item = Vec<u8>>,
+        chunks: impl IntoIterator<Item = io::Result<Vec<u8>>>,
+        before_rename: impl FnOnce(),
     ) -> Result<CheckpointFile, CheckpointError> {
         let path = self.path(index);
         let unfinished = path.with_extension(UNFINISHED);
-        match self.write_beside(&unfinished, &path, pace, chunks) {
+        match self.write_beside(&unfinished, &path, pace, chunks, before_rename) {
             Ok(bytes) => Ok(CheckpointFile { index, path, bytes }),
             Err(source) => {
                 // This frees the space. The error to return is the first one.
@@ -172,14 +198,16 @@ impl<F: Files> Checkpoints<F> {
         unfinished: &Path,
         path: &Path,
         pace: Pace,
-        chunks: impl IntoIterator<Item = Vec<u8>>,
+        chunks: impl IntoIterator<Item = io::Result<Vec<u8>>>,
+        before_rename: impl FnOnce(),
     ) -> io::Result<u64> {
         let file = self.files.open(unfinished, true)?;
         let mut paced = PacedFile::new(&*self.files, file, pace);
         for chunk in chunks {
-            paced.append(&chunk)?;
+            paced.append(&chunk?)?;
         }
         let (_, bytes) = paced.finish()?;
+        before_rename();
         self.files.rename(unfinished, path)?;
         if pace != Pace::Unsynced {
             self.files.sync_dir(&self.dir)?;
@@ -200,17 +228,15 @@ pub struct CheckpointReader {
     left: u64,
 }
 
-impl CheckpointFile {
-    /// Opens the checkpoint for reading.
-    pub fn read(&self, files: &impl Files) -> Result<CheckpointReader, CheckpointError> {
-        let failed = |source| CheckpointError {
-            action: "read",
-            path: self.path.clone(),
-            source,
-        };
-        Ok(CheckpointReader {
-            file: Some(files.read(&self.path).map_err(failed)?),
-            left: self.bytes,
+impl CheckpointReader {
+    /// Opens a file that has the length `bytes`.
+    pub fn open(files: &impl Files, path: &Path, bytes: u64) -> Result<Self, CheckpointError> {
+        let file = files
+            .read(path)
+            .map_err(CheckpointError::of("read", path))?;
+        Ok(Self {
+            file: Some(file),
+            left: bytes,
         })
     }
 }

@@ -6,6 +6,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use metastore_core::mvcc::Wait;
+
 use crate::directories;
 
 #[cfg(any(test, feature = "faulty-files"))]
@@ -60,10 +62,41 @@ pub trait Files: Send + Sync + 'static {
         Ok(Box::new(File::open(path)?))
     }
 
+    /// Opens a file for reading at any offset, from any thread.
+    fn open_reader(&self, path: &Path) -> io::Result<Box<dyn ReadAt>> {
+        Ok(Box::new(File::open(path)?))
+    }
+
     /// A random number, which tells a file from earlier ones of its name.
     fn nonce(&self) -> u64 {
         // The keys of the standard library's hasher come from the random source of the system.
         RandomState::new().hash_one(std::process::id())
+    }
+}
+
+/// A file that is open for reading.
+pub trait ReadAt: Send + Sync {
+    /// Fills `bytes` from `offset`. With [`Wait::Never`], an error only means that the read must be repeated with a wait.
+    fn fill(&self, bytes: &mut [u8], offset: u64, wait: Wait) -> io::Result<()>;
+}
+
+impl ReadAt for File {
+    fn fill(&self, bytes: &mut [u8], offset: u64, wait: Wait) -> io::Result<()> {
+        if wait == Wait::ForDisk {
+            return self.read_exact_at(bytes, offset);
+        }
+        // Some file systems, such as tmpfs, do not support this flag.
+        #[cfg(target_os = "linux")]
+        if rustix::io::preadv2(
+            self,
+            &mut [io::IoSliceMut::new(bytes)],
+            offset,
+            rustix::io::ReadWriteFlags::NOWAIT,
+        )? == bytes.len()
+        {
+            return Ok(());
+        }
+        Err(io::ErrorKind::WouldBlock.into())
     }
 }
 

@@ -9,14 +9,15 @@
 //! percentile of 1.4 ms, and the whole file took 0.9 s.
 
 use std::io;
+use std::ops::Deref;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::files::Files;
 
-/// A file that is written at a given [`Pace`].
-pub struct PacedFile<'a, F: Files> {
-    files: &'a F,
+/// A file that is written at a given [`Pace`]. `R` is a reference to the file system.
+pub struct PacedFile<F: Files, R> {
+    files: R,
     file: F::File,
     pace: Pace,
     written: u64,
@@ -37,9 +38,9 @@ pub enum Pace {
     Unsynced,
 }
 
-impl<'a, F: Files> PacedFile<'a, F> {
+impl<F: Files, R: Deref<Target = F>> PacedFile<F, R> {
     /// Starts writing at the beginning of an empty file.
-    pub fn new(files: &'a F, file: F::File, pace: Pace) -> PacedFile<'a, F> {
+    pub fn new(files: R, file: F::File, pace: Pace) -> Self {
         PacedFile {
             files,
             file,

@@ -8,7 +8,7 @@ use metastore_core::member::Recovered;
 use metastore_core::mvcc::Store;
 use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
 use metastore_core::state::checkpoint::BadMetadata;
-use metastore_core::storage::checkpoint::{self, Decoder};
+use metastore_core::storage::checkpoint::{self};
 use metastore_core::storage::codec::{self, DecodeError};
 use metastore_core::storage::wal::Replayed;
 
@@ -16,6 +16,7 @@ use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
 use crate::data_dir::{DataDir, DataDirError, MemberIdentity};
 use crate::files::Files;
 use crate::peer_directories;
+use crate::store::{StoreFiles, StoreOptions};
 use crate::wal_error::{REPLACE, WalError};
 use crate::wal_file::{TornSegment, Wal, WalOptions};
 
@@ -25,8 +26,8 @@ pub struct OpenedData<F: Files> {
     pub recovered: Recovered,
     /// The WAL, open for writing.
     pub wal: Wal<F>,
-    /// The directory of the checkpoints.
-    pub checkpoints: Checkpoints<F>,
+    /// The checkpoints and their files.
+    pub store: StoreFiles<F>,
     /// The torn write that was truncated from the end of the WAL, if any.
     pub torn: Option<TornSegment>,
     /// Whether the previous process closed the WAL cleanly.
@@ -87,7 +88,7 @@ pub enum RecoveryError {
         path: PathBuf,
     },
     /// The checkpoint cannot be read.
-    #[error("{path}: cannot read: {source}")]
+    #[error("{path}: cannot read: {source}; if it is lost or damaged, restore the file; {REPLACE}")]
     Unreadable {
         /// Its file.
         path: PathBuf,
@@ -101,6 +102,21 @@ pub enum RecoveryError {
         path: PathBuf,
         /// What is wrong.
         source: checkpoint::DecodeError,
+    },
+    /// Loading the keys would exceed the memory limit.
+    #[error(
+        "{path}: the keys, their history and the short values need about {} MiB of memory, but the memory limit leaves only \
+         {} MiB for them; raise the limit",
+        needed.div_ceil(1 << 20),
+        available >> 20
+    )]
+    IndexTooLarge {
+        /// Where they are stored.
+        path: PathBuf,
+        /// An estimate, in bytes.
+        needed: u64,
+        /// See [`StoreOptions::index_bytes_max`].
+        available: u64,
     },
     /// The WAL records are intact but cannot be decoded.
     #[error("{path}: {what}; the WAL is damaged or was written by another release")]
@@ -143,12 +159,13 @@ pub enum Loading {
 pub fn open<F: Files>(
     data: &mut DataDir<F>,
     identity: &MemberIdentity,
-    options: WalOptions,
+    (options, store_options): (WalOptions, StoreOptions),
     loading: Loading,
 ) -> Result<OpenedData<F>, RecoveryError> {
     let (files, wal_dir) = (data.files(), data.wal_dir());
     let checkpoints = Checkpoints::open(data.files(), &data.snap_dir(), options.sync)?;
     let newest = checkpoints.list()?.into_iter().next();
+    let mut store = StoreFiles::open(checkpoints, store_options)?;
     if data.identity().is_none() {
         if let Some(CheckpointFile { path, .. }) = newest {
             return Err(RecoveryError::NoIdentity { path });
@@ -158,24 +175,29 @@ pub fn open<F: Files>(
         return Ok(OpenedData {
             recovered: Recovered::default(),
             wal,
-            checkpoints,
+            store,
             torn: None,
             closed_cleanly: false,
         });
     }
-    let (opened, checkpoint) = load_checkpoint_beside(&*files, newest.as_ref(), loading, || {
-        let index = newest.as_ref().map(|file| file.index);
-        let (wal, contents) = Wal::open(data.files(), &wal_dir, identity.log(), index, options)?;
-        if let Some(torn) = &contents.torn {
-            tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
+    let (opened, mut checkpoint) = load_checkpoint_beside(
+        &mut store,
+        newest.as_ref(),
+        loading,
+        || {
+            let index = newest.as_ref().map(|file| file.index);
+            let (wal, contents) =
+                Wal::open(data.files(), &wal_dir, identity.log(), index, options)?;
+            if let Some(torn) = &contents.torn {
+                tracing::warn!(file = %torn.path.display(), offset = torn.offset, bytes = torn.dropped_bytes,
                 "truncated a torn write at the end of the WAL; it was never acknowledged");
-        }
-        let closed_cleanly = contents.replayed.closed_cleanly;
-        let log = decode_records(contents.replayed);
-        Ok::<_, WalError>((wal, log, contents.torn, closed_cleanly))
-    });
-    let (mut wal, log, torn, closed_cleanly) = opened?;
-    let checkpoint = checkpoint.transpose()?;
+            }
+            let closed_cleanly = contents.replayed.closed_cleanly;
+            let log = decode_records(contents.replayed);
+            Ok((wal, log, contents.torn, closed_cleanly))
+        },
+    )?;
+    let (mut wal, log, torn, closed_cleanly) = opened;
     let directories = peer_directories::read(&*files, &wal_dir, identity.directory_id())?;
     let mut log = log
         .and_then(|log| after_checkpoint(log, newest.as_ref(), checkpoint.as_ref()))
@@ -183,12 +205,10 @@ pub fn open<F: Files>(
             path: wal_dir,
             what,
         })?;
-    // The member will acknowledge the entries of its checkpoint, so the WAL must know of it first. Otherwise the loss
-    // of the checkpoint would go unnoticed.
-    for record in log.follow_checkpoint() {
-        wal.push(record)?;
+    record_checkpoint(&mut log, &mut wal)?;
+    if let Some((keys, _)) = &mut checkpoint {
+        log.preload(keys, store_options.values.slack_bytes);
     }
-    wal.commit()?;
     Ok(OpenedData {
         recovered: Recovered {
             checkpoint,
@@ -196,53 +216,53 @@ pub fn open<F: Files>(
             directories,
         },
         wal,
-        checkpoints,
+        store,
         torn,
         closed_cleanly,
     })
 }
 
-/// The store of a checkpoint and its description.
-type LoadResult = Result<(Store, Vec<u8>), RecoveryError>;
-
-/// Does `work`, and loads the checkpoint if there is one.
-fn load_checkpoint_beside<T>(
-    files: &impl Files,
-    file: Option<&CheckpointFile>,
-    loading: Loading,
-    work: impl FnOnce() -> T,
-) -> (T, Option<LoadResult>) {
-    let load = || file.map(|file| load_checkpoint(files, file));
-    if file.is_none() || loading == Loading::Sequential {
-        return (work(), load());
-    }
-    thread::scope(|scope| {
-        let builder = thread::Builder::new().name("recovery".into());
-        let loader = builder.spawn_scoped(scope, load);
-        let result = work();
-        let loaded = match loader {
-            Ok(loader) => loader.join().unwrap_or_else(|it| panic::resume_unwind(it)),
-            Err(_) => load(),
-        };
-        (result, loaded)
-    })
+/// The member will acknowledge the entries of its checkpoint, so the WAL must know of it first. Otherwise the loss of the
+/// checkpoint would go unnoticed.
+fn record_checkpoint(log: &mut RecoveredLog, wal: &mut Wal<impl Files>) -> Result<(), WalError> {
+    log.follow_checkpoint()
+        .into_iter()
+        .try_for_each(|it| wal.push(it))?;
+    wal.commit()
 }
 
-/// Reads a checkpoint and returns its store and its encoded metadata.
-pub fn load_checkpoint(files: &impl Files, file: &CheckpointFile) -> LoadResult {
-    let damaged = |source| RecoveryError::Damaged {
-        path: file.path.clone(),
-        source,
+/// The store of a checkpoint and its description, if there is a checkpoint.
+type Loaded = Option<(Store, Vec<u8>)>;
+
+/// Opens the WAL, and loads the checkpoint.
+fn load_checkpoint_beside<T>(
+    store: &mut StoreFiles<impl Files>,
+    file: Option<&CheckpointFile>,
+    loading: Loading,
+    open_wal: impl FnOnce() -> Result<T, WalError>,
+) -> Result<(T, Loaded), RecoveryError> {
+    let Some(file) = file else {
+        return Ok((open_wal()?, None));
     };
-    let mut decoder = Decoder::new();
-    for chunk in file.read(files)? {
-        let chunk = chunk.map_err(|source| RecoveryError::Unreadable {
-            path: file.path.clone(),
-            source,
-        })?;
-        decoder.push(&chunk).map_err(damaged)?;
+    // A conversion deletes and writes files, so the WAL must first confirm that this is the right checkpoint.
+    if store.needs_conversion(file)? {
+        return Ok((open_wal()?, Some(store.convert(file)?)));
     }
-    decoder.finish().map_err(damaged)
+    let (opened, loaded) = match loading {
+        Loading::Sequential => (open_wal(), None),
+        Loading::Parallel => thread::scope(|scope| {
+            let loader = thread::Builder::new()
+                .name("recovery".into())
+                .spawn_scoped(scope, || store.load(file));
+            (
+                open_wal(),
+                loader
+                    .ok()
+                    .map(|it| it.join().unwrap_or_else(|it| panic::resume_unwind(it))),
+            )
+        }),
+    };
+    Ok((opened?, Some(loaded.unwrap_or_else(|| store.load(file))?)))
 }
 
 /// Decodes WAL records into the raft log that follows the given checkpoint.
@@ -317,7 +337,12 @@ mod tests {
             sync: false,
             ..WalOptions::default()
         };
-        let opened = open(&mut data, &identity, options, Loading::Parallel);
+        let opened = open(
+            &mut data,
+            &identity,
+            (options, StoreOptions::default()),
+            Loading::Parallel,
+        );
         opened
             .err()
             .map_or(String::new(), |error| error.to_string())
@@ -340,17 +365,17 @@ mod tests {
     #[test]
     fn a_damaged_checkpoint_is_reported_from_its_thread() {
         let root = TempDir::new().expect("a folder");
-        let checkpoints = Checkpoints::at(Arc::new(RealFiles), root.path());
+        let checkpoints = || Checkpoints::at(Arc::new(RealFiles), root.path());
         let frames: Vec<_> = Encoder::new(Store::new().view(), b"extra").collect();
         let load = |frames: &[Vec<u8>]| {
-            let file = checkpoints.write(7, Pace::Unsynced, frames.to_vec());
-            let ((), loaded) = load_checkpoint_beside(
-                &RealFiles,
-                Some(&file.expect("a file")),
-                Loading::Parallel,
-                || (),
-            );
-            loaded.expect("there is a checkpoint")
+            let file = checkpoints()
+                .replace(7, Pace::Unsynced, frames.to_vec())
+                .expect("a file");
+            let mut store =
+                StoreFiles::open(checkpoints(), StoreOptions::default()).expect("a directory");
+            let loaded =
+                load_checkpoint_beside(&mut store, Some(&file), Loading::Parallel, || Ok(()));
+            loaded.map(|((), it)| it.expect("there is a checkpoint"))
         };
         assert_eq!(load(&frames).expect("a whole checkpoint").1, b"extra");
         assert!(matches!(

@@ -21,15 +21,25 @@ pub trait Background<F: Files>: Send {
 #[derive(Debug)]
 pub enum SegmentRequest {
     /// See [`SegmentWorker::prepare`].
-    Prepare,
+    Prepare(Filling),
     /// See [`SegmentWorker::remove`].
     Remove(Vec<PathBuf>),
+}
+
+/// How a spare gets its zeros.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Filling {
+    /// They are written, which makes the fsync of a small batch several times faster.
+    Written,
+    /// The file is sparse. With large batches, writing every byte twice costs more than the faster fsyncs save.
+    Sparse,
 }
 
 /// A zero-filled file that is ready to become the next segment.
 pub struct Spare<F: Files> {
     pub(crate) file: F::File,
     pub(crate) bytes: u64,
+    pub(crate) filling: Filling,
 }
 
 /// Prepares spares and removes old segments.
@@ -44,8 +54,23 @@ pub struct SegmentWorker<F: Files> {
 
 impl<F: Files> SegmentWorker<F> {
     /// Prepares a spare segment, with pauses because the WAL is in use. Gives up as soon as `is_stopping` returns true.
-    pub fn prepare(&self, is_stopping: impl Fn() -> bool) -> io::Result<Spare<F>> {
-        self.fill(self.segment_bytes, Pace::SlicesWithPauses, is_stopping)
+    pub fn prepare(
+        &self,
+        filling: Filling,
+        is_stopping: impl Fn() -> bool,
+    ) -> io::Result<Spare<F>> {
+        let bytes = self.segment_bytes;
+        if filling == Filling::Written {
+            return self.fill(bytes, Pace::SlicesWithPauses, is_stopping);
+        }
+        let file = self.files.open(&self.dir.join(SPARE_NAME), true)?;
+        // The length becomes durable with the head of the segment, before the file gets its name.
+        self.files.write_at(&file, &[0], bytes - 1)?;
+        Ok(Spare {
+            file,
+            bytes,
+            filling,
+        })
     }
 
     /// Removes segments, oldest first. Each removal is made durable before the next begins, because a gap in the WAL is
@@ -89,7 +114,11 @@ impl<F: Files> SegmentWorker<F> {
             paced.finish()
         });
         match filled {
-            Ok((file, bytes)) => Ok(Spare { file, bytes }),
+            Ok((file, bytes)) => Ok(Spare {
+                file,
+                bytes,
+                filling: Filling::Written,
+            }),
             Err(error) => {
                 // This frees the space. The error to return is the first one.
                 let _ = self.files.remove(&path);
@@ -132,7 +161,7 @@ impl<F: Files> SegmentFiles<F> {
             ..self.worker
         };
         self.background = Some(Box::new(start(worker)?));
-        self.next();
+        self.next(Filling::Written);
         Ok(())
     }
 
@@ -156,9 +185,9 @@ impl<F: Files> SegmentFiles<F> {
     }
 
     /// Starts preparing the next spare.
-    pub(crate) fn next(&self) {
+    pub(crate) fn next(&self, filling: Filling) {
         if let Some(background) = &self.background {
-            background.send(SegmentRequest::Prepare);
+            background.send(SegmentRequest::Prepare(filling));
         }
     }
 

@@ -9,19 +9,22 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metastore_core::storage::wal::{
-    Encoder, Record, Replayed, SEGMENT_END_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
-    UnfinishedEnd, WalIdentity, segment_end,
+    Encoder, Record, Replayed, SEGMENT_END_BYTES, SegmentHeader, WalIdentity, segment_end,
 };
 
-use crate::files::{Files, read_whole};
+use self::reopen::{interrupted_identity, reopen, sync_sealed, write_end};
+use crate::files::Files;
+use crate::segment_files::Filling;
 use crate::segment_files::{
     Background, SPARE_NAME, SegmentFiles, SegmentWorker, Spare, ZEROS, remove_spare, segment_path,
 };
 use crate::wal_error::WalError;
+use crate::wal_reader::{BatchIndex, WalReader};
 pub use crate::wal_recovery::TornSegment;
-use crate::wal_recovery::{LastSegment, SealedSegment, SegmentChain, read_chain};
+use crate::wal_recovery::{SealedSegment, SegmentChain, read_chain};
 use segment_head::SegmentHead;
 
+mod reopen;
 mod segment_head;
 #[cfg(test)]
 mod tests;
@@ -45,6 +48,7 @@ pub struct Wal<F: Files> {
     next_batch: u64,
     /// One more than the highest index of any entry that the WAL ever had.
     next_index: u64,
+    batches: BatchIndex,
     encoder: Encoder,
     /// The state after all written batches, for the head of the next segment.
     head: SegmentHead,
@@ -100,6 +104,8 @@ struct CurrentSegment<F: Files> {
     /// The length of the file when the WAL was opened; 0 for a later segment. An earlier start may have cut off a torn
     /// tail, and failed to sync that. Then the zeros up to here are only in the page cache.
     reopened_bytes: u64,
+    /// The offset from which the file is known to be sparse, unless batches have reached beyond it.
+    sparse_from: Option<u64>,
     last_index: Option<u64>,
 }
 
@@ -159,6 +165,7 @@ impl<F: Files> Wal<F> {
             current,
             next_batch: 2,
             next_index: 0,
+            batches: BatchIndex::default(),
             encoder: Encoder::new(),
             head: SegmentHead::default(),
             pending: SegmentHead::default(),
@@ -190,6 +197,7 @@ impl<F: Files> Wal<F> {
             last,
             torn,
             next_index,
+            batches,
         } = chain;
         remove_spare(&*files, dir).map_err(WalError::io("clear", dir))?;
         if options.sync {
@@ -212,7 +220,7 @@ impl<F: Files> Wal<F> {
             vote: replayed.vote.clone(),
             committed: replayed.committed.clone(),
             purged: replayed.purged.clone(),
-            last_index: None,
+            ..SegmentHead::default()
         };
         let mut wal = Wal {
             files,
@@ -224,6 +232,7 @@ impl<F: Files> Wal<F> {
             current,
             next_batch,
             next_index,
+            batches,
             encoder: Encoder::new(),
             head,
             pending: SegmentHead::default(),
@@ -250,6 +259,8 @@ impl<F: Files> Wal<F> {
         }
         match record {
             Record::Entry { index, .. } => {
+                self.pending.first_index =
+                    Some(self.pending.first_index.map_or(index, |it| it.min(index)));
                 self.pending.last_index = self.pending.last_index.max(Some(index))
             }
             Record::Vote(payload) => self.pending.vote = Some(payload),
@@ -292,10 +303,20 @@ impl<F: Files> Wal<F> {
             && oldest.last_index.is_none_or(|last| last <= index)
         {
             paths.push(segment_path(&self.dir, oldest.segment));
+            self.batches.forget(oldest.segment);
             self.sealed.pop_front();
         }
         if !paths.is_empty() && !self.failed {
             self.segments.remove(paths);
+        }
+    }
+
+    /// A reader for the durable entries, which stays valid while this WAL is written.
+    pub fn reader(&self) -> WalReader<F> {
+        WalReader {
+            files: Arc::clone(&self.files),
+            dir: self.dir.clone(),
+            batches: self.batches.clone(),
         }
     }
 
@@ -351,7 +372,27 @@ impl<F: Files> Wal<F> {
         if self.needed_bytes() > self.current.prepared {
             self.grow()?;
         }
+        self.fill_ahead()?;
         self.write_batch()
+    }
+
+    /// Writes zeros ahead of a small batch in a sparse segment, so that fsyncs are fast again when a burst has ended.
+    fn fill_ahead(&mut self) -> Result<(), WalError> {
+        let (from, large) = (self.needed_bytes(), self.large_batch_bytes());
+        let current = &mut self.current;
+        if current.sparse_from.is_some_and(|it| it < from) && from - current.end < large / 2 {
+            let to = current.prepared.min(from + large);
+            current.sparse_from = Some(to);
+            let written = self
+                .files
+                .write_at(&current.file, &ZEROS[..(from..to).count()], from);
+            written.map_err(WalError::io("write zeros to", &current.path))?;
+        }
+        Ok(())
+    }
+
+    fn large_batch_bytes(&self) -> u64 {
+        LARGE_BATCH_BYTES.min(self.options.segment_bytes / 4)
     }
 
     /// The length that the file needs for the batch, and later for the end of the segment.
@@ -421,8 +462,14 @@ impl<F: Files> Wal<F> {
             segment: old.header.segment,
             last_index: old.last_index,
         });
+        let average_bytes = old.end / (self.next_batch - old.header.first_batch);
         self.next_batch += 2;
-        self.segments.next();
+        self.segments
+            .next(if average_bytes < self.large_batch_bytes() {
+                Filling::Written
+            } else {
+                Filling::Sparse
+            });
         Ok(())
     }
 
@@ -439,6 +486,13 @@ impl<F: Files> Wal<F> {
             self.files
                 .sync(&current.file)
                 .map_err(WalError::io("fdatasync", &current.path))?;
+        }
+        if let Some(first) = self.pending.first_index {
+            self.batches.add(
+                first,
+                current.header,
+                current.end..current.end + bytes.len() as u64,
+            );
         }
         current.end += bytes.len() as u64;
         current.last_index = current.last_index.max(self.pending.last_index);
@@ -491,6 +545,7 @@ fn name_segment<F: Files>(
         prepared: spare.bytes,
         full_at: spare.bytes,
         reopened_bytes: 0,
+        sparse_from: (spare.filling == Filling::Sparse).then_some(0),
         last_index: None,
     })
 }
@@ -513,76 +568,6 @@ fn write_durably<F: Files>(
     }
 }
 
-/// Writes the end of a segment, which the last process may not have made durable. The name of the next segment must be durable.
-fn write_end<F: Files>(
-    files: &F,
-    dir: &Path,
-    end: &UnfinishedEnd,
-    sync: bool,
-) -> Result<(), WalError> {
-    let path = segment_path(dir, end.segment);
-    let file = files
-        .open(&path, false)
-        .map_err(WalError::io("open", &path))?;
-    write_durably(files, &file, &path, &end.bytes, end.offset as u64, sync)
-}
-
-/// The identity of the WAL of an interrupted creation. It had another random id, and may have had other flags.
-fn interrupted_identity(files: &impl Files, dir: &Path, identity: WalIdentity) -> WalIdentity {
-    let found = read_whole(files, &segment_path(dir, 1)).ok();
-    let header = found.and_then(|bytes| SegmentHeader::decode(&bytes).ok());
-    header.map_or(identity, |header| header.identity)
-}
-
-/// Makes the sealed segments durable, because a process with `--unsafe-no-fsync` may have written them. For a clean
-/// file this costs little more than a flush of the disk's cache.
-fn sync_sealed<F: Files>(files: &F, dir: &Path, sealed: &[SealedSegment]) -> Result<(), WalError> {
-    for SealedSegment { segment, .. } in sealed {
-        let path = segment_path(dir, *segment);
-        let file = files.open(&path, false);
-        file.and_then(|file| files.sync(&file))
-            .map_err(WalError::io("fdatasync", &path))?;
-    }
-    Ok(())
-}
-
-/// Opens the last segment, and writes its last batch again, with zeros over everything that was cut off. After a failed
-/// sync of the last process, pages may look clean without being on the disk; this makes them dirty again.
-fn reopen<F: Files>(
-    files: &F,
-    last: LastSegment,
-    options: WalOptions,
-) -> Result<CurrentSegment<F>, WalError> {
-    let LastSegment {
-        path,
-        header,
-        last_index,
-        file_bytes,
-        length,
-        tail_offset,
-        tail,
-        end,
-        ..
-    } = last;
-    let file = files
-        .open(&path, false)
-        .map_err(WalError::io("open", &path))?;
-    write_durably(files, &file, &path, &tail, tail_offset, options.sync)?;
-    // The end of the head is unknown here. It is enough that the segment has more than its head, and the record
-    // `Opened` follows.
-    Ok(CurrentSegment {
-        file,
-        path,
-        header,
-        end,
-        body: SEGMENT_HEADER_BYTES as u64,
-        prepared: file_bytes,
-        full_at: file_bytes.min(options.segment_bytes),
-        reopened_bytes: length,
-        last_index,
-    })
-}
-
 impl Default for WalOptions {
     fn default() -> WalOptions {
         WalOptions {
@@ -593,6 +578,8 @@ impl Default for WalOptions {
     }
 }
 
+/// From this average size of a batch on, the next segment is sparse.
+const LARGE_BATCH_BYTES: u64 = 128 << 10;
 /// How many times its size a segment may grow while the next one is prepared.
 const GROWTH_MAX: u64 = 4;
 /// By how much it grows at a time, so that not every batch costs another sync.

@@ -11,6 +11,7 @@ use metastore_core::storage::wal::{
 use crate::files::Files;
 use crate::segment_files::{list_segments, segment_path};
 use crate::wal_error::WalError;
+use crate::wal_reader::BatchIndex;
 
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ pub struct SegmentChain {
     pub torn: Option<TornSegment>,
     /// One more than the highest entry index that the WAL has ever held.
     pub(crate) next_index: u64,
+    pub(crate) batches: BatchIndex,
 }
 
 /// A segment that is no longer written to.
@@ -87,6 +89,7 @@ pub fn read_chain(
         chain: wal::Chain::new(identity),
         replay: Replay::new(checkpoint),
         next_index: 0,
+        batches: BatchIndex::default(),
         buffer: Vec::new(),
     };
     let (mut sealed, mut last_end) = (Vec::new(), None);
@@ -123,6 +126,7 @@ pub fn read_chain(
         last,
         torn,
         next_index: reader.next_index,
+        batches: reader.batches,
     }))
 }
 
@@ -133,6 +137,7 @@ struct SegmentReader<'a, F> {
     chain: wal::Chain,
     replay: Replay,
     next_index: u64,
+    batches: BatchIndex,
     /// One for all segments, because fresh memory costs more than the read.
     buffer: Vec<u8>,
 }
@@ -176,6 +181,19 @@ impl<F: Files> SegmentReader<'_, F> {
                 path: path.clone(),
                 error,
             })?;
+        }
+        for batch in &contents.batches {
+            let indexes = batch.records().filter_map(|it| match it {
+                RecordRef::Entry { index, .. } => Some(index),
+                _ => None,
+            });
+            if let Some(first) = indexes.min() {
+                self.batches.add(
+                    first,
+                    contents.header,
+                    batch.offset as u64..(batch.offset + batch.bytes()) as u64,
+                );
+            }
         }
         // The last possible index is an error, so this cannot overflow.
         self.next_index = self.next_index.max(last_index.map_or(0, |last| last + 1));

@@ -75,32 +75,39 @@ fn name_of(key: &[u8], prefix_bytes: usize) -> (&[u8], bool) {
     }
 }
 
-pub(super) fn history(view: &View, key: &[u8]) -> KeyHistoryResponse {
+pub(super) fn history(
+    view: &View,
+    key: &[u8],
+    work: &mut Work,
+) -> Result<KeyHistoryResponse, KvError> {
     let history = view.history(key).into_iter();
     let records: Vec<_> = history
         .flat_map(|it| it.retained(view.compact_revision()))
         .collect();
-    let version = |record: &&Record| KeyVersion {
-        revision: record.mod_revision(),
-        is_deleted: record.is_tombstone(),
-        value: record
-            .value()
-            .iter()
-            .take(VALUE_BYTES_MAX)
-            .copied()
-            .collect(),
-        value_bytes: record.value().len() as u64,
-        lease: record.lease(),
+    let version = |record: &&Record| {
+        Ok(KeyVersion {
+            revision: record.mod_revision(),
+            is_deleted: record.is_tombstone(),
+            value: work
+                .load(view, record)?
+                .value()
+                .iter()
+                .take(VALUE_BYTES_MAX)
+                .copied()
+                .collect(),
+            value_bytes: record.value_len() as u64,
+            lease: record.lease(),
+        })
     };
-    KeyHistoryResponse {
+    Ok(KeyHistoryResponse {
         versions: records
             .iter()
             .rev()
             .take(VERSIONS_MAX)
             .map(version)
-            .collect(),
+            .collect::<Result<_, KvError>>()?,
         more: records.len() > VERSIONS_MAX,
-    }
+    })
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
         "NOSPACE" => critical(
             format!("The store is full (NOSPACE on {name}). Writes that add data are rejected."),
             format!(
-                "The Space page shows what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies. The alarm clears itself.",
+                "The Space page shows what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies, unless memory or free disk space allows less. The alarm clears itself.",
                 compaction(overview)
             ),
         ),
@@ -140,6 +140,13 @@ fn of_member(member: &MemberStatus, all: &[MemberStatus]) -> Option<Problem> {
             format!("{name} knows no leader, though others do. Its clients wait or fail."),
             "Check the network between it and the leader.",
         )
+    } else if member.has_damaged_values {
+        critical(
+            format!(
+                "{name} has damaged values. Snapshots and reads that need them fail until they are repaired."
+            ),
+            "Check its disk. Its log names the keys. If no other member has them, overwrite or delete these keys, and compact.",
+        )
     } else if member.lag > LAG_MAX {
         warning(
             format!(
@@ -173,7 +180,7 @@ fn of_space(overview: &OverviewResponse) -> Option<Problem> {
     );
     let remedy = match overview.compact_revision {
         ..0 => format!("The store has never been compacted. Set `--auto-compaction-retention`, and {}.", compaction(overview)),
-        _ => "The Space page shows what has grown. Delete keys and compact, or raise `--quota-backend-bytes`.".into(),
+        _ => "The Space page shows what has grown. Delete keys and compact, or raise the lowest of `--quota-backend-bytes`, memory and free disk space.".into(),
     };
     Some(warning(
         format!("The store is nearly full: {used} of {allowed}."),
@@ -326,7 +333,11 @@ mod tests {
     #[test]
     fn each_kind_of_trouble_is_named_once() {
         type Change = fn(&mut OverviewResponse);
-        let cases: [(Change, &str); 13] = [
+        let cases: [(Change, &str); 14] = [
+            (
+                |it| it.members[1].has_damaged_values = true,
+                "!m1 has damaged values.",
+            ),
             (
                 |it| it.members.iter_mut().for_each(|it| it.leader = 0),
                 "!There is no leader.",

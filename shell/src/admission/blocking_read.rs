@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::request::AdmittedRequest;
+use super::values;
 use crate::metrics::Wait;
 use crate::overload::{READ_CLASSES, parallel_reads};
 use crate::rpc::{deadline, status};
@@ -37,7 +38,7 @@ pub(crate) async fn run<T: Send + 'static>(
         &mut Work::at_most(WORK_HERE_MAX),
     );
     match result {
-        Err(ApplyError::Kv(KvError::TooManyOperations)) => {
+        Err(ApplyError::Kv(KvError::TooManyOperations | KvError::Unreadable)) => {
             Box::pin(run_from(request, 0, read)).await
         }
         result => result.map_err(|error| status::from_request_error(&error.into())),
@@ -55,21 +56,25 @@ pub(crate) async fn run_from<T: Send + 'static>(
     let _wait = Wait::begin("long_read");
     let cancelled = SetOnDrop::default();
     let tries = async {
-        for class in first_class..=LAST_CLASS {
+        let mut class = first_class;
+        while class <= LAST_CLASS {
             call.wait_for_read_permit(class).await;
             let permit = PERMITS[class].acquire().await.expect("it is never closed");
             let (published, read) = (Arc::clone(&request.context.published()), Arc::clone(&read));
             let mut work = Work::cancellable(READ_CLASSES[class], Arc::clone(&cancelled.0));
             let result = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
-                read(&published, &mut work)
+                (read(&published, &mut work), work.take_damage())
             });
             match result
                 .await
                 .map_err(|it| Status::internal(it.to_string()))?
             {
-                Err(ApplyError::Kv(KvError::TooManyOperations)) => {}
-                result => return result.map_err(|error| status::from_request_error(&error.into())),
+                (_, Some(damage)) => drop(values::repaired(&request.context, &damage).await?),
+                (Err(ApplyError::Kv(KvError::TooManyOperations)), _) => class += 1,
+                (result, _) => {
+                    return result.map_err(|error| status::from_request_error(&error.into()));
+                }
             }
         }
         unreachable!("the last class has no limit")

@@ -54,6 +54,9 @@ impl AdmittedRequest {
                     self.call
                         .reserve_response(bytes.saturating_sub(request_bytes))?;
                 }
+                if has_evicted_inputs(&self.context.published(), command) {
+                    Box::pin(check_inputs(self, command.clone())).await?;
+                }
                 return Ok(());
             }
             Box::pin(self.call.wait_for_write_permit(cost)).await;
@@ -113,6 +116,25 @@ impl AdmittedRequest {
         }
         Ok(())
     }
+}
+
+/// Whether a write must pass [`check_inputs`] before it is proposed.
+fn has_evicted_inputs(published: &Published, command: &Command) -> bool {
+    published
+        .view
+        .possible_inputs(command.request())
+        .is_none_or(|it| !it.is_empty())
+}
+
+/// Fails if the effect of a write depends on a value that is lost, because apply could not pass its entry. This also brings
+/// the values into the page cache, so that other writes do not wait for them.
+async fn check_inputs(request: &AdmittedRequest, command: Command) -> Result<(), Status> {
+    let check = move |published: &Published, work: &mut _| {
+        Ok(published.view.check_inputs(command.request(), work)?)
+    };
+    blocking_read::run(request, check).await?;
+    request.call.release_read_permit();
+    Ok(())
 }
 
 /// The transaction inside a command that was built from one.

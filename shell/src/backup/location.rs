@@ -15,11 +15,11 @@ use metastore_disk::files::{FILE_MODE, Files, RealFiles};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetResultPayload, ObjectStore, ObjectStoreExt, PutPayload};
-use tokio::sync::mpsc::Receiver;
 
 use super::names;
 use super::s3::{self, Bucket, Uploader, flatten};
-use crate::snapshot::stream::{Chunk, HashCheck};
+use crate::snapshot::stream::Chunks;
+use crate::snapshot::stream::HashCheck;
 
 const READ_BYTES: usize = 1 << 20;
 
@@ -125,7 +125,7 @@ impl Location {
         &self,
         folder: &str,
         file: &BackupFile,
-        chunks: Receiver<Chunk>,
+        chunks: Chunks,
         upload_record: &std::path::Path,
     ) -> Result<()> {
         let data = Object::Data(*file);
@@ -149,7 +149,7 @@ impl Location {
     async fn put(
         &self,
         path: &Path,
-        chunks: Option<Receiver<Chunk>>,
+        chunks: Option<Chunks>,
         upload_record: &std::path::Path,
     ) -> Result<()> {
         match (&self.storage, chunks) {
@@ -202,7 +202,7 @@ impl Location {
 }
 
 /// It blocks. The thread of backups has no other task.
-async fn write_file(path: &std::path::Path, mut chunks: Option<Receiver<Chunk>>) -> io::Result<()> {
+async fn write_file(path: &std::path::Path, mut chunks: Option<Chunks>) -> io::Result<()> {
     let mut unfinished = path.as_os_str().to_owned();
     unfinished.push(UNFINISHED);
     let mut file = OpenOptions::new()
@@ -213,7 +213,7 @@ async fn write_file(path: &std::path::Path, mut chunks: Option<Receiver<Chunk>>)
     while let Some(chunks) = &mut chunks
         && let Some(chunk) = chunks.recv().await
     {
-        file.write_all(&chunk.bytes)?;
+        file.write_all(&chunk?.bytes)?;
     }
     file.sync_all()?;
     fs::rename(unfinished, path)?;
@@ -262,11 +262,11 @@ mod tests {
         let location = Location::create(folder.path().to_str().unwrap()).unwrap();
         let (sender, chunks) = tokio::sync::mpsc::channel(1);
         sender
-            .try_send(Chunk {
+            .try_send(Ok(crate::snapshot::stream::Chunk {
                 bytes: vec![0; 544],
                 remaining: 0,
                 is_hash: true,
-            })
+            }))
             .unwrap();
         drop(sender);
         let error = location

@@ -13,10 +13,9 @@ use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ClientOptions, ObjectStoreExt, PutPayloadMut, RetryConfig};
-use tokio::sync::mpsc::Receiver;
 
 use crate::config::{self, TlsConfig};
-use crate::snapshot::stream::Chunk;
+use crate::snapshot::stream::Chunks;
 use crate::tls;
 
 /// The least that S3 allows. Its 10,000 parts are then 48 GiB.
@@ -126,9 +125,9 @@ pub(super) struct Uploader<'a> {
 
 impl Uploader<'_> {
     /// Uploads a file, which appears whole or not at all.
-    pub(super) async fn upload(&self, path: &Path, mut chunks: Receiver<Chunk>) -> Result<()> {
+    pub(super) async fn upload(&self, path: &Path, mut chunks: Chunks) -> Result<()> {
         self.abort_unfinished().await?;
-        let mut part = next_part(&mut chunks).await;
+        let mut part = next_part(&mut chunks).await?;
         if part.content_length() < PART_BYTES {
             return self
                 .bucket
@@ -143,8 +142,8 @@ impl Uploader<'_> {
         let mut parts = Vec::new();
         while !part.is_empty() {
             let sending = self.bucket.put_part(path, &id, parts.len(), part.freeze());
-            let sent;
-            (sent, part) = tokio::join!(sending, next_part(&mut chunks));
+            let (sent, next) = tokio::join!(sending, next_part(&mut chunks));
+            part = next?;
             parts.push(sent.map_err(flatten)?);
         }
         self.bucket
@@ -188,14 +187,14 @@ impl Uploader<'_> {
 }
 
 /// Collects chunks until they fill a part, or end.
-async fn next_part(chunks: &mut Receiver<Chunk>) -> PutPayloadMut {
+async fn next_part(chunks: &mut Chunks) -> io::Result<PutPayloadMut> {
     let mut part = PutPayloadMut::new();
     while part.content_length() < PART_BYTES
         && let Some(chunk) = chunks.recv().await
     {
-        part.push(chunk.bytes.into());
+        part.push(chunk?.bytes.into());
     }
-    part
+    Ok(part)
 }
 
 /// `object_store` 0.14.2 panics at its first request if it cannot make a URL or a header of its settings. That would end

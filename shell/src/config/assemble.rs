@@ -50,7 +50,8 @@ pub(super) fn assemble(
         pre_vote: settings.bool("pre-vote"),
         snapshot_count: unless_zero(settings.unsigned("snapshot-count"), SNAPSHOT_COUNT),
         snapshot_catchup_entries: settings.unsigned("snapshot-catchup-entries"),
-        quota_backend_bytes: quota(settings.signed("quota-backend-bytes"), warnings),
+        quota_backend_bytes: quota(settings.signed("quota-backend-bytes")),
+        value_memory_bytes: settings.signed("value-memory-bytes").try_into().ok(),
         max_txn_ops: settings.unsigned_32("max-txn-ops"),
         max_request_bytes: max_request_bytes(settings, warnings),
         overload: overload(settings),
@@ -193,14 +194,8 @@ fn election_timing(settings: &FlagValues) -> Result<(Duration, Duration), Config
     ))
 }
 
-fn quota(bytes: i64, warnings: &mut Vec<String>) -> Option<u64> {
-    let bytes = unless_zero(u64::try_from(bytes).ok()?, QUOTA_BYTES);
-    if bytes > QUOTA_BYTES_ADVISED {
-        warnings.push(format!(
-            "--quota-backend-bytes={bytes} exceeds the recommended maximum of {QUOTA_BYTES_ADVISED} (8 GiB)"
-        ));
-    }
-    Some(bytes)
+fn quota(bytes: i64) -> Option<u64> {
+    Some(unless_zero(u64::try_from(bytes).ok()?, QUOTA_BYTES))
 }
 
 fn max_request_bytes(settings: &FlagValues, warnings: &mut Vec<String>) -> u32 {
@@ -394,7 +389,7 @@ fn unless_off(duration: Duration) -> Option<Duration> {
 const SNAPSHOT_COUNT: u64 = 10_000;
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const QUOTA_BYTES: u64 = 2 << 30;
-const QUOTA_BYTES_ADVISED: u64 = 8 << 30;
+
 const REQUEST_BYTES_ADVISED: u32 = 10 << 20;
 const TOKEN_TTL_SECONDS: u64 = 300;
 /// The longest of Go's durations, which is 292 years.

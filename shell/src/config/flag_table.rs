@@ -150,7 +150,7 @@ const REQUEST_BYTES: Kind = Unsigned(128 << 20);
 
 const TLS_VERSION: Kind = Choice(&["TLS1.2", "TLS1.3"]);
 
-const BBOLT: Support = Inert("the store is in memory, and there is no bbolt file");
+const BBOLT: Support = Inert("the store has its own files, and there is no bbolt file");
 const OWN_FILES: Support = Inert("files are removed as soon as a checkpoint covers them");
 const PEER_TIMEOUTS: Support = Inert("peer timeouts are derived from --election-timeout");
 const NO_IDLE: Support = Inert("discovery pings its endpoints at a fixed interval");
@@ -174,12 +174,13 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("max-snapshots", COUNT, "5", OWN_FILES, "Number of snapshot files to keep. etcd 3.8 does not have this flag."),
         flag("max-wals", COUNT, "5", OWN_FILES, "Number of WAL files to keep; 0 keeps all."),
         flag("snapshot-count", COUNT, "10000", Supported, "Number of applied entries after which the raft log in memory is compacted; 0 selects the default. A value other than the default also triggers a checkpoint that often."),
-        flag("snapshot-catchup-entries", COUNT, "5000", Supported, "Number of raft log entries to keep in memory so that slow followers can catch up without a snapshot."),
+        flag("snapshot-catchup-entries", COUNT, "5000", Supported, "Number of raft log entries to keep so that slow followers can catch up without a snapshot. They take at most 256 MiB of WAL, or the size of the store if that is more."),
         flag("heartbeat-interval", COUNT, "100", Supported, "Interval between the leader's heartbeats, in milliseconds."),
         flag("election-timeout", COUNT, "1000", Supported, "Election timeout in milliseconds. It must be at least 5 times the heartbeat interval."),
         flag("initial-election-tick-advance", Bool, "true", Inert("the first election is not timed by ticks"), "Shorten the wait for the first election."),
         flag("pre-vote", Bool, "true", Supported, "Check that an election can be won before starting it (raft pre-vote)."),
         flag("quota-backend-bytes", Signed(i64::MIN, i64::MAX), "0", Supported, "Space quota of the store, in bytes; 0 means 2 GiB, and a negative value means no quota."),
+        flag("value-memory-bytes", Signed(-1, i64::MAX), "-1", Supported, "Memory budget for values, in bytes; the others are read from disk. -1 means 1/32 of the memory limit, and at most 256 MiB. Not in etcd."),
         flag("backend-bbolt-freelist-type", Text, "map", BBOLT, "Free list of etcd's storage."),
         flag("backend-batch-interval", Duration, "0s", BBOLT, "Longest time before etcd's storage commits a batch."),
         flag("backend-batch-limit", SIGNED_COUNT, "0", BBOLT, "Most operations before etcd's storage commits a batch."),

@@ -1,53 +1,89 @@
-//! The thread that writes checkpoints while the WAL stays in use.
+//! The thread that writes checkpoints and incoming snapshots while the WAL stays in use, and deletes unused files.
 
 use std::io;
+use std::time::Duration;
 
+use metastore_core::member::Input;
+use metastore_core::raft::disk_op::{DiskReply, Stage};
 use metastore_core::state::checkpoint::Checkpoint;
-use metastore_core::storage::checkpoint::Encoder;
-use metastore_disk::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints, Pace};
 use metastore_disk::files::Files;
+use metastore_disk::store::StoreFiles;
+use tokio::sync::watch;
 
-use crate::sync::mpsc::Receiver;
-use crate::sync::thread::JoinHandle;
-use crate::{background, metrics};
+use crate::metrics;
+use crate::sync::mpsc::{Receiver, RecvTimeoutError};
+use crate::sync::thread::{self, JoinHandle};
 
-/// Starts the thread, which exits when the sender of `checkpoints` is dropped. `on_done` receives the index of each
-/// checkpoint, with its file size in bytes or an error.
-pub(crate) fn spawn(
-    files: Checkpoints<impl Files>,
-    checkpoints: Receiver<Checkpoint>,
-    mut on_done: impl FnMut(u64, Result<u64, String>) + Send + 'static,
-) -> io::Result<JoinHandle<()>> {
-    background::spawn("checkpoint", move || {
-        for checkpoint in checkpoints {
-            let _timer = metrics::CHECKPOINT_SECONDS.start_timer();
-            let index = checkpoint.index;
-            let result = match write(&files, checkpoint) {
-                Ok(file) => {
-                    tracing::info!(index, bytes = file.bytes, "wrote a checkpoint");
-                    Ok(file.bytes)
-                }
-                Err(error) => {
-                    // The WAL keeps the entries that the checkpoint would have covered.
-                    tracing::error!(error = %error, index, "cannot write a checkpoint; the WAL keeps growing until one succeeds");
-                    Err(error.to_string())
-                }
-            };
-            on_done(index, result);
-        }
-    })
+/// How often the thread looks whether the last reader of an obsolete file has ended.
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Work for the thread. The core bounds how much of it waits.
+pub(crate) enum Job {
+    Checkpoint(Box<Checkpoint>),
+    Stage(u64, Stage),
 }
 
-fn write(
-    files: &Checkpoints<impl Files>,
-    checkpoint: Checkpoint,
-) -> Result<CheckpointFile, CheckpointError> {
-    // A member that installs a snapshot waits for this checkpoint, and votes meanwhile. So it is written without
-    // pauses, but in slices: a vote must not wait for all of it.
-    let pace = match checkpoint.awaited {
-        true => Pace::Slices,
-        false => Pace::SlicesWithPauses,
+/// Starts the thread, which exits when the sender of `jobs` is dropped. `on_done` receives the result of each job, and
+/// `has_obsolete_files` says whether files wait for their deletion.
+pub(crate) fn spawn(
+    mut store: StoreFiles<impl Files>,
+    jobs: Receiver<Job>,
+    has_obsolete_files: watch::Sender<bool>,
+    mut on_done: impl FnMut(Input) + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    // It keeps the normal priority, because apply waits for it when values fill their budget.
+    thread::Builder::new()
+        .name("checkpoint".into())
+        .spawn(move || {
+            loop {
+                let is_waiting = store.remove_unused();
+                has_obsolete_files.send_replace(is_waiting);
+                let job = match is_waiting {
+                    true => jobs.recv_timeout(REMOVAL_INTERVAL),
+                    false => jobs.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                };
+                let result = match job {
+                    Ok(Job::Checkpoint(checkpoint)) => write(&mut store, &checkpoint),
+                    Ok(Job::Stage(call, stage)) => Input::DiskReply(call, store.stage(&stage)),
+                    Err(RecvTimeoutError::Timeout) => continue,
+                    Err(RecvTimeoutError::Disconnected) => return,
+                };
+                if let Input::DiskReply(_, DiskReply::Staged(Err(error))) = &result {
+                    tracing::error!(
+                        error,
+                        "cannot store the leader's snapshot; the leader will send it again"
+                    );
+                }
+                has_obsolete_files.send_replace(true);
+                on_done(result);
+            }
+        })
+}
+
+fn write(store: &mut StoreFiles<impl Files>, checkpoint: &Checkpoint) -> Input {
+    let (_timer, index) = (metrics::CHECKPOINT_SECONDS.start_timer(), checkpoint.index);
+    let (result, files) = match store.write(checkpoint) {
+        Ok(written) => {
+            let bytes = written
+                .files
+                .as_ref()
+                .map_or(written.bytes, |it| it.bytes());
+            // With a small budget for values there are many of these in a second.
+            match checkpoint.plan.as_ref().is_some_and(|it| it.is_urgent) && !checkpoint.awaited {
+                true => tracing::debug!(index, total_bytes = bytes, "wrote a checkpoint"),
+                false => tracing::info!(index, total_bytes = bytes, "wrote a checkpoint"),
+            }
+            (Ok(written.bytes), written.files)
+        }
+        Err(error) => {
+            // The WAL keeps the entries that the checkpoint would have covered.
+            tracing::error!(error = %error, index, "cannot write a checkpoint; the WAL keeps growing until one succeeds");
+            (Err(error.to_string()), None)
+        }
     };
-    let chunks = Encoder::new(checkpoint.view, &checkpoint.description.encode());
-    files.replace(checkpoint.index, pace, chunks)
+    Input::Checkpointed {
+        index,
+        result,
+        files,
+    }
 }

@@ -33,9 +33,10 @@ impl<F: Files> SegmentThread<F> {
         let thread = background::spawn("wal-segments", move || {
             for request in received {
                 match request {
-                    SegmentRequest::Prepare => {
+                    SegmentRequest::Prepare(filling) => {
                         // An error means that the WAL is closed.
-                        let _ = prepared.send(worker.prepare(|| stopping.load(Ordering::Relaxed)));
+                        let _ = prepared
+                            .send(worker.prepare(filling, || stopping.load(Ordering::Relaxed)));
                     }
                     SegmentRequest::Remove(paths) => worker.remove(paths),
                 }

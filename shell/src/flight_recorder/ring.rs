@@ -26,7 +26,7 @@ const NAME: &str = "name";
 /// Small frames of a base are written together, up to so many bytes.
 const WRITE_BYTES: usize = 256 << 10;
 
-pub(super) type SegmentWriter = PacedFile<'static, RealFiles>;
+pub(super) type SegmentWriter = PacedFile<RealFiles, &'static RealFiles>;
 
 /// The directory of one process.
 #[derive(Clone)]

@@ -7,6 +7,7 @@ use chrono::{DateTime, Utc};
 use metastore_core::api::command::Request;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::config::MemberConfig;
+use metastore_core::config::ValueConfig;
 use metastore_core::flight_recorder::Event;
 use metastore_core::member::Recovered;
 use metastore_proto::etcdserverpb::PutRequest;
@@ -33,6 +34,7 @@ fn config() -> MemberConfig {
         request_timeout: second,
         snapshot_entries: 100,
         catch_up_entries: 50,
+        values: ValueConfig::with_budget(1 << 30),
         checkpoint_wal_bytes: 1 << 20,
         checkpoint_entries: None,
         lease_record_interval: None,
@@ -48,7 +50,7 @@ fn config() -> MemberConfig {
 }
 
 fn base() -> Base {
-    Base::at_start(&config(), &Recovered::default(), Duration::ZERO)
+    Base::at_start(&config(), &mut Recovered::default(), Duration::ZERO)
 }
 
 fn started(ring: &Path) -> (FlightRecorder, Recording, Member) {

@@ -21,6 +21,7 @@ use super::{Client, respond, websocket};
 use crate::admission;
 use crate::overload::{Call, Pool, Unsent};
 use crate::peers::unary::check_status;
+use crate::rpc::large_message::StreamedReply;
 use crate::rpc::large_message::{LargeMessage, Pieces};
 use crate::rpc::methods::{self, Method};
 use crate::rpc::request_body::{Messages, PREFIX_BYTES};
@@ -84,8 +85,8 @@ pub(super) async fn serve(
         .await
         .flatten()
     {
-        Ok((Some(first), responses)) if is_stream => chunked(
-            stream::iter([result_line(first)])
+        Ok((Some(mut first), responses)) if is_stream => chunked(
+            stream::iter([result_line(first.piece(usize::MAX))])
                 .chain(responses.lines())
                 .map(|it| it + "\n"),
         ),
@@ -137,6 +138,7 @@ pub(super) struct Responses {
     method: &'static Method,
     body: Body,
     lazy: Option<LazyMessage>,
+    streamed: Option<StreamedReply>,
     large: Option<LargeMessage>,
     /// Whole messages that were taken from the body.
     taken: Bytes,
@@ -188,6 +190,7 @@ impl Responses {
             method,
             body,
             lazy: head.extensions.remove(),
+            streamed: head.extensions.remove(),
             large: head.extensions.remove(),
             taken: Bytes::new(),
         })
@@ -207,14 +210,22 @@ impl Responses {
             (_, Some(lazy)) => Box::new(lazy),
             (encoded, None) => Box::new(encoded),
         };
-        message.advance(PREFIX_BYTES);
-        if let Some(rpc) = self.call.rpc.get() {
-            rpc.sent(message.remaining());
+        let mut streamed = self.streamed.take().and_then(|it| it.0.slot().take());
+        if let Some((_, pieces)) = &mut streamed {
+            message = Box::new(Bytes::from(
+                pieces.next().await.expect("there is a prefix")?,
+            ));
         }
-        Ok(Some(JsonWriter::new(
-            message,
-            self.method.details().descriptor.output(),
-        )))
+        message.advance(PREFIX_BYTES);
+        let first_bytes = message.remaining();
+        if let Some(rpc) = self.call.rpc.get() {
+            rpc.sent(streamed.as_ref().map_or(first_bytes, |it| it.0));
+        }
+        let writer = JsonWriter::new(message, self.method.details().descriptor.output());
+        Ok(Some(match streamed {
+            Some((bytes, pieces)) => writer.followed_by(pieces, bytes - first_bytes),
+            None => writer,
+        }))
     }
 
     async fn next_line(&mut self) -> Result<Option<String>, Status> {
@@ -228,21 +239,27 @@ impl Responses {
         });
         tokio::select! {
             biased;
-            message = self.next() => Ok(message?.map(result_line)),
+            message = self.next() => match message? {
+                Some(message) => Ok(Some(result_line(json_pieces(message).try_collect().await?))),
+                None => Ok(None),
+            },
             (bytes, pieces) = large => self.large_line(bytes, pieces).await.map(Some),
         }
     }
 
     /// A line is made at once. So a large one waits for its memory, and is made on another thread.
-    async fn large_line(&mut self, bytes: usize, pieces: Pieces) -> Result<String, Status> {
+    async fn large_line(&mut self, bytes: usize, mut pieces: Pieces) -> Result<String, Status> {
         let memory = Unsent::wait_for_capacity(&self.call, bytes * JSON_MEMORY_FACTOR).await?;
         let descriptor = self.method.details().descriptor.output();
+        let mut message = BytesMut::with_capacity(PREFIX_BYTES + bytes);
+        while let Some(piece) = pieces.next().await {
+            message.extend_from_slice(&piece?);
+            tokio::task::yield_now().await;
+        }
         let encoding = tokio::task::spawn_blocking(move || {
-            let mut message = BytesMut::with_capacity(PREFIX_BYTES + bytes);
-            pieces.for_each(|piece| message.extend_from_slice(&piece));
             message.advance(PREFIX_BYTES);
             (
-                result_line(JsonWriter::new(Box::new(message), descriptor)),
+                result_line(JsonWriter::new(Box::new(message), descriptor).piece(usize::MAX)),
                 memory,
             )
         });
@@ -295,8 +312,17 @@ fn unary_body(mut message: JsonWriter) -> Body {
     if message.is_done() {
         return Body::new(first);
     }
-    let rest = std::iter::from_fn(move || (!message.is_done()).then(|| message.piece(PIECE_BYTES)));
-    chunked(stream::iter(std::iter::once(first).chain(rest)))
+    let pieces = stream::iter([Ok(first)]).chain(json_pieces(message));
+    Body::new(StreamBody::new(
+        pieces.map_ok(|it| Frame::data(Bytes::from(it))),
+    ))
+}
+
+fn json_pieces(message: JsonWriter) -> impl Stream<Item = Result<String, Status>> + Send {
+    stream::try_unfold(message, async |mut message| match message.is_done() {
+        true => Ok(None),
+        false => Ok(Some((message.next_piece(PIECE_BYTES).await?, message))),
+    })
 }
 
 fn chunked(pieces: impl Stream<Item = String> + Send + 'static) -> Body {
@@ -306,8 +332,7 @@ fn chunked(pieces: impl Stream<Item = String> + Send + 'static) -> Body {
 }
 
 /// In one piece: some clients take each chunk of HTTP for one message.
-fn result_line(mut message: JsonWriter) -> String {
-    let mut line = message.piece(usize::MAX);
+fn result_line(mut line: String) -> String {
     line.insert_str(0, "{\"result\":");
     line + "}"
 }

@@ -9,13 +9,20 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Buf;
+use futures_util::StreamExt;
 use prost::DecodeError;
 use prost::encoding::{decode_key, decode_varint};
 use prost_reflect::{Kind, MessageDescriptor};
+use tonic::Status;
+
+use crate::rpc::large_message::Pieces;
 
 /// Writes one response as JSON.
 pub(super) struct JsonWriter {
     message: Box<dyn Buf + Send>,
+    /// What follows `message`, and its length. Each piece ends after a field.
+    later: Option<Pieces>,
+    later_bytes: usize,
     /// The objects that are begun, the outermost first.
     open: Vec<Object>,
     text: String,
@@ -35,6 +42,8 @@ impl JsonWriter {
         text.push('{');
         Self {
             message,
+            later: None,
+            later_bytes: 0,
             open: vec![Object {
                 descriptor,
                 rest: 0,
@@ -44,13 +53,38 @@ impl JsonWriter {
         }
     }
 
+    /// Continues the message with `bytes` more bytes, which must be written with [`JsonWriter::next_piece`].
+    pub(super) fn followed_by(self, pieces: Pieces, bytes: usize) -> Self {
+        Self {
+            later: Some(pieces),
+            later_bytes: bytes,
+            ..self
+        }
+    }
+
+    /// Like [`JsonWriter::piece`], but first loads more of the message if that is needed.
+    pub(super) async fn next_piece(&mut self, bytes: usize) -> Result<String, Status> {
+        if self.needs_input()
+            && let Some(later) = &mut self.later
+        {
+            let piece = later.next().await.expect("the length is true")?;
+            self.later_bytes -= piece.len();
+            self.message = Box::new(bytes::Bytes::from(piece));
+        }
+        Ok(self.piece(bytes))
+    }
+
+    fn needs_input(&self) -> bool {
+        self.later_bytes > 0 && !self.message.has_remaining()
+    }
+
     pub(super) fn is_done(&self) -> bool {
         self.open.is_empty()
     }
 
     /// Returns the next piece of JSON, which ends after the first field that reaches the given length in bytes.
     pub(super) fn piece(&mut self, bytes: usize) -> String {
-        while self.text.len() < bytes && !self.is_done() {
+        while self.text.len() < bytes && !self.is_done() && !self.needs_input() {
             self.step().expect("the server has encoded the response");
         }
         std::mem::take(&mut self.text)
@@ -59,7 +93,7 @@ impl JsonWriter {
     /// Writes one field, or begins or ends one object.
     fn step(&mut self) -> Result<(), DecodeError> {
         let object = self.open.last_mut().expect("it is not done");
-        if self.message.remaining() == object.rest {
+        if self.message.remaining() + self.later_bytes == object.rest {
             self.text += if matches!(object.last, Some((_, true))) {
                 "]}"
             } else {
@@ -101,7 +135,7 @@ impl JsonWriter {
             Kind::Message(descriptor) => {
                 self.open.push(Object {
                     descriptor,
-                    rest: self.message.remaining() - length,
+                    rest: self.message.remaining() + self.later_bytes - length,
                     last: None,
                 });
                 text.write_char('{')

@@ -61,6 +61,8 @@ fn read_state(context: &Context) {
     metrics::QUOTA.set(quota_in_force(&published));
     metrics::SIZE.set(allocated(published.bytes_in_use));
     metrics::SIZE_IN_USE.set(in_use(published.bytes_in_use));
+    metrics::RESIDENT_VALUE_BYTES.set(published.resident_value_bytes.cast_signed());
+    metrics::STORE_FILE_BYTES.set(published.view.files().bytes().cast_signed());
     metrics::REVISION.set(published.view.revision());
     metrics::COMPACT_REVISION.set(published.view.compact_revision());
     metrics::KEYS.set(published.view.key_count() as i64);

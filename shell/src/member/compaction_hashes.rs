@@ -79,6 +79,16 @@ impl CompactionHasher {
             it.hash.get().is_some()
                 || now.removed_bytes.saturating_sub(it.removed_bytes) <= kept_bytes_max
         });
+        // The store may take that memory again before a hash has released it, above all while this member catches up.
+        if before
+            .usage
+            .memory_bytes
+            .saturating_sub(now.usage.memory_bytes)
+            / 2
+            > kept_bytes_max
+        {
+            return;
+        }
         let seen = before.view.compact_revision();
         let new = now.compactions.iter().filter(|it| it.revision > seen);
         for compaction in new {

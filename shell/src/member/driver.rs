@@ -13,7 +13,6 @@ use metastore_core::member::{Input, Member, Output};
 use metastore_core::mvcc::View;
 use metastore_core::raft::disk_op::DiskOp;
 use metastore_core::state::checkpoint::BadMetadata;
-use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::state::cluster::VERSION;
 use metastore_core::state::published::Published;
 use metastore_core::storage::wal::Record;
@@ -30,6 +29,8 @@ use super::view_feed::ViewFeed;
 use super::wal_queue::WalQueue;
 use super::wal_stall;
 use crate::auth::Tokens;
+use crate::disk::checkpoint_thread::Job;
+use crate::disk::read_threads::ReadThreads;
 use crate::flight_recorder::FlightRecorder;
 use crate::metrics;
 use crate::sync::Instant;
@@ -43,7 +44,8 @@ pub(crate) struct Driver {
     pub(crate) member: Member,
     pub(crate) calls: CallReceiver,
     pub(crate) wal: WalQueue,
-    pub(crate) checkpoints: SyncSender<Checkpoint>,
+    pub(crate) checkpoints: Sender<Job>,
+    pub(crate) reads: ReadThreads,
     pub(crate) published: Arc<ArcSwap<Published>>,
     /// Drops replaced views on another thread: freeing a large tree would delay the next write.
     pub(crate) replaced: Sender<Arc<Published>>,
@@ -105,6 +107,8 @@ pub(crate) enum DriverExit {
     /// The member used to have the data directory `known`, according to `peer` or, if that is `None`, the replicated
     /// state.
     LostDirectory { known: u64, peer: Option<u64> },
+    /// The entry at `index` needs a damaged value of `revision`, and there is no peer to ask.
+    ValueLost { index: u64, revision: i64 },
 }
 
 /// A tenth of the time after which a WAL write counts as stalled with default flags.
@@ -264,15 +268,10 @@ impl Driver {
                     self.exit = Some(DriverExit::LostDirectory { known, peer });
                 }
                 Output::Directories(check) => self.outbound_queue.set_directories(check),
-                Output::SnapshotWithheld { target, differs } => {
-                    log_withheld_snapshot(target, differs)
+                Output::ValueLost { index, revision } => {
+                    self.exit = Some(DriverExit::ValueLost { index, revision })
                 }
-                Output::Corrupt { index, by_majority } => log_corruption(index, by_majority),
-                Output::LearnerPromoted(id) => log_promotion(id),
-                Output::LockKeyCleanupFailed(error) => log_failed_cleanup(&error),
-                Output::CorruptionCleared => tracing::warn!(
-                    "a majority has the same data as this member, so it serves requests again"
-                ),
+                report => log_report(report),
             }
         }
         if let Some(recorder) = &mut self.recorder {
@@ -384,12 +383,41 @@ impl Driver {
             }
             DiskOp::Directories(directories) => self.wal.set_directories(directories),
             DiskOp::DropCovered { index } => self.wal.drop_covered(index),
+            // These threads end early only by a panic.
             DiskOp::Checkpoint(checkpoint) => {
-                if self.checkpoints.send(checkpoint).is_err() {
-                    tracing::debug!("the checkpoint thread has ended");
-                }
+                drop(self.checkpoints.send(Job::Checkpoint(checkpoint)))
             }
+            DiskOp::Stage(call, stage) => drop(self.checkpoints.send(Job::Stage(call, stage))),
+            DiskOp::Read(call, read) => self.reads.submit(call, read),
         }
+    }
+}
+
+/// Logs an output that needs no other action.
+fn log_report(output: Output) {
+    match output {
+        Output::SnapshotWithheld { target, differs } => log_withheld_snapshot(target, differs),
+        Output::Corrupt { index, by_majority } => log_corruption(index, by_majority),
+        Output::LearnerPromoted(id) => log_promotion(id),
+        Output::LockKeyCleanupFailed(error) => log_failed_cleanup(&error),
+        Output::CorruptionCleared => {
+            tracing::warn!(
+                "a majority has the same data as this member, so it serves requests again"
+            );
+        }
+        Output::ValuesRepaired { count } => {
+            metrics::VALUES_REPAIRED.inc_by(count);
+            tracing::warn!(
+                count,
+                "repaired damaged values; check the disk of this member"
+            );
+        }
+        Output::AwaitsValue { index, revision } => tracing::error!(
+            index,
+            revision,
+            "this member applies nothing until a peer supplies a damaged value or a snapshot; start the other members"
+        ),
+        _ => unreachable!("the driver performs all other outputs"),
     }
 }
 

@@ -10,6 +10,7 @@ use metastore_core::api::lock::{LockCallEnd, LockRequest, LockResponse};
 use metastore_core::api::membership::MembershipChange;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::api::response::{ClientResponse, CommandResponse, MemberInfo};
+use metastore_core::member::Input;
 use metastore_core::raft::PeerMessage;
 use metastore_core::state::StateView;
 use metastore_core::state::published::Published;
@@ -60,15 +61,17 @@ pub(crate) enum MemberCall {
         /// The error after which the log cannot be written any more.
         result: Result<(), String>,
     },
-    /// The checkpoint thread has finished.
-    Checkpointed {
-        /// The index of the checkpoint.
-        index: u64,
-        /// Bytes of its file.
-        result: Result<u64, String>,
-    },
+    /// A result or a report from the disk, other than that of the WAL thread.
+    Disk(Box<Input>),
     /// Stop after the calls before this one.
     Stop,
+}
+
+impl CallQueue {
+    /// Passes a result or a report from the disk to the member, unless that has ended.
+    pub(crate) fn report(&self, input: Input) {
+        let _ = self.send(MemberCall::Disk(input.into()));
+    }
 }
 
 impl MemberCall {
@@ -178,6 +181,19 @@ impl MemberHandle {
         self.request(call, ClientRequest::TransferLeader(to))?
             .await
             .map(drop)
+    }
+
+    /// Returns when this member has rewritten its files without garbage, or with the error of its disk.
+    pub(crate) async fn defragment(&self) -> Result<Result<(), String>, RequestError> {
+        match self.request(None, ClientRequest::Defragment)?.await? {
+            ClientResponse::Defragmented(result) => Ok(result),
+            other => unreachable!("not the response to a defragmentation: {other:?}"),
+        }
+    }
+
+    /// See [`CallQueue::report`].
+    pub(crate) fn report(&self, input: Input) {
+        self.queue.report(input);
     }
 
     /// The state after the last applied entry. Any thread may ask.

@@ -1,10 +1,11 @@
-//! Divides the available memory between the state and the raft log.
+//! Divides the available memory between the state, its large values and the raft log.
 //!
 //! The state may need twice its size: a lagging member receives a snapshot while it still holds its own state, and
 //! readers and checkpoints retain data that has been compacted or overwritten. The raft log needs memory on top of
 //! that, and twice its size at startup, when it exists both as bytes and as decoded entries.
 
 use metastore_core::api::command::MemberAttributes;
+use metastore_core::config::ValueConfig;
 use metastore_core::config::{MemberConfig, MemberLimits};
 
 use super::{MemoryLimit, find_limit};
@@ -17,22 +18,27 @@ pub(crate) struct MemoryBudget {
     /// The budget in bytes for the WAL since the last checkpoint, and for the raft log in memory. A large state can
     /// raise both.
     pub(crate) log_bytes: u64,
+    /// Which large values stay in memory. They are not part of `state_bytes`.
+    pub(crate) values: ValueConfig,
+    /// The size of the index beyond which a start is refused. It is above twice `state_bytes`, because deletes may
+    /// double the size of a full index.
+    pub(crate) index_bytes_max: u64,
 }
 
 impl MemoryBudget {
-    /// Detects the memory limit of this process and logs it.
-    pub(crate) fn find() -> Self {
+    /// Detects the memory limit of this process and logs it. `value_bytes` is `--value-memory-bytes`.
+    pub(crate) fn find(value_bytes: Option<u64>) -> Self {
         let Some(limit) = find_limit() else {
             tracing::warn!(
                 "found no memory limit for this process, so no request is rejected for lack of memory"
             );
-            return Self::unlimited();
+            return Self::unlimited().with_value_bytes(value_bytes);
         };
-        let budget = Self::within(&limit);
+        let budget = Self::within(&limit).with_value_bytes(value_bytes);
         let for_keys = budget.state_bytes.unwrap_or_default();
         match for_keys > LOW_BYTES {
             true => {
-                tracing::info!(limit = limit.bytes, set_by = %limit.source, for_keys, "detected the memory limit")
+                tracing::info!(limit = limit.bytes, set_by = %limit.source, for_keys, for_values = budget.values.budget_bytes, "detected the memory limit")
             }
             false => tracing::warn!(
                 limit = limit.bytes,
@@ -44,6 +50,50 @@ impl MemoryBudget {
         budget
     }
 
+    /// Shrinks the WAL and the unwritten values, so that they leave most of a small disk to the store.
+    pub(crate) fn on_disk(self, total_bytes: u64) -> Self {
+        let share = (total_bytes / 32).max(1 << 20).next_multiple_of(1 << 20);
+        let values = ValueConfig {
+            budget_bytes: self.values.budget_bytes.min(2 * share),
+            slack_bytes: self.values.slack_bytes.min(share),
+            file_bytes: self.values.file_bytes.min(share / 2),
+            ..self.values
+        };
+        Self {
+            log_bytes: self.log_bytes.min(share),
+            values,
+            ..self
+        }
+    }
+
+    /// The disk space for two more WAL segments, for one round of collection, and for the WAL of the unwritten values.
+    pub(crate) fn disk_reserve_bytes(&self) -> u64 {
+        2 * (self.log_bytes + self.values.file_bytes)
+            + self.values.budget_bytes.min(VALUE_BYTES_MAX)
+    }
+
+    fn with_value_bytes(self, asked: Option<u64>) -> Self {
+        let Some(asked) = asked else { return self };
+        let bytes = self.state_bytes.map_or(asked, |it| it.min(asked));
+        if bytes < asked {
+            tracing::warn!(
+                asked,
+                bytes,
+                "reduced --value-memory-bytes to what the memory limit allows"
+            );
+        } else if bytes < LOG_BYTES_MIN {
+            tracing::warn!(
+                bytes,
+                "--value-memory-bytes is so low that checkpoints will be very frequent; -1 selects the default"
+            );
+        }
+        let values = ValueConfig {
+            slack_bytes: self.values.slack_bytes,
+            ..ValueConfig::with_budget(bytes)
+        };
+        Self { values, ..self }
+    }
+
     /// Adjusts a member's settings to fit this budget.
     pub(crate) fn apply_to(self, settings: MemberConfig) -> MemberConfig {
         let held = usize::try_from(self.log_bytes).unwrap_or(usize::MAX);
@@ -52,6 +102,7 @@ impl MemoryBudget {
                 memory_quota_bytes: self.state_bytes.unwrap_or_default(),
                 ..attributes
             }),
+            values: self.values,
             checkpoint_wal_bytes: settings.checkpoint_wal_bytes.min(self.log_bytes),
             limits: MemberLimits {
                 log_bytes_held_max: settings.limits.log_bytes_held_max.min(held),
@@ -65,6 +116,8 @@ impl MemoryBudget {
         Self {
             state_bytes: None,
             log_bytes: LOG_BYTES_MAX,
+            values: ValueConfig::with_budget(VALUE_BYTES_MAX),
+            index_bytes_max: u64::MAX,
         }
     }
 
@@ -76,9 +129,24 @@ impl MemoryBudget {
         Self {
             state_bytes: Some((rest / 3).max(1)),
             log_bytes,
+            values: ValueConfig {
+                slack_bytes: log_bytes / 4,
+                ..ValueConfig::with_budget(
+                    (limit.usable() / 32).clamp(LOG_BYTES_MIN, VALUE_BYTES_MAX),
+                )
+            },
+            index_bytes_max: (rest / 10 * 7).max(limit.usable() / 4),
         }
     }
 }
+
+/// The bytes that the index of a store may take at a start under the memory limit of this process.
+pub fn index_bytes_max() -> u64 {
+    find_limit().map_or(u64::MAX, |it| MemoryBudget::within(&it).index_bytes_max)
+}
+
+/// The largest default budget for values. The page cache holds the others almost as well, and the kernel can reclaim it.
+const VALUE_BYTES_MAX: u64 = 256 << 20;
 
 /// Bytes of a server without data but with some clients.
 const PROGRAM_BYTES: u64 = 64 << 20;

@@ -104,6 +104,7 @@ fn the_budget_fits_the_state_and_the_raft_log_twice() {
         let MemoryBudget {
             state_bytes,
             log_bytes,
+            ..
         } = budget(bytes, LimitSource::Machine);
         let state_bytes = state_bytes.expect("there is a limit");
         assert!(state_bytes > 0, "0 would be no limit");

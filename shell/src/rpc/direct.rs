@@ -10,6 +10,7 @@ use metastore_proto::etcdserverpb::{Compare, RequestOp};
 use prost::Message;
 use tonic::Status;
 
+use super::large_message::Pieces;
 use super::metadata;
 use super::methods::Direct;
 use super::reply::{Reply, prefix};
@@ -68,8 +69,15 @@ fn count_fields(mut message: &[u8]) -> usize {
     std::iter::from_fn(skip_field).count()
 }
 
+/// The message of a response, with its gRPC prefix.
+pub(crate) enum Encoded {
+    Whole(Content),
+    /// See [`Reply::Streamed`].
+    Streamed(usize, Pieces),
+}
+
 /// Encodes a response with its gRPC prefix.
-pub(crate) fn encode<T: Message>(reply: Reply<T>) -> Result<Content, Status> {
+pub(crate) fn encode<T: Message>(reply: Reply<T>) -> Result<Encoded, Status> {
     encode_with(reply, T::encoded_len, T::encode_raw)
 }
 
@@ -78,17 +86,18 @@ pub(crate) fn encode_with<T>(
     reply: Reply<T>,
     encoded_len: impl Fn(&T) -> usize,
     encode: impl Fn(&T, &mut Vec<u8>),
-) -> Result<Content, Status> {
+) -> Result<Encoded, Status> {
     let message = match reply {
         Reply::Small(message) => message,
-        Reply::Large(message) => return Ok(Content::Lazy(message)),
+        Reply::Large(message) => return Ok(Encoded::Whole(Content::Lazy(message))),
+        Reply::Streamed(bytes, pieces) => return Ok(Encoded::Streamed(bytes, pieces)),
     };
     let length = encoded_len(&message);
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
     bytes.extend_from_slice(&prefix(length)?);
     encode(&message, &mut bytes);
     assert_eq!(bytes.len(), PREFIX_BYTES + length, "the prefix is true");
-    Ok(Content::Encoded(bytes.into()))
+    Ok(Encoded::Whole(Content::Encoded(bytes.into())))
 }
 
 #[cfg(test)]

@@ -5,11 +5,18 @@
 
 use std::sync::Arc;
 
+use futures_util::stream::BoxStream;
 use parking_lot::{Mutex, MutexGuard};
+use tonic::Status;
 
-pub(crate) type Pieces = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+/// The bytes of a message. An error ends its call.
+pub(crate) type Pieces = BoxStream<'static, Result<Vec<u8>, Status>>;
 
-/// The message that waits, with its length in bytes. The first piece is its gRPC prefix.
+/// The message that replaces the only one of a response.
+#[derive(Clone, Default)]
+pub(crate) struct StreamedReply(pub(crate) LargeMessage);
+
+/// The message that waits, with its length in bytes. The first piece begins with its gRPC prefix.
 #[derive(Clone, Default)]
 pub(crate) struct LargeMessage(Arc<Mutex<Option<(usize, Pieces)>>>);
 

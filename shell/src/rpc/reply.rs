@@ -8,6 +8,7 @@ use metastore_core::mvcc::LazyMessage;
 use prost::Message;
 use tonic::{Response, Status};
 
+use super::large_message::{Pieces, StreamedReply};
 use super::request_body::PREFIX_BYTES;
 use super::status;
 use crate::overload::Call;
@@ -30,6 +31,8 @@ pub(crate) enum Reply<T> {
     Small(T),
     /// A message that is encoded while it is sent. It begins with its gRPC prefix.
     Large(Box<LazyMessage>),
+    /// A message of this length whose values are read from disk while it is sent. It begins with its gRPC prefix.
+    Streamed(usize, Pieces),
 }
 
 impl<T> Reply<T> {
@@ -37,6 +40,7 @@ impl<T> Reply<T> {
         match self {
             Self::Small(message) => Reply::Small(convert(message)),
             Self::Large(message) => Reply::Large(message),
+            Self::Streamed(bytes, pieces) => Reply::Streamed(bytes, pieces),
         }
     }
 }
@@ -49,6 +53,13 @@ impl<T: Default> Reply<T> {
             Self::Large(message) => {
                 let mut response = Response::new(T::default());
                 response.extensions_mut().insert(*message);
+                response
+            }
+            Self::Streamed(bytes, pieces) => {
+                let (mut response, streamed) =
+                    (Response::new(T::default()), StreamedReply::default());
+                *streamed.0.slot() = Some((bytes, pieces));
+                response.extensions_mut().insert(streamed);
                 response
             }
         }

@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Buf;
+use futures_util::StreamExt;
 use http::Response;
 use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
 use metastore_core::mvcc::LazyMessage;
@@ -14,6 +15,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::large_message::StreamedReply;
 use super::large_message::{LargeMessage, Pieces};
 use super::request_body::PREFIX_BYTES;
 use super::status_encoding::encode_status;
@@ -33,6 +35,7 @@ pub(crate) struct ResponseBody {
     call: Option<Arc<Call>>,
     /// Replaces the one message of the body.
     lazy: Option<LazyMessage>,
+    streamed: Option<StreamedReply>,
     large: Option<LargeMessage>,
     /// The rest of the large message that is being sent. It counts in full, because it keeps its records alive.
     pieces: Option<(Pieces, Unsent)>,
@@ -62,14 +65,17 @@ impl ResponseBody {
     ) -> Response<Self> {
         encode_status(response.headers_mut());
         let lazy = response.extensions_mut().remove();
+        let streamed = response.extensions_mut().remove();
         let large = response.extensions_mut().remove();
-        let is_stream =
-            lazy.is_none() && call.as_ref().is_some_and(|it| it.kind != CallKind::Unary);
+        let is_stream = lazy.is_none()
+            && streamed.is_none()
+            && call.as_ref().is_some_and(|it| it.kind != CallKind::Unary);
         let response = response.map(|body| Self {
             is_grpc,
             body,
             call,
             lazy,
+            streamed,
             large,
             pieces: None,
             is_stream,
@@ -97,7 +103,7 @@ impl ResponseBody {
         }
         let is_sliced = |call: &&Arc<Call>| self.is_stream && call.kind != CallKind::KeepAlive;
         let Some(call) = self.call.as_ref().filter(is_sliced).cloned() else {
-            return Pin::new(&mut self.body).poll_frame(cx);
+            return self.poll_reply(cx);
         };
         let slice = &call.connection.time_slice;
         ready!(slice.poll_turn(cx, &mut self.has_waited));
@@ -107,14 +113,49 @@ impl ResponseBody {
         polled
     }
 
+    /// Polls a body whose message may be replaced by a streamed one.
+    fn poll_reply(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        loop {
+            if let Some(frame) = ready!(self.poll_piece(cx)) {
+                return Poll::Ready(Some(Ok(frame)));
+            }
+            self.pieces = None;
+            let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+            let streamed = self.streamed.take().and_then(|it| it.0.slot().take());
+            let (Some((bytes, pieces)), Some(call)) = (streamed, &self.call) else {
+                return Poll::Ready(frame);
+            };
+            self.rpc().inspect(|it| it.sent(bytes));
+            // The handler has reserved its memory.
+            self.pieces = Some((pieces, Unsent::new(Arc::clone(call), 0)));
+        }
+    }
+
+    /// The next piece of the message that is being sent, or the trailers with its error.
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame<Bytes>>> {
+        let Some((pieces, _)) = &mut self.pieces else {
+            return Poll::Ready(None);
+        };
+        Poll::Ready(ready!(pieces.poll_next_unpin(cx)).map(|piece| match piece {
+            Ok(piece) => Frame::data(piece.into()),
+            Err(status) => {
+                let mut trailers = http::HeaderMap::new();
+                status
+                    .add_header(&mut trailers)
+                    .expect("the message is percent-encoded");
+                Frame::trailers(trailers)
+            }
+        }))
+    }
+
     fn poll_messages(
         &mut self,
         call: &Arc<Call>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         loop {
-            if let Some(piece) = self.pieces.as_mut().and_then(|(pieces, _)| pieces.next()) {
-                return Poll::Ready(Some(Ok(Frame::data(piece.into()))));
+            if let Some(frame) = ready!(self.poll_piece(cx)) {
+                return Poll::Ready(Some(Ok(frame)));
             }
             if self.pieces.take().is_some() {
                 ready!(self.poll_capacity(cx));

@@ -1,5 +1,6 @@
 //! Converts errors to etcd's statuses, with the exact code and text. Clients recognise an error by its text.
 
+use metastore_core::api::error::NoResponse;
 use metastore_core::api::error::{
     AuthError, KvError, LeaseError, MembershipError, RequestError, SpaceError, TransferError,
 };
@@ -188,6 +189,7 @@ pub(crate) fn from_kv(error: &KvError) -> Status {
         | KvError::InvalidSortOption => Code::InvalidArgument,
         KvError::Compacted | KvError::FutureRevision => Code::OutOfRange,
         KvError::LeaseNotFound => Code::NotFound,
+        KvError::Unreadable => Code::DataLoss,
         KvError::StreamSortUnsupported | KvError::StreamFilterUnsupported => Code::Unimplemented,
     };
     Status::new(code, error.to_string())
@@ -264,6 +266,10 @@ pub(crate) fn from_request_error(error: &RequestError) -> Status {
             Status::unavailable("etcdserver: request timed out, possibly due to connection lost")
         }
         RequestError::Stopped => server_stopped(),
+        RequestError::NoResponse(NoResponse::Damaged) => Status::data_loss(error.to_string()),
+        RequestError::NoResponse(NoResponse::TooLarge) => {
+            Status::resource_exhausted(error.to_string())
+        }
         RequestError::DeadlineExceeded => deadline_exceeded(),
     }
 }

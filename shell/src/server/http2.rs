@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connections::ConnectionOptions;
 use super::early_resets::Verdict;
+use super::http2_response::send_served;
 use super::http2_response::{send_direct, send_response, unless_reset};
 use super::router::{Route, Router};
 use crate::rpc::response_body::Chunk;
@@ -81,7 +82,7 @@ pub(super) async fn serve(
                         let arrived = direct.call.arrived();
                         let serving = pin!(router.serve_direct(&mut direct));
                         let served = unless_reset(&mut sender, serving).await;
-                        match served.and_then(|it| send_direct(&mut sender, it)) {
+                        match served.and_then(|it| send_served(sender, it)) {
                             Ok(()) => resets.responded(),
                             Err(_) => resets.reset(Some(arrived)),
                         }

@@ -2,18 +2,25 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::LazyLock;
 use std::task::Poll;
 use std::time::SystemTime;
 
 use bytes::Buf;
+use futures_util::StreamExt;
 use h2::server::SendResponse;
 use h2::{Error, Reason, SendStream};
 use http::{HeaderMap, HeaderValue, Response, header};
 use hyper::body::Body;
+use tonic::Code;
 use tonic::Status;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 
+use super::router::Served;
+use crate::overload::Call;
+use crate::rpc::large_message::Pieces;
+use crate::rpc::response_body::Content;
 use crate::rpc::response_body::{Chunk, ResponseBody};
 use crate::rpc::status_encoding::error_headers;
 
@@ -38,6 +45,17 @@ pub(super) fn unless_reset<F: Future>(
     })
 }
 
+/// Sends the response to a direct call. One that has to wait for the disk gets a task of its own.
+pub(super) fn send_served(mut sender: SendResponse<Chunk>, served: Served) -> Result<(), Error> {
+    match served {
+        Served::Whole(message) => send_direct(&mut sender, message),
+        Served::Streamed(pieces, call) => {
+            tokio::spawn(send_pieces(sender, pieces, call));
+            Ok(())
+        }
+    }
+}
+
 /// Queues the whole response to a direct call. Its message counts for the call until flow control lets h2 write it.
 pub(super) fn send_direct(
     sender: &mut SendResponse<Chunk>,
@@ -56,6 +74,31 @@ pub(super) fn send_direct(
             sender.send_response(head, true).map(drop)
         }
     }
+}
+
+/// Sends the response to a direct call whose values come from disk, as fast as its client reads.
+async fn send_pieces(
+    mut sender: SendResponse<Chunk>,
+    mut pieces: Pieces,
+    call: Arc<Call>,
+) -> Result<(), Error> {
+    let mut head = Response::new(());
+    *head.headers_mut() = HEADERS.clone();
+    let mut stream = sender.send_response(head, false)?;
+    let (code, trailers) = loop {
+        match pieces.next().await {
+            Some(Ok(piece)) => {
+                let chunk = Chunk::new(Content::Encoded(piece.into()), Some(Arc::clone(&call)));
+                wait_for_capacity(&mut stream).await?;
+                stream.send_data(chunk, false)?;
+                tokio::task::yield_now().await;
+            }
+            Some(Err(status)) => break (status.code(), error_headers(status)),
+            None => break (Code::Ok, TRAILERS.clone()),
+        }
+    };
+    call.rpc.get().inspect(|it| it.finish(code));
+    stream.send_trailers(trailers)
 }
 
 /// Sends any other response, as fast as its client reads.

@@ -66,6 +66,7 @@ pub(super) fn member_settings(config: &Config, bootstrap: &Bootstrap) -> MemberC
         checkpoint_wal_bytes: CHECKPOINT_LOG_BYTES,
         checkpoint_entries: (config.snapshot_count != DEFAULT_SNAPSHOT_COUNT)
             .then_some(config.snapshot_count),
+        values: MemoryBudget::unlimited().values,
         lease_record_interval: Some(LEASE_RECORD_INTERVAL),
         auto_compaction: match config.auto_compaction {
             AutoCompaction::Periodic(kept) => AutoCompaction::Periodic(kept.min(FOREVER)),

@@ -15,10 +15,12 @@ use crate::admission::{self, timeouts};
 use crate::http::{self as plain_http, Client, gateway};
 use crate::overload::{Call, ConnectionLoad, Overloaded};
 use crate::rpc::deadline::with_deadline;
+use crate::rpc::direct::Encoded;
 use crate::rpc::direct::{self, DirectMessage};
+use crate::rpc::large_message::Pieces;
 use crate::rpc::methods::{self, Direct, Method, Service};
 use crate::rpc::request_body::{Messages, PREFIX_BYTES};
-use crate::rpc::response_body::{Chunk, Content, ResponseBody};
+use crate::rpc::response_body::{Chunk, ResponseBody};
 use crate::rpc::status;
 use crate::transport::incoming::{HEADER_FIELDS_MAX, Http2Body, Incoming};
 use crate::transport::listeners::Protocols;
@@ -70,6 +72,12 @@ impl Route {
             Rejection::ForeignOrigin => Status::permission_denied(plain_http::FOREIGN_ORIGIN),
         }
     }
+}
+
+/// The response to a call on the direct path.
+pub(super) enum Served {
+    Whole(Result<Chunk, Status>),
+    Streamed(Pieces, Arc<Call>),
 }
 
 impl Router {
@@ -142,19 +150,25 @@ impl Router {
     }
 
     /// Serves a call on the direct path, and returns the message of its response.
-    pub(super) async fn serve_direct(&self, direct: &mut DirectCall) -> Result<Chunk, Status> {
-        let handled = self.handle_direct(direct).await;
-        let handled = handled.map(|content| Chunk::new(content, Some(Arc::clone(&direct.call))));
+    pub(super) async fn serve_direct(&self, direct: &mut DirectCall) -> Served {
+        let handled = match self.handle_direct(direct).await {
+            Ok(Encoded::Whole(content)) => Ok(Chunk::new(content, Some(Arc::clone(&direct.call)))),
+            Ok(Encoded::Streamed(bytes, pieces)) => {
+                direct.call.rpc.get().inspect(|it| it.sent(bytes));
+                return Served::Streamed(pieces, Arc::clone(&direct.call));
+            }
+            Err(status) => Err(status),
+        };
         if let Some(rpc) = direct.call.rpc.get() {
             if let Ok(message) = &handled {
                 rpc.sent(message.remaining() - PREFIX_BYTES);
             }
             rpc.finish(handled.as_ref().map_or_else(Status::code, |_| Code::Ok));
         }
-        handled
+        Served::Whole(handled)
     }
 
-    async fn handle_direct(&self, direct: &mut DirectCall) -> Result<Content, Status> {
+    async fn handle_direct(&self, direct: &mut DirectCall) -> Result<Encoded, Status> {
         let DirectCall {
             call,
             method,

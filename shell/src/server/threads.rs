@@ -8,13 +8,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use metastore_core::config::MemberConfig;
 use metastore_core::flight_recorder::Base;
+use metastore_core::member::Input;
 use metastore_core::member::{Member, Recovered};
 use metastore_core::mvcc::View;
-use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::state::published::Published;
-use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::files::Files;
+use metastore_disk::store::StoreFiles;
 use metastore_disk::wal_file::Wal;
+use tokio::sync::watch;
 
 use super::Stopped;
 use super::connections::ThreadQueues;
@@ -22,6 +23,8 @@ use crate::auth::Tokens;
 use crate::background;
 use crate::cluster::bootstrap::after_lost_data;
 use crate::disk::checkpoint_thread;
+use crate::disk::checkpoint_thread::Job;
+use crate::disk::read_threads::ReadThreads;
 use crate::disk::segment_thread::SegmentThread;
 use crate::disk::wal_thread::{WalLimits, WalOp, WalThread};
 use crate::flight_recorder::FlightRecorder;
@@ -35,7 +38,7 @@ use crate::member::queue::{CallQueue, CallReceiver};
 use crate::member::wal_queue::WalQueue;
 use crate::signals;
 use crate::sync::Instant;
-use crate::sync::mpsc::{Sender, SyncSender, channel, sync_channel};
+use crate::sync::mpsc::{Sender, SyncSender, channel};
 use crate::sync::thread::{self, JoinHandle};
 
 #[cfg(test)]
@@ -89,6 +92,14 @@ fn lost_directory(id: u64, known: u64, peer: Option<u64>) -> String {
     )
 }
 
+/// Logged when a member without peers cannot apply an entry.
+fn lost_value(index: u64, revision: i64) -> String {
+    format!(
+        "entry {index} needs a value of revision {revision} that is damaged, and there is no other member to ask for it; \
+         put back the file that the earlier error names, or restore a backup"
+    )
+}
+
 /// Everything that the member thread needs. The member itself is made on its thread, because it cannot leave it.
 pub(super) struct MemberThread {
     pub(super) settings: MemberConfig,
@@ -96,7 +107,8 @@ pub(super) struct MemberThread {
     pub(super) origin: Instant,
     pub(super) calls: CallReceiver,
     pub(super) wal: SyncSender<WalOp>,
-    pub(super) checkpoints: SyncSender<Checkpoint>,
+    pub(super) checkpoints: Sender<Job>,
+    pub(super) reads: ReadThreads,
     pub(super) replaced: Sender<Arc<Published>>,
     pub(super) compaction_hasher: CompactionHasher,
     pub(super) compacted_views: Option<CompactedViews>,
@@ -148,6 +160,11 @@ impl MemberThread {
                     tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
                     let _ = stopped.send(Stopped::Diverged(reason));
                 }
+                Some(DriverExit::ValueLost { index, revision }) => {
+                    let reason = lost_value(index, revision);
+                    tracing::error!("{reason}");
+                    let _ = stopped.send(Stopped::Diverged(reason));
+                }
                 Some(DriverExit::LostDirectory { known, peer }) => {
                     let reason = lost_directory(id, known, peer);
                     tracing::error!("{reason}");
@@ -161,7 +178,7 @@ impl MemberThread {
     fn run(mut self) -> Option<DriverExit> {
         let now = self.origin.elapsed();
         if let Some(recorder) = &mut self.recorder {
-            recorder.begin_segment(Base::at_start(&self.settings, &self.recovered, now));
+            recorder.begin_segment(Base::at_start(&self.settings, &mut self.recovered, now));
         }
         let member = match Member::new(self.settings, self.recovered, now) {
             Ok(member) => member,
@@ -180,6 +197,7 @@ impl MemberThread {
             calls: self.calls,
             wal: WalQueue::new(self.wal),
             checkpoints: self.checkpoints,
+            reads: self.reads,
             published,
             replaced: self.replaced,
             response_queues,
@@ -214,27 +232,42 @@ impl Drop for PanicGuard {
     }
 }
 
-pub(super) fn spawn_wal(mut wal: Wal<impl Files>, calls: CallQueue) -> io::Result<WalThread> {
+pub(super) fn spawn_wal(
+    mut wal: Wal<impl Files>,
+    calls: CallQueue,
+) -> io::Result<(WalThread, ReadThreads)> {
+    let member = calls.clone();
+    let reads = ReadThreads::spawn(wal.reader(), move |input| member.report(input))?;
     wal.start_background(SegmentThread::spawn)?;
     wal.observe(crate::metrics::record_wal_batch);
-    WalThread::spawn(wal, WalLimits::default(), move |done| {
+    let writer = WalThread::spawn(wal, WalLimits::default(), move |done| {
         let result = done.result.map_err(|error| error.to_string());
         // An error means that the member thread has ended first.
         let _ = calls.send(MemberCall::Written {
             up_to: done.up_to_ticket,
             result,
         });
-    })
+    })?;
+    Ok((writer, reads))
 }
 
 pub(super) fn spawn_checkpoints(
-    files: Checkpoints<impl Files>,
+    store: StoreFiles<impl Files>,
+    has_obsolete_files: watch::Sender<bool>,
     calls: CallQueue,
-) -> io::Result<SyncSender<Checkpoint>> {
-    let (sender, checkpoints) = sync_channel(1);
-    checkpoint_thread::spawn(files, checkpoints, move |index, result| {
-        // An error means that the member thread has ended first.
-        let _ = calls.send(MemberCall::Checkpointed { index, result });
+) -> io::Result<Sender<Job>> {
+    let member = calls.clone();
+    store.observe_damage(move |damage, is_new| {
+        if is_new {
+            crate::metrics::VALUES_DAMAGED.inc();
+            let key = damage.record.key().escape_ascii();
+            tracing::error!(%key, error = %damage, "found a damaged value; check the disk, and if no peer repairs the value, overwrite or delete its key and compact");
+        }
+        member.report(Input::Damaged(damage.record.clone()));
+    });
+    let (sender, jobs) = channel();
+    checkpoint_thread::spawn(store, jobs, has_obsolete_files, move |input| {
+        calls.report(input)
     })?;
     Ok(sender)
 }

@@ -27,6 +27,7 @@ use tonic::{Code, Request, Response, Status};
 use self::pages::Page;
 use self::range_chunks::RangeChunks;
 use crate::access_log::Entry;
+use crate::admission::values;
 use crate::admission::{AdmittedRequest, blocking_read, txn_of};
 use crate::member::compacted_views::CompactedViews;
 use crate::rpc::metadata::is_response_compressed;
@@ -79,9 +80,17 @@ impl KvService {
             access.end_range(&selected);
         }
         let selection = selected?;
-        match reply::is_small(&self.request.call, selection.kvs_bytes(), compressed) {
-            true => Ok(Reply::Small(selection)),
-            false => reply::of_read(&self.request.call, selection.into_message()),
+        match (
+            reply::is_small(&self.request.call, selection.kvs_bytes(), compressed),
+            selection.lacks_values(),
+        ) {
+            (true, false) => Ok(Reply::Small(selection)),
+            (false, false) => reply::of_read(&self.request.call, selection.into_message()),
+            // Boxed, so that they do not enlarge the future of every call.
+            (true, true) => Box::pin(values::load(&self.request.context, selection))
+                .await
+                .map(Reply::Small),
+            (false, true) => Box::pin(values::reply(&self.request, selection.into_message())).await,
         }
     }
 
@@ -187,8 +196,12 @@ impl KvService {
         }
         let selection = selected?;
         match reply::is_small(&self.request.call, selection.kvs_bytes(), compressed) {
-            true => Ok(Reply::Small(selection.into_response())),
-            false => reply::of_read(&self.request.call, selection.into_message()),
+            true => Ok(Reply::Small(
+                Box::pin(values::load(&self.request.context, selection))
+                    .await?
+                    .into_response(),
+            )),
+            false => Box::pin(values::reply(&self.request, selection.into_message())).await,
         }
     }
 
@@ -223,7 +236,8 @@ impl KvService {
             // Such a stream has one chunk.
             let message = self.select(request, None).await?.into_message();
             self.request.call.release_read_permit();
-            let response = reply::of_read(&self.request.call, message.nested(TAG_RANGE_RESPONSE))?
+            let response = values::reply(&self.request, message.nested(TAG_RANGE_RESPONSE))
+                .await?
                 .into_response();
             return Ok(response.map(|empty| stream::iter([Ok(empty)]).boxed()));
         }
@@ -238,8 +252,18 @@ impl KvService {
         let chunks = blocking_read::run(&self.request, open).await?;
         // A client may pause a stream while it makes other calls.
         self.request.call.release_read_permit();
-        let responses = stream::iter(RangeChunks::new(chunks, Arc::clone(&self.request.context)));
-        let responses = YieldingStream::new(responses, chunk_bytes);
+        let context = Arc::clone(&self.request.context);
+        let responses =
+            stream::iter(RangeChunks::new(chunks, Arc::clone(&context))).then(move |chunk| {
+                let context = Arc::clone(&context);
+                async move {
+                    let chunk = values::load(&context, chunk?).await?;
+                    Ok(RangeStreamResponse {
+                        range_response: Some(chunk.into_response()),
+                    })
+                }
+            });
+        let responses = YieldingStream::new(responses.boxed(), chunk_bytes);
         Ok(Response::new(Box::pin(responses)))
     }
 }

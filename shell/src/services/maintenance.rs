@@ -3,6 +3,7 @@
 mod snapshot;
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use futures_util::Stream;
 use metastore_core::api::alarm::{Alarm, AlarmChange};
@@ -22,6 +23,7 @@ use metastore_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
+use crate::admission::values;
 use crate::admission::{AdmittedRequest, blocking_read};
 use crate::config;
 use crate::member::compaction_hashes::CompactionHashes;
@@ -31,6 +33,7 @@ use crate::snapshot::FULL_TTL;
 pub(crate) struct MaintenanceService {
     pub(crate) request: AdmittedRequest,
     pub(crate) compaction_hashes: CompactionHashes,
+    pub(crate) has_obsolete_files: tokio::sync::watch::Receiver<bool>,
 }
 
 impl MaintenanceService {
@@ -55,6 +58,8 @@ pub(crate) fn allocated(bytes_in_use: u64) -> i64 {
 pub(crate) fn in_use(bytes_in_use: u64) -> i64 {
     i64::try_from(bytes_in_use.max(1)).unwrap_or(i64::MAX)
 }
+
+const DELETION_TIMEOUT: Duration = Duration::from_secs(1);
 
 const PAGE_BYTES: u64 = 4096;
 
@@ -164,13 +169,21 @@ impl Maintenance for MaintenanceService {
         &self,
         _: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
+        let done = self.request.context.member.defragment().await;
+        done.map_err(|it| status::from_request_error(&it))?
+            .map_err(|it| Status::internal(format!("cannot defragment: {it}")))?;
+        // The old files are deleted when their last reader has ended. A slow one must not hold up this response.
+        let mut has_obsolete_files = self.has_obsolete_files.clone();
+        drop(tokio::time::timeout(DELETION_TIMEOUT, has_obsolete_files.wait_for(|it| !it)).await);
         tracing::info!(
-            "nothing to defragment: a compaction frees its memory and its disk by itself"
+            bytes = self.request.context.published().view.files().bytes(),
+            "finished defragmenting directory"
         );
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
     async fn hash(&self, _: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+        values::verify_all(&self.request).await?;
         let hash =
             |published: &Published, _: &mut _| Ok((published.hash(), published.view.revision()));
         let (hash, revision) =
@@ -200,6 +213,7 @@ impl Maintenance for MaintenanceService {
         };
         let hashed = blocking_read::run_from(&self.request, blocking_read::LAST_CLASS, hash);
         let mut response = hashed.await?;
+        values::verify_all(&self.request).await?;
         self.request.context.complete(&mut response.header);
         Ok(Response::new(response))
     }

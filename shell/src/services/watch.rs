@@ -6,8 +6,10 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context as TaskContext, Poll, ready};
 
+use bytes::BufMut;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
 use http::Request as HttpRequest;
 use metastore_core::api::error::AuthError;
 use metastore_core::auth::Access;
@@ -24,6 +26,7 @@ use tonic_prost::ProstCodec;
 use self::handover::Handover;
 use super::watch_streams::WatchStream;
 use crate::admission::AdmittedRequest;
+use crate::admission::values;
 use crate::overload::Overloaded;
 use crate::rpc::large_message::LargeMessage;
 use crate::rpc::yielding_stream::YieldingStream;
@@ -73,6 +76,8 @@ pub(crate) struct WatchCall {
     stream: WatchStream,
     handover: Handover,
     large: LargeMessage,
+    /// A response whose first values are being read. It yields `None` once it has put a large response into its slot.
+    loading: Option<BoxFuture<'static, Result<Option<EncodedResponse>, Status>>>,
     /// A request that this member would deny, while it catches up. Later ones wait: clients rely on the order.
     denied: Option<BoxFuture<'static, Result<WatchRequest, Status>>>,
     /// Responses since a request was last looked for.
@@ -95,6 +100,7 @@ impl WatchCall {
             stream: WatchStream::open(request.call.connection.address, request.caller.clone()),
             handover: Handover::new(&request.call),
             large: LargeMessage::default(),
+            loading: None,
             denied: None,
             responses_in_a_row: 0,
         }
@@ -161,22 +167,48 @@ impl WatchCall {
             _ => Ok(EncodedResponse {
                 response,
                 header: self.request.context.ids.header(0, term),
+                loaded: None,
             }),
         }
     }
 
     /// Pending for a large response, which takes another way.
-    fn send(&self, encoded: EncodedResponse) -> Poll<Result<EncodedResponse, Status>> {
-        let EncodedResponse { response, header } = &encoded;
-        let Some(pieces) = response.pieces(header) else {
+    fn send(
+        &mut self,
+        mut encoded: EncodedResponse,
+        cx: &mut TaskContext<'_>,
+    ) -> Poll<Result<EncodedResponse, Status>> {
+        let Some((mut first, pieces)) = encoded.response.pieces(&encoded.header) else {
             return Poll::Ready(Ok(encoded));
         };
-        let bytes = response.encoded_len(header);
-        *self.large.slot() = Some((
-            bytes,
-            Box::new(std::iter::once(reply::prefix(bytes)?.into()).chain(pieces)),
-        ));
-        Poll::Pending
+        let (mut pieces, large) = (
+            values::load_pieces(&self.request.context, pieces),
+            self.large.clone(),
+        );
+        self.loading = Some(Box::pin(async move {
+            let bytes = encoded.response.encoded_len(&encoded.header);
+            first.extend(pieces.next().await.expect("there is an event")?);
+            if first.len() == bytes {
+                encoded.loaded = Some(first);
+                return Ok(Some(encoded));
+            }
+            let head = [Ok(reply::prefix(bytes)?.into()), Ok(first)];
+            *large.slot() = Some((bytes, stream::iter(head).chain(pieces).boxed()));
+            Ok(None)
+        }));
+        self.poll_loading(cx)
+    }
+
+    fn poll_loading(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<EncodedResponse, Status>> {
+        let loaded = ready!(
+            self.loading
+                .as_mut()
+                .expect("a response is being loaded")
+                .as_mut()
+                .poll(cx)
+        );
+        self.loading = None;
+        loaded.transpose().map_or(Poll::Pending, Poll::Ready)
     }
 
     /// The next request. It is pending also when there will be none.
@@ -201,6 +233,9 @@ impl Stream for WatchCall {
         if self.large.slot().is_some() {
             return Poll::Pending;
         }
+        if self.loading.is_some() {
+            return self.poll_loading(cx).map(Some);
+        }
         for _ in 0..REQUESTS_PER_POLL {
             if self.handover.is_done() {
                 return Poll::Ready(Some(Err(status::server_stopped())));
@@ -211,7 +246,8 @@ impl Stream for WatchCall {
                     Poll::Ready(Ok((response, term))) => {
                         self.responses_in_a_row += 1;
                         self.handover.sends(&response);
-                        return self.send(self.with_header(response, term)?).map(Some);
+                        let encoded = self.with_header(response, term)?;
+                        return self.send(encoded, cx).map(Some);
                     }
                     Poll::Ready(Err(StreamsEnded)) => {
                         return Poll::Ready(Some(Err(status::server_stopped())));
@@ -246,6 +282,8 @@ fn response_bytes(item: &Result<EncodedResponse, Status>) -> usize {
 pub(crate) struct EncodedResponse {
     response: HubResponse,
     header: ResponseHeader,
+    /// The whole message, if its values came from disk.
+    loaded: Option<Vec<u8>>,
 }
 
 /// Decodes requests, and writes responses that are encoded already.
@@ -275,7 +313,10 @@ impl Encoder for ResponseEncoder {
 
     fn encode(&mut self, item: EncodedResponse, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         buffer.reserve(item.response.encoded_len(&item.header));
-        item.response.encode(&item.header, buffer);
+        match item.loaded {
+            Some(message) => buffer.put_slice(&message),
+            None => item.response.encode(&item.header, buffer),
+        }
         Ok(())
     }
 }

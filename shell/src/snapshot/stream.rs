@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use aws_lc_rs::digest::{Context, SHA256};
 use metastore_core::etcd_snapshot::{Export, LeaseTime};
 use metastore_core::mvcc::Record;
+use metastore_core::mvcc::View;
 use metastore_core::state::StateView;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
@@ -18,8 +19,8 @@ const QUEUED_CHUNKS: usize = 4;
 pub enum Selection {
     /// The whole state.
     Snapshot(LeaseTime),
-    /// Only these records, for an incremental backup.
-    Changes(Vec<Record>),
+    /// Only these records, for an incremental backup, and the views that had the compacted ones among them.
+    Changes(Vec<Record>, Vec<View>),
 }
 
 /// A piece of a snapshot file.
@@ -32,18 +33,23 @@ pub struct Chunk {
     pub is_hash: bool,
 }
 
+/// The chunks of a snapshot. They end with an error if a value is damaged.
+pub type Chunks = Receiver<io::Result<Chunk>>;
+
 /// Starts the encoding thread. It exits when the receiver is dropped, and holds `permit` until then.
 pub fn spawn(
     state: StateView,
     selection: Selection,
     permit: impl Send + 'static,
-) -> io::Result<Receiver<Chunk>> {
+) -> io::Result<Chunks> {
     let (sender, chunks) = channel(QUEUED_CHUNKS);
     background::spawn("snapshot", move || {
         let _permit = permit;
         let export = match &selection {
             Selection::Snapshot(lease_time) => Export::snapshot(&state, *lease_time),
-            Selection::Changes(records) => Export::changes(&state, records),
+            Selection::Changes(records, views) => {
+                Export::changes(&state, records).with_earlier_views(views)
+            }
         };
         let mut output = Chunker {
             sender,
@@ -51,7 +57,11 @@ pub fn spawn(
             remaining: export.bytes(),
             hash: Context::new(&SHA256),
         };
-        export.write(&mut output)?;
+        if let Err(error) = export.write(&mut output) {
+            // If the receiver is gone, that was the error.
+            let _ = output.sender.blocking_send(Err(error));
+            return Ok(());
+        }
         output.flush()?;
         output.send(output.hash.clone().finish().as_ref().to_vec(), true)
     })?;
@@ -59,7 +69,7 @@ pub fn spawn(
 }
 
 struct Chunker {
-    sender: Sender<Chunk>,
+    sender: Sender<io::Result<Chunk>>,
     pending: Vec<u8>,
     remaining: u64,
     hash: Context,
@@ -67,11 +77,11 @@ struct Chunker {
 
 impl Chunker {
     fn send(&self, bytes: Vec<u8>, is_hash: bool) -> io::Result<()> {
-        let sent = self.sender.blocking_send(Chunk {
+        let sent = self.sender.blocking_send(Ok(Chunk {
             bytes,
             remaining: self.remaining,
             is_hash,
-        });
+        }));
         sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }

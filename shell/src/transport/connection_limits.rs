@@ -35,6 +35,8 @@ pub(crate) struct ConnectionLimits {
     /// Connections that are allowed only health checks.
     pub(crate) health: usize,
     pub(crate) peers: PeerConnectionLimits,
+    /// The value files that stay open.
+    pub(crate) value_files: usize,
 }
 
 /// The maximum numbers of open peer connections.
@@ -56,11 +58,13 @@ impl ConnectionLimits {
             outbound_to_non_members: OUTBOUND_TO_NON_MEMBERS,
         };
         let peer_connections = peers.inbound + peers.outbound + peers.outbound_to_non_members;
-        let reserved = peer_connections + HEALTH + OWN_FILES;
+        let value_files = files.saturating_sub(RESERVED_MIN) / 8;
+        let reserved = peer_connections + HEALTH + OWN_FILES + value_files;
         Some(Self {
             clients: files.checked_sub(reserved).filter(|clients| *clients > 0)?,
             health: HEALTH,
             peers,
+            value_files,
         })
     }
 }
@@ -136,9 +140,10 @@ mod tests {
                 clients,
                 health,
                 peers,
+                value_files,
             } = ConnectionLimits::for_files(files).expect("room for a client");
             let peers = peers.inbound + peers.outbound + peers.outbound_to_non_members;
-            assert_eq!(clients + health + peers + OWN_FILES, files);
+            assert_eq!(clients + health + peers + value_files + OWN_FILES, files);
             assert!(clients > 0 && peers >= INBOUND_MIN + OUTBOUND_MIN);
         }
     }

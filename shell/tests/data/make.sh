@@ -21,6 +21,7 @@ etcdctl endpoint health
 if [ "$version" -ge 2 ]; then "$program" quota set a 1MB; fi
 etcdctl put leased 1 --lease "$(etcdctl lease grant 100000 | cut -d' ' -f2)"
 for key in a b c a; do etcdctl put $key old; done
+if [ "$version" -ge 4 ]; then etcdctl put large "$(printf '%01000d' 7)"; fi
 etcdctl compaction 3
 sleep 1
 kill $! && wait

@@ -13,6 +13,7 @@ mod parity;
 mod process;
 mod security;
 mod snapshots;
+mod values;
 
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_test_support::server_process::ServerProcess;

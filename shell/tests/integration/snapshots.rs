@@ -3,6 +3,7 @@
 mod backups;
 mod compressed;
 mod etcd_tools;
+mod memory;
 mod migrate;
 mod replay;
 mod restore;

@@ -137,7 +137,9 @@ impl RevisionHistory {
             events.map(|event| {
                 let changes = event.changes.iter().map(|change| {
                     let record = &change.record;
-                    let value = (!record.is_tombstone()).then(|| Rc::new(record.to_key_value()));
+                    let value = (!record.is_tombstone()).then(|| {
+                        Rc::new(view.key_value(record).expect("checkers read intact files"))
+                    });
                     (Rc::from(record.key()), value)
                 });
                 (event.revision, changes.collect())

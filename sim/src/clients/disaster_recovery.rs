@@ -81,11 +81,13 @@ pub(crate) fn start_restored(
         1,
         cluster.world.segment_bytes,
         Rng::new(rng.next_u64(), "restore"),
-    );
+    )
+    .evicting(cluster.world.values_seed > 0);
     disk.open()?;
-    disk.begin_checkpoint(RESTORED_INDEX, checkpoint);
-    disk.write_checkpoint(false)?;
+    disk.place_checkpoint(RESTORED_INDEX, checkpoint);
     disk.crash();
+    // A start may convert the checkpoint.
+    disk.crash_during_start()?;
     // A server compares these members with those that it reaches, but only at its first start.
     let before = disk.restored_members()?;
     let recovered = disk.open()?;

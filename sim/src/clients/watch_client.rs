@@ -272,7 +272,11 @@ fn decoded(response: &Response) -> WatchResponse {
         .pieces(&stamp)
         .filter(|_| response.revision % 2 == 0)
     {
-        Some(pieces) => bytes.extend(pieces.flatten()),
+        Some((first, pieces)) => bytes.extend(
+            first
+                .into_iter()
+                .chain(pieces.flat_map(crate::cluster::values::loaded)),
+        ),
         None => response.encode(&stamp, &mut bytes),
     }
     assert_eq!(

@@ -6,15 +6,19 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use metastore_core::config::ValueConfig;
 use metastore_core::member::Recovered;
+use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::{Record, SegmentHeader};
 use metastore_disk::checkpoint_file::{Checkpoints, Pace};
 use metastore_disk::data_dir::{DataDir, MemberIdentity, SNAP_DIR, WAL_DIR};
 use metastore_disk::files::Files;
 use metastore_disk::recovery::{self, Loading, OpenedData};
+use metastore_disk::store::{StoreFiles, Written};
 use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_file::WalOptions;
 use metastore_disk::wal_recovery::read_chain;
@@ -36,6 +40,7 @@ mod space;
 mod tampering;
 #[cfg(test)]
 mod tests;
+mod values;
 
 pub(crate) use damage::{Damage, DamageKind};
 
@@ -60,6 +65,8 @@ pub(crate) struct Disk {
     durable_purge: Option<u64>,
     found: Found,
     damage: Option<Damage>,
+    /// The budget of the last process that has started.
+    pub(crate) values: ValueConfig,
 }
 
 /// What each disk draws for itself.
@@ -70,16 +77,20 @@ struct Settings {
     has_separate_wal_dir: bool,
     /// The chance that waiting work on segments is done after a write, in permille.
     background_permille: u64,
+    /// Whether each process draws a small budget for values.
+    evicts: bool,
 }
 
 /// What a process has open.
 struct OpenFiles {
     writer: WalWriter<SimulatedFiles>,
     segments: SegmentQueue,
-    checkpoints: Checkpoints<SimulatedFiles>,
+    store: StoreFiles<SimulatedFiles>,
+    /// The damaged values that readers have found, until the member is told.
+    reported: Arc<Mutex<Vec<metastore_core::mvcc::Record>>>,
     is_committing: bool,
-    /// The checkpoint that is being written, with its index.
-    checkpoint: Option<(u64, Vec<u8>)>,
+    /// The checkpoint that is being written.
+    checkpoint: Option<Box<Checkpoint>>,
 }
 
 /// What the last recovery found.
@@ -109,6 +120,7 @@ impl Disk {
             },
             has_separate_wal_dir: rng.permille(250),
             background_permille: [1000, 300, 20][rng.index(3)],
+            evicts: false,
         };
         Self::with(member_id, settings, PageCache::default(), rng)
     }
@@ -127,6 +139,7 @@ impl Disk {
             durable_purge: None,
             found: Found::default(),
             damage: None,
+            values: ValueConfig::with_budget(1 << 30),
         }
     }
 
@@ -261,41 +274,53 @@ impl Disk {
         before - writer.wal().segment_count()
     }
 
+    /// Puts a checkpoint with these bytes into the directory, as a restore does.
+    pub(crate) fn place_checkpoint(&mut self, index: u64, bytes: Vec<u8>) {
+        let checkpoints =
+            Checkpoints::at(Arc::clone(&self.files), &Path::new(DATA_DIR).join(SNAP_DIR));
+        checkpoints
+            .replace(index, Pace::Slices, [bytes])
+            .expect("no error is due");
+    }
+
     /// Announces [`Disk::write_checkpoint`].
-    pub(crate) fn begin_checkpoint(&mut self, index: u64, bytes: Vec<u8>) {
-        let before = self.open_files().checkpoint.replace((index, bytes));
+    pub(crate) fn begin_checkpoint(&mut self, checkpoint: Box<Checkpoint>) {
+        let before = self.open_files().checkpoint.replace(checkpoint);
         assert!(before.is_none(), "one checkpoint at a time");
     }
 
-    /// Writes the checkpoint and removes the older ones. Returns its size in bytes. With `fails`, an I/O error is
+    /// Writes the checkpoint and removes the older ones. With `fails`, an I/O error is
     /// likely, but not certain.
-    pub(crate) fn write_checkpoint(&mut self, fails: bool) -> Result<u64, String> {
+    pub(crate) fn write_checkpoint(&mut self, fails: bool) -> Result<Written, String> {
         let open = self.open.as_mut().expect("a process runs");
-        let (index, bytes) = open.checkpoint.take().expect("a checkpoint was begun");
-        let write = || open.checkpoints.replace(index, Pace::Slices, [bytes]);
+        let checkpoint = open.checkpoint.take().expect("a checkpoint was begun");
+        let mut write = || self.files.exposed(|| open.store.write(&checkpoint));
         let written = match fails {
             true => {
                 self.files
-                    .fail(ERRORS[self.rng.index(ERRORS.len())], 700, write)
+                    .fail(
+                        ERRORS[self.rng.index(ERRORS.len())],
+                        [100, 700][self.rng.index(2)],
+                        write,
+                    )
                     .0
             }
             false => write(),
         };
-        let file = written.map_err(|error| error.to_string())?;
-        self.last_index = self.last_index.max(index);
-        Ok(file.bytes)
+        open.store.remove_unused();
+        let written = written.map_err(|error| error.to_string())?;
+        self.last_index = self.last_index.max(checkpoint.index);
+        Ok(written)
     }
 
     /// Kills the process in the middle of its pending writes. Returns a description of what happened to the WAL write.
     pub(crate) fn crash(&mut self) -> String {
         let mut open = self.open.take().expect("a process runs");
-        if let Some((index, bytes)) = open.checkpoint.take() {
-            let write = || {
-                open.checkpoints
-                    .replace(index, Pace::Slices, [bytes])
-                    .is_ok()
-            };
-            self.files.interrupt(write);
+        if let Some(checkpoint) = open.checkpoint.take() {
+            self.files.interrupt(|| {
+                let _written = self.files.exposed(|| open.store.write(&checkpoint));
+                open.store.remove_unused();
+            });
         }
         if !open.segments.is_empty() {
             open.segments.interrupt(&self.files);
@@ -318,6 +343,7 @@ impl Disk {
 
     /// After the end of a process the power may fail, too. Otherwise the next one reads what is not durable yet.
     fn end_process(&mut self) -> &'static str {
+        self.files.with_reads(|it| it.ended_processes += 1);
         if self.rng.permille(350) {
             return "the page cache stays";
         }
@@ -347,7 +373,10 @@ impl Disk {
         data.expect(&new).map_err(|it| it.to_string())?;
         let identity = data.identity().cloned().unwrap_or(new);
         self.directory_id = identity.directory_id();
-        let opened = recovery::open(&mut data, &identity, self.settings.wal, Loading::Sequential);
+        let options = (self.settings.wal, self.draw_store_options());
+        let opened = self
+            .files
+            .exposed(|| recovery::open(&mut data, &identity, options, Loading::Sequential));
         let opened = opened.map_err(|it| it.to_string())?;
         assert!(
             opened.torn.as_ref().is_none_or(|it| it.dropped_bytes > 0),
@@ -368,7 +397,7 @@ impl Disk {
         let OpenedData {
             recovered,
             mut wal,
-            checkpoints,
+            mut store,
             ..
         } = opened;
         let covered = recovered.log.purged.map_or(0, |at| at.index());
@@ -377,10 +406,19 @@ impl Disk {
         let mut segments = None;
         wal.start_background(|worker| Ok(segments.insert(SegmentQueue::new(worker)).clone()))
             .map_err(|it| it.to_string())?;
+        let reported = Arc::<Mutex<Vec<_>>>::default();
+        let list = Arc::clone(&reported);
+        store.observe_damage(move |it, _| {
+            list.lock()
+                .expect("a panic ends the run")
+                .push(it.record.clone())
+        });
+        store.remove_unused();
         self.open = Some(OpenFiles {
             writer: WalWriter::new(wal, self.settings.batch),
             segments: segments.expect("it has started"),
-            checkpoints,
+            store,
+            reported,
             is_committing: false,
             checkpoint: None,
         });

@@ -19,6 +19,8 @@ use metastore_core::state::published::Published;
 use metastore_core::state::quota::CHECKED_AT_APPLY_SINCE;
 use metastore_core::storage::wal::Record;
 
+use super::storage::StoreOp;
+use super::values;
 use crate::cluster::channel::Channel;
 use crate::cluster::requests::{inputs, no_space, read};
 use crate::cluster::storage::{LogOp, vote};
@@ -53,10 +55,8 @@ pub(crate) enum Call {
     Written {
         up_to: u64,
     },
-    Checkpointed {
-        index: u64,
-        result: Result<u64, String>,
-    },
+    /// Any other result or report from the disk.
+    Disk(Input),
     /// The process is about to stop, and transfers leadership first.
     StepDown(Channel<Ending>),
     /// Requests the state hash, after a check of all invariants.
@@ -176,7 +176,11 @@ fn step(
             it.input(at, member.published(), &input);
             Ok(())
         });
-        member.handle(at, activity.describe(input));
+        let input = activity.describe(input);
+        cluster
+            .disk(process.id)
+            .borrow()
+            .without_reads(|| member.handle(at, input));
         process.is_deleting.set(member.is_deleting());
         process
             .deleting_steps
@@ -241,6 +245,12 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
             }
             Output::Corrupt { by_majority, .. } => cluster.declared_corrupt(process, by_majority),
             Output::CorruptionCleared => cluster.declared_sound(process),
+            Output::ValuesRepaired { .. } => cluster.sometimes.saw(Situation::ValuesRepaired),
+            Output::AwaitsValue { .. } => cluster.sometimes.saw(Situation::AwaitedValue),
+            Output::ValueLost { .. } => {
+                values::lost(cluster, process);
+                return false;
+            }
             Output::LearnerPromoted(_) => cluster.sometimes.saw(Situation::AutoPromoted),
             Output::LockKeyCleanupFailed(_) => cluster.sometimes.saw(Situation::LockCleanupFailed),
         }
@@ -253,7 +263,7 @@ fn perform(cluster: &Rc<Cluster>, process: &Rc<Process>, member: &mut Member) ->
 }
 
 /// Passes a write on to the task of the log or of the checkpoints.
-fn perform_disk(cluster: &Rc<Cluster>, process: &Process, op: DiskOp) {
+fn perform_disk(cluster: &Rc<Cluster>, process: &Rc<Process>, op: DiskOp) {
     match op {
         DiskOp::Write {
             ticket,
@@ -278,8 +288,12 @@ fn perform_disk(cluster: &Rc<Cluster>, process: &Process, op: DiskOp) {
                 let longer = targeted::checkpoint_begins(cluster, process.id);
                 process.checkpoint_delay.set(longer);
             }
-            process.checkpoints.push(Some(checkpoint));
+            process
+                .checkpoints
+                .push(Some(StoreOp::Checkpoint(checkpoint)));
         }
+        DiskOp::Stage(call, stage) => process.checkpoints.push(Some(StoreOp::Stage(call, stage))),
+        DiskOp::Read(call, read) => values::read(cluster, process, call, read),
     }
 }
 
@@ -406,6 +420,7 @@ fn ending(process: &Process, pending: &PendingRequest, response: ClientResponse)
             shown: pending.last_published,
         },
         ClientResponse::Members(members) => Ending::Changed(members),
+        ClientResponse::Defragmented(_) => unreachable!("no operation of the history defragments"),
         ClientResponse::LeaderTransferred => Ending::Transferred,
         ClientResponse::Lock(response) => Ending::Wrote(response.created),
     }

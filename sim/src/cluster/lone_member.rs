@@ -11,7 +11,6 @@ use metastore_core::api::response::ClientResponse;
 use metastore_core::config::{AutoCompaction, MemberConfig};
 use metastore_core::member::{Input, Member, Output, Recovered};
 use metastore_core::raft::disk_op::DiskOp;
-use metastore_core::storage::checkpoint::Encoder;
 
 use super::Cluster;
 use super::disk::Disk;
@@ -43,6 +42,7 @@ impl<'a> LoneMember<'a> {
         let settings = MemberConfig {
             auto_compaction: AutoCompaction::Revisions(REVISIONS_KEPT.into()),
             directory_id: disk.directory_id(),
+            values: disk.values,
             ..cluster.settings(id, 1, seed, false)
         };
         let member = Member::new(settings, recovered, Duration::ZERO);
@@ -151,11 +151,14 @@ impl<'a> LoneMember<'a> {
             }
             Output::Disk(DiskOp::Checkpoint(checkpoint)) => {
                 let index = checkpoint.index;
-                let frames = Encoder::new(checkpoint.view, &checkpoint.description.encode());
-                self.disk
-                    .begin_checkpoint(index, frames.collect::<Vec<_>>().concat());
-                let result = self.disk.write_checkpoint(false);
-                return Ok(Some(Input::Checkpointed { index, result }));
+                self.disk.begin_checkpoint(checkpoint);
+                return Ok(Some(super::storage::checkpointed(
+                    index,
+                    self.disk.write_checkpoint(false),
+                )));
+            }
+            Output::Disk(DiskOp::Read(call, read)) => {
+                return Ok(Some(Input::DiskReply(call, self.disk.read(read, 0))));
             }
             Output::Disk(DiskOp::Directories(directories)) => {
                 self.disk.set_directories(directories)

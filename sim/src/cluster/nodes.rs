@@ -12,6 +12,7 @@ use crate::runner::world::World;
 pub(crate) struct Nodes {
     seed: u64,
     segment_bytes: usize,
+    evicts: bool,
     nodes: BTreeMap<u64, Node>,
     next_id: u64,
     /// Members whose nodes were discarded.
@@ -40,6 +41,7 @@ impl Nodes {
         let mut nodes = Self {
             seed: world.seed,
             segment_bytes: world.segment_bytes,
+            evicts: world.values_seed > 0,
             nodes: BTreeMap::new(),
             next_id: world.members + 1,
             discarded: BTreeSet::new(),
@@ -76,6 +78,7 @@ impl Nodes {
             self.segment_bytes,
             Rng::new(self.seed, &format!("{stream} {id}")),
         )
+        .evicting(self.evicts)
     }
 
     /// The state of a member's node. None if it never had one.

@@ -56,7 +56,9 @@ impl Cluster {
         let attributes = MemberAttributes {
             member_id: id,
             name: format!("m{id}"),
-            version: VERSION - u32::from(is_older),
+            // The older release has either of the last two versions.
+            version: VERSION
+                - u32::from(is_older) * if world.seed.is_multiple_of(3) { 1 } else { 2 },
             directory_id: self.disk(id).borrow().directory_id(),
             backend_quota_bytes,
             memory_quota_bytes,
@@ -79,6 +81,10 @@ impl Cluster {
                 Some(_) => Some("cluster.alarms.until_bytes"),
                 None => (state.history_id != 0).then_some("cluster.history_id"),
             };
+            let has_files = published.view.files().bytes() > 0;
+            let field = field
+                .filter(|_| state.version < 3)
+                .or(has_files.then_some("view.files"));
             let entry = || self.reference.borrow().describe(published.applied);
             wrong =
                 field.map(|it| format!("{it} is set at version {}\n{}", state.version, entry()));

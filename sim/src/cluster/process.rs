@@ -11,9 +11,9 @@ use metastore_core::api::error::RequestError;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
+use metastore_core::config::ValueConfig;
 use metastore_core::flight_recorder::Base;
 use metastore_core::member::{Kept, Member, Recovered};
-use metastore_core::state::checkpoint::Checkpoint;
 use metastore_core::state::cluster::VERSION;
 
 use super::channel::Channel;
@@ -21,6 +21,7 @@ use super::clock::Clock;
 use super::connections::Connections;
 use super::driver::{self, Call};
 use super::recording::Recording;
+use super::values;
 use super::watch_streams::{self, PublishedViews, WatchStreams};
 use super::{Cluster, storage};
 use crate::contract::Contract;
@@ -81,7 +82,7 @@ pub(crate) struct Process {
     pub(crate) pending: RefCell<BTreeMap<u64, PendingRequest>>,
     pub(crate) commands: RefCell<BTreeMap<u64, Channel<Result<ClientResponse, RequestError>>>>,
     pub(crate) log: Channel<storage::LogOp>,
-    pub(crate) checkpoints: Channel<Option<Checkpoint>>,
+    pub(crate) checkpoints: Channel<Option<storage::StoreOp>>,
     pub(crate) unwritten_checkpoints: Cell<u64>,
     /// How much longer than usual the next checkpoint takes.
     pub(crate) checkpoint_delay: Cell<Duration>,
@@ -126,7 +127,7 @@ impl PendingRequest {
 }
 
 impl Cluster {
-    pub(super) fn run(self: &Rc<Self>, id: u64, incarnation: u32, recovered: Recovered) {
+    pub(super) fn run(self: &Rc<Self>, id: u64, incarnation: u32, mut recovered: Recovered) {
         let mut rng = Rng::new(self.world.seed, &format!("member {id} {incarnation}"));
         let seed = rng.next_u64();
         let clock = Clock::draw(&mut rng, self.world.clock_rate_ppm_max);
@@ -142,7 +143,7 @@ impl Cluster {
         let replays = (compacted, last.map_or(0, |entry| entry.log_id.index()));
         let observed = Observed::new(&recovered.log.entries);
         let started = clock.at(now());
-        let recording = self.recording(&settings, &recovered, started);
+        let recording = self.recording(&settings, &mut recovered, started);
         let contract = RefCell::new(Contract::new(&settings, &recovered, started));
         let member = match Member::new(settings, recovered, started) {
             Ok(member) => member,
@@ -207,6 +208,7 @@ impl Cluster {
                 _ => BTreeMap::new(),
             },
             directory_id: self.disk(id).borrow().directory_id(),
+            values: self.disk(id).borrow().values,
             ..self.settings(id, incarnation, seed, bootstraps)
         }
     }
@@ -218,6 +220,9 @@ impl Cluster {
             Rc::clone(self),
             Rc::clone(&process),
         ));
+        if self.world.values_seed > 0 {
+            spawn_local(values::tend(Rc::clone(self), Rc::clone(&process)));
+        }
         let world = &self.world;
         if world.watch_clients
             + world.watch_resume_clients
@@ -232,7 +237,7 @@ impl Cluster {
     fn recording(
         &self,
         settings: &MemberConfig,
-        recovered: &Recovered,
+        recovered: &mut Recovered,
         now: Duration,
     ) -> Recording {
         let mut recording = Recording::default();
@@ -266,6 +271,7 @@ impl Cluster {
             snapshot_entries: self.world.snapshot_entries,
             catch_up_entries: self.world.catch_up_entries,
             checkpoint_wal_bytes: self.world.checkpoint_wal_bytes,
+            values: ValueConfig::with_budget(1 << 30),
             checkpoint_entries: self.world.checkpoint_entries(),
             auto_compaction: match self.world.retention_ms {
                 0 => AutoCompaction::Off,

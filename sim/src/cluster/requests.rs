@@ -16,6 +16,7 @@ use metastore_core::member::membership_rules::{self, Contact};
 use metastore_core::member::{Input, InputBatch, Member};
 use metastore_core::mvcc::View;
 use metastore_core::mvcc::work::Work;
+use metastore_core::mvcc::{Load, Wait};
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
 
@@ -73,9 +74,7 @@ pub(super) fn inputs(
                 up_to,
                 result: Ok(()),
             }),
-            Call::Checkpointed { index, result } => {
-                batch.push(Input::Checkpointed { index, result });
-            }
+            Call::Disk(input) => batch.push(input),
             Call::Peer { from, message } => {
                 coverage::receives(cluster, &message);
                 cluster
@@ -280,10 +279,13 @@ pub(super) fn read(process: &Process, op: &Op) -> Ending {
 /// The response to a range as its client decodes it. At every other revision it is encoded piece by piece, as a large one is
 /// on a server.
 pub(crate) fn range_as_sent(view: &View, range: &RangeRequest) -> Result<RangeResponse, KvError> {
-    let selection = view.select_range(range, &mut Work::at_most(u64::MAX))?;
+    let mut selection = view.select_range(range, &mut Work::at_most(u64::MAX))?;
     let decoded = match view.revision() % 2 {
-        0 => RangeResponse::decode(selection.into_message()),
+        0 => Ok(super::values::decode(selection.into_message())),
         _ => {
+            selection
+                .load(Wait::Never)
+                .expect("checkers read intact files");
             let mut bytes = Vec::new();
             selection.encode(&mut bytes);
             assert_eq!(bytes.len(), selection.encoded_len(), "the announced length");

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use madsim::time::sleep;
 use metastore_checkers::Failure;
+use metastore_core::member::Input;
+use metastore_core::raft::disk_op::Stage;
 use metastore_core::raft::types::Vote;
 use metastore_core::state::checkpoint::Checkpoint;
-use metastore_core::storage::checkpoint::Encoder;
 use metastore_core::storage::codec;
 use metastore_core::storage::directories::Directories;
 use metastore_core::storage::wal::Record;
+use metastore_disk::store::Written;
 
 use crate::cluster::driver::Call;
 use crate::cluster::{Cluster, Process, bump};
@@ -36,6 +38,12 @@ pub(crate) enum LogOp {
     },
     /// Only wakes the task.
     Nothing,
+}
+
+/// Work for the checkpoint task, in order.
+pub(crate) enum StoreOp {
+    Checkpoint(Box<Checkpoint>),
+    Stage(u64, Stage),
 }
 
 /// Where in a disk write the power fails.
@@ -189,17 +197,49 @@ async fn wait_for_sync(cluster: &Rc<Cluster>, process: &Rc<Process>) -> Option<(
 }
 
 /// Writes the checkpoints of one process, one after the other.
-pub(crate) async fn write_checkpoints(cluster: Rc<Cluster>, process: Rc<Process>) {
-    while let Some(checkpoint) = process.checkpoints.recv().await {
-        if !process.alive.get()
-            || write_checkpoint(&cluster, &process, checkpoint)
-                .await
-                .is_none()
+pub(crate) async fn write_checkpoints(cluster: Rc<Cluster>, process: Rc<Process>) -> Option<()> {
+    loop {
+        match process
+            .checkpoints
+            .recv()
+            .await
+            .filter(|_| process.alive.get())?
         {
-            return;
+            StoreOp::Checkpoint(checkpoint) => {
+                write_checkpoint(&cluster, &process, checkpoint).await?;
+                process.unwritten_checkpoints.update(|it| it - 1);
+            }
+            StoreOp::Stage(call, stage) => {
+                wait_while_hung(&cluster, &process).await;
+                process.alive.get().then_some(())?;
+                cluster.sometimes.saw(Situation::ValuesStaged);
+                let reply = cluster
+                    .disk(process.id)
+                    .borrow_mut()
+                    .stage(&stage, checkpoints_fail(&cluster, process.id));
+                process
+                    .inbox
+                    .push(Call::Disk(Input::DiskReply(call, reply)));
+            }
         }
-        let unwritten = &process.unwritten_checkpoints;
-        unwritten.set(unwritten.get() - 1);
+    }
+}
+
+fn checkpoints_fail(cluster: &Cluster, id: u64) -> bool {
+    cluster
+        .active_faults
+        .borrow()
+        .get(&id)
+        .is_some_and(|node| node.checkpoints_fail > 0)
+}
+
+/// The input with the result of a checkpoint.
+pub(super) fn checkpointed(index: u64, result: Result<Written, String>) -> Input {
+    let files = result.as_ref().ok().and_then(|it| it.files.clone());
+    Input::Checkpointed {
+        index,
+        result: result.map(|it| it.bytes),
+        files,
     }
 }
 
@@ -207,20 +247,11 @@ pub(crate) async fn write_checkpoints(cluster: Rc<Cluster>, process: Rc<Process>
 async fn write_checkpoint(
     cluster: &Rc<Cluster>,
     process: &Rc<Process>,
-    checkpoint: Checkpoint,
+    checkpoint: Box<Checkpoint>,
 ) -> Option<()> {
-    let Checkpoint {
-        index,
-        view,
-        description,
-        awaited: _,
-    } = checkpoint;
-    let pieces = cluster.world.limits().chunk_bytes;
-    let frames = Encoder::with_frames(view, &description.encode(), pieces);
-    let bytes = frames.collect::<Vec<_>>().concat();
-    let length = bytes.len() as u64;
+    let index = checkpoint.index;
     let disk = cluster.disk(process.id);
-    disk.borrow_mut().begin_checkpoint(index, bytes);
+    disk.borrow_mut().begin_checkpoint(checkpoint);
     let takes = cluster
         .fault_rng
         .borrow_mut()
@@ -232,12 +263,7 @@ async fn write_checkpoint(
     {
         return None;
     }
-    let id = process.id;
-    let active_faults = cluster.active_faults.borrow();
-    let fails = active_faults
-        .get(&id)
-        .is_some_and(|node| node.checkpoints_fail > 0);
-    drop(active_faults);
+    let (id, fails) = (process.id, checkpoints_fail(cluster, process.id));
     let result = disk.borrow_mut().write_checkpoint(fails);
     if let Err(error) = &result {
         assert!(fails, "no operation has failed: {error}");
@@ -247,7 +273,7 @@ async fn write_checkpoint(
         cluster.sometimes.saw_if(installs, Situation::InstallFailed);
         let words = format_args!("m{id} cannot write its checkpoint at {index}");
         cluster.trace.tell(id, Kind::Storage, words);
-        process.inbox.push(Call::Checkpointed { index, result });
+        process.inbox.push(Call::Disk(checkpointed(index, result)));
         return Some(());
     }
     if !fails {
@@ -255,18 +281,19 @@ async fn write_checkpoint(
         report_space(cluster, id, checked);
     }
     bump(&cluster.counts.checkpoints);
+    let length = result.as_ref().map_or(0, |it| it.bytes);
     let words = format_args!("m{id} wrote a checkpoint at {index}, {length} bytes");
     cluster.trace.tell(id, Kind::Checkpoint, words);
     if crash_at(cluster, process, CrashPoint::After, "after a checkpoint") {
         cluster.sometimes.saw(Situation::CheckpointUnconfirmed);
         return None;
     }
-    process.inbox.push(Call::Checkpointed { index, result });
+    process.inbox.push(Call::Disk(checkpointed(index, result)));
     Some(())
 }
 
 /// Waits while the disk of a process hangs.
-async fn wait_while_hung(cluster: &Cluster, process: &Process) {
+pub(super) async fn wait_while_hung(cluster: &Cluster, process: &Process) {
     let hangs = || {
         let active_faults = cluster.active_faults.borrow();
         active_faults

@@ -1,7 +1,9 @@
-//! A member writes a checkpoint exactly when its configuration says so, and then drops the WAL that it covers.
+//! A member writes a checkpoint when its configuration says so, and then drops the WAL that no follower may need. While it
+//! writes one, it takes no further values beyond their budget.
 
 use metastore_core::member::{Input, Member, Output, Recovered};
 use metastore_core::raft::disk_op::DiskOp;
+use metastore_core::state::checkpoint::Checkpoint;
 
 use super::{Monitor, Step, Verdict};
 
@@ -13,8 +15,12 @@ pub(super) struct Checkpoints {
     wal_bytes: u64,
     /// The indexes of the checkpoints that are being written, including those of incoming snapshots.
     unfinished: Vec<u64>,
-    /// The checkpoint that has become durable in this step.
+    /// The newest durable checkpoint of this process, and the index up to which the WAL is dropped.
     durable: Option<u64>,
+    dropped: Option<u64>,
+
+    /// While its own checkpoint is written: how many views have added values although there were too many.
+    excess_views: Option<u32>,
 }
 
 impl Checkpoints {
@@ -39,13 +45,24 @@ impl Checkpoints {
     }
 }
 
+/// Whether the values give a reason for a checkpoint that the WAL does not call for.
+fn has_file_work(Checkpoint { plan, view, .. }: &Checkpoint) -> bool {
+    plan.as_ref().is_some_and(|it| {
+        it.is_urgent || it.finds_garbage || !it.repaired.is_empty() || view.files().is_unfinished
+    })
+}
+
 impl Monitor for Checkpoints {
     fn input(&mut self, _: &Step<'_>, input: &Input) {
-        if let Input::Checkpointed { index, result } = input {
+        if let Input::Checkpointed { index, result, .. } = input {
             self.unfinished.retain(|it| it != index);
+            self.excess_views = None;
             if let Ok(bytes) = result {
-                (self.index, self.file_bytes, self.durable) =
-                    (self.index.max(*index), *bytes, Some(*index));
+                (self.index, self.file_bytes, self.durable) = (
+                    self.index.max(*index),
+                    *bytes,
+                    self.durable.max(Some(*index)),
+                );
             }
         }
     }
@@ -61,28 +78,56 @@ impl Monitor for Checkpoints {
             Output::Disk(DiskOp::Checkpoint(checkpoint)) => {
                 let index = checkpoint.index;
                 if !checkpoint.awaited {
+                    let is_due = self.is_due(step)
+                        || self.unfinished.is_empty() && has_file_work(checkpoint);
                     ensure!(
-                        self.is_due(step),
+                        is_due,
                         "its checkpoint at entry {index} is not due: {self:?}"
                     );
-                    (self.index, self.wal_bytes) = (index, 0);
+                    let is_allowed = step.published.cluster.version >= 4;
+                    ensure!(
+                        checkpoint.plan.is_some() == is_allowed,
+                        "its checkpoint has the format of another version"
+                    );
+                    (self.index, self.wal_bytes, self.excess_views) = (index, 0, Some(0));
                 }
                 self.unfinished.push(index);
             }
             Output::Disk(DiskOp::DropCovered { index }) => {
+                self.dropped = Some(*index);
                 ensure!(
-                    self.durable.take() == Some(*index),
+                    self.dropped <= self.durable,
                     "it drops its WAL up to entry {index} without a durable checkpoint"
                 );
+            }
+            Output::Publish(next) => {
+                let (before, values) = (step.published, step.config.values);
+                let mut records = (before.view.revision() + 1..=next.view.revision())
+                    .flat_map(|it| next.view.records(it));
+                if before.resident_value_bytes.min(next.resident_value_bytes)
+                    > values.budget_bytes + values.slack_bytes
+                    && next.resident_value_bytes > before.resident_value_bytes
+                    && before.removed_bytes == next.removed_bytes
+                    && records.any(|it| !it.is_tombstone())
+                    && let Some(views) = &mut self.excess_views
+                {
+                    // Eviction may make room between two views, and an entry may have begun earlier.
+                    *views += 1;
+                    ensure!(
+                        *views <= 4,
+                        "it keeps adding to {} bytes of values: {values:?}",
+                        before.resident_value_bytes
+                    );
+                }
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn end_step(&mut self, step: &Step<'_>, _: &Member) -> Verdict {
+    fn end_step(&mut self, step: &Step<'_>, member: &Member) -> Verdict {
         ensure!(
-            self.durable.is_none(),
+            self.dropped == self.durable || member.has_unloaded_entries(),
             "it keeps the WAL that a checkpoint covers: {self:?}"
         );
         ensure!(

@@ -30,6 +30,8 @@ pub(super) struct Leadership {
     has_hashes: bool,
     /// Whether it has sent a snapshot in this step without giving any peer the time to compare hashes.
     has_sent_unverified: bool,
+    /// Whether it has begun a snapshot with too few voters for a comparison. That one goes on when more are added.
+    has_begun_alone: bool,
 }
 
 impl Monitor for Leadership {
@@ -136,9 +138,10 @@ impl Monitor for Leadership {
                 .into_iter()
                 .flat_map(|it| it.membership().get_joint_config());
             ensure!(
-                configs.any(|it| it.len() < 3),
+                self.has_begun_alone || configs.any(|it| it.len() < 3),
                 "it sends a snapshot that no other voter could verify yet"
             );
+            self.has_begun_alone = true;
         }
         // Without a receiver or an applied entry, a check sends nothing.
         if self.is_corrupt || published.members.len() < 2 || published.applied == 0 {

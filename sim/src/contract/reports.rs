@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use metastore_core::api::error::RequestError;
+use metastore_core::member::Input;
 use metastore_core::member::{Member, Output};
+use metastore_core::raft::disk_op::DiskReply;
 use metastore_core::state::published::Published;
 
 use super::{Monitor, Step, Verdict};
@@ -17,6 +19,8 @@ pub(super) struct Reports {
     corruption: Option<bool>,
     /// Whether a new compact revision still awaits the report that its records are removed.
     is_compacting: bool,
+    /// Whether this step has loaded values. It may evict them again before it publishes.
+    has_loaded: bool,
 }
 
 impl Reports {
@@ -31,10 +35,21 @@ impl Reports {
                 it.bytes_in_use,
             )
         };
+        let has_moved_values = || {
+            !std::sync::Arc::ptr_eq(new.view.files(), old.view.files())
+                || new
+                    .view
+                    .held()
+                    .map(|it| it.is_evicted())
+                    .ne(old.view.held().map(|it| it.is_evicted()))
+        };
         let is_new = status(new) != status(old)
             || (&new.rejection, &new.members) != (&old.rejection, &old.members);
         ensure!(
-            is_new || !self.has_started,
+            is_new
+                || std::mem::take(&mut self.has_loaded)
+                || has_moved_values()
+                || !self.has_started,
             "it publishes a view in which nothing has changed"
         );
         ensure!(
@@ -72,6 +87,10 @@ impl Reports {
 }
 
 impl Monitor for Reports {
+    fn input(&mut self, _: &Step<'_>, input: &Input) {
+        self.has_loaded = matches!(input, Input::DiskReply(_, DiskReply::Values(_)));
+    }
+
     fn output(&mut self, step: &Step<'_>, output: &Output) -> Verdict {
         let member = |id| {
             step.published

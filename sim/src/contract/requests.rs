@@ -225,10 +225,10 @@ impl Monitor for Requests {
     }
 }
 
-/// A lock call waits until its outcome is known, and a physical compaction until its records are removed.
+/// A lock call waits until its outcome is known, and a physical compaction or a defragmentation until it is done.
 fn has_deadline(request: &ClientRequest) -> bool {
     match request {
-        Lock(_) => false,
+        Lock(_) | ClientRequest::Defragment => false,
         Propose(command) => !matches!(command.request(), Request::Compact(it) if it.physical),
         _ => true,
     }

@@ -19,7 +19,7 @@ pub(super) struct WalStall {
     /// The tokens of the proposals of this step that have no response, and whether they must be rejected.
     proposals: Vec<u64>,
     rejects: bool,
-    /// Until when it has another reason to hand over: a request, or its corruption.
+    /// Until when it has another reason to hand over: a request, a lost value, or its corruption.
     may_hand_over_until: Duration,
     /// The term and the time of its last handover because of its disk.
     handed_over: Option<(u64, Duration)>,
@@ -119,6 +119,11 @@ impl Monitor for WalStall {
                     began: step.now,
                     is_vote,
                 });
+            }
+            Output::AwaitsValue { .. } => {
+                self.may_hand_over_until = self
+                    .may_hand_over_until
+                    .max(step.now + step.config.request_timeout)
             }
             Output::Corrupt { .. } => self.may_hand_over_until = Duration::MAX,
             Output::Publish(new) if new.term != step.published.term => {

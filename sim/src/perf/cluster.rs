@@ -10,6 +10,7 @@ use std::time::Duration;
 use metastore_core::api::command::Request;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::config::AutoCompaction;
+use metastore_core::config::ValueConfig;
 use metastore_core::config::{MemberConfig, MemberLimits};
 use metastore_core::member::Output;
 use metastore_core::member::{Input, InputBatch};
@@ -381,6 +382,7 @@ fn inputs(node: &mut Node, calls: Vec<Call>, puts: &mut u64) -> Vec<Input> {
                 result: Ok(()),
             }),
             Call::Checkpointed(index) => batch.push(Input::Checkpointed {
+                files: None,
                 index,
                 result: Ok(1),
             }),
@@ -432,6 +434,7 @@ fn settings(id: u64, members: u64, seed: u64) -> MemberConfig {
         request_timeout: Duration::from_secs(7),
         snapshot_entries: 10_000,
         catch_up_entries: 5000,
+        values: ValueConfig::with_budget(1 << 30),
         checkpoint_wal_bytes: 256 << 20,
         checkpoint_entries: None,
         auto_compaction: AutoCompaction::Off,

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use metastore_core::mvcc::work::Work;
 use metastore_core::mvcc::{Compaction, View};
 use metastore_model::Model;
 use metastore_proto::etcdserverpb::{HashKvResponse, RangeRequest, ResponseHeader};
@@ -60,6 +61,8 @@ fn of_change(change: &Event, compacted: i64) -> Retained<'_> {
 pub(super) struct Sizes {
     pub(super) records: u64,
     pub(super) indexes: u64,
+    /// What values of more than 256 bytes take beyond 32 bytes each.
+    pub(super) evictable: u64,
     /// The records under each prefix that has a quota.
     pub(super) prefixes: BTreeMap<Vec<u8>, u64>,
 }
@@ -84,6 +87,9 @@ impl Sizes {
 
     fn add(&mut self, record: &Retained<'_>) {
         self.records += record.bytes();
+        self.evictable += Some(record.kv.value.len() as u64)
+            .filter(|it| *it > 256)
+            .map_or(0, |it| it - 32);
         self.indexes += 48 + if record.is_first { 144 } else { 0 };
         for (_, bytes) in self
             .prefixes
@@ -177,7 +183,12 @@ pub(super) fn check_compaction(
 pub(super) fn check(view: &View, model: &Model) -> Result<(), String> {
     let mut expected: Vec<&KeyValue> = retained(model).map(|it| it.kv).collect();
     expected.sort_by_key(|kv| &kv.key);
-    let (mut found, mut expected) = (view.retained(), expected.into_iter());
+    let load = |it| {
+        Work::at_most(u64::MAX)
+            .load(view, it)
+            .expect("checkers read intact files")
+    };
+    let (mut found, mut expected) = (view.retained().map(load), expected.into_iter());
     loop {
         match (found.next(), expected.next()) {
             (None, None) => return Ok(()),

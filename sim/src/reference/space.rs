@@ -47,9 +47,16 @@ impl Model {
     pub(crate) fn usage(&self) -> Usage {
         let revisions = (self.kv.revision() - self.kv.compact_revision().max(1)).unsigned_abs();
         let (sizes, leases) = (&self.sizes, self.leases.len() as u64);
+        let (overhead, evicts) = (sizes.indexes + 64 * revisions, self.cluster.version >= 4);
+        let keys = if evicts {
+            sizes.records - sizes.evictable + overhead - (overhead / 2).min(sizes.evictable / 48)
+        } else {
+            sizes.records + overhead
+        };
         Usage {
             bytes: sizes.records + 64 * leases,
-            memory_bytes: sizes.records + sizes.indexes + 64 * revisions + 256 * leases,
+            memory_bytes: keys + 256 * leases,
+            evicts,
         }
     }
 

@@ -194,6 +194,7 @@ impl Reference {
             compactions,
             // The log does not determine these. Other checkers watch them.
             removed_bytes: _,
+            resident_value_bytes: _,
             committed: _,
             term: _,
             leader: _,

@@ -22,6 +22,8 @@ const ALL: [(Size, [usize; 3], Situation); SIZES] = [
     (Size::RangesBeforeCompaction, [0, 1, 2], Situation::TxnWaitedForCompaction),
     (Size::RequestNumbers, [1, 4, 16], Situation::RequestNumberDropped),
     (Size::EntryWork, [5000, 6000, 8000], Situation::TxnRolledBack),
+    (Size::PageLocations, [1, 2, 8], Situation::LocationPageSplit),
+    (Size::SortWindowsBytes, [1, 4, 16], Situation::SortedInWindows),
     (Size::LedTerms, [1, 2, 3], Situation::LedTermDropped),
 ];
 

@@ -29,6 +29,7 @@ use crate::reference::difference::{brief, same};
 use crate::story::event::Kind;
 
 mod store;
+pub(super) mod values;
 
 /// Enough for an election and a commit on the slowest links and disks of these worlds.
 const RESPONSE_MAX: Duration = Duration::from_millis(500);

@@ -80,9 +80,13 @@ impl Filler<'_> {
         }
         let step = usize::try_from(quota / 10).expect("a small quota");
         self.empty().await?;
-        self.repeat_grown_value(step).await?;
+        // Long values do not count against memory, so only long keys can fill a store without another quota.
+        let counts_values = published.limits.backend.is_some() || quota == PREFIX_QUOTA;
+        if counts_values {
+            self.repeat_grown_value(step).await?;
+        }
         self.empty().await?;
-        self.fill_and_leave(step).await?;
+        self.fill_and_leave(step, counts_values).await?;
         self.empty().await
     }
 
@@ -103,13 +107,18 @@ impl Filler<'_> {
         Err(Stop::Failed("a value is written again without end".into()))
     }
 
-    async fn fill_and_leave(&self, step: usize) -> Result<(), Stop> {
+    async fn fill_and_leave(&self, step: usize, counts_values: bool) -> Result<(), Stop> {
         self.must_fit("a put", Request::Put(put("s/pod", POD_BYTES)))
             .await?;
         let mut number = 0;
         for bytes in [step, step / 10, 0] {
+            let (width, bytes) = if counts_values {
+                (0, bytes)
+            } else {
+                (bytes, 0)
+            };
             while self
-                .fits(Request::Put(put(&format!("s/{number}"), bytes)))
+                .fits(Request::Put(put(&format!("s/{number:width$}"), bytes)))
                 .await?
             {
                 number += 1;

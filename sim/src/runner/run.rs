@@ -299,6 +299,7 @@ async fn liveness(cluster: &Rc<Cluster>) -> Result<(), Failure> {
         .trace
         .tell(None, Kind::Phase, format_args!("the recovery phase begins"));
     cluster.faults_enabled.set(false);
+    crate::cluster::values::undo_rot(cluster);
     cluster.network.borrow_mut().stop_losses();
     // The tasks of the scheduled faults notice.
     sleep(Duration::from_millis(100)).await;

@@ -111,6 +111,8 @@ pub(crate) struct World {
     pub(crate) size_seed: u64,
     /// The seed for lowering the sizes that are not part of a member's configuration. 0 keeps the server's values.
     pub(crate) constants_seed: u64,
+    /// The seed for the budgets for values, which are down to zero. If it is odd, value files rot. 0 keeps all in memory.
+    pub(crate) values_seed: u64,
     /// The election timeout. The heartbeat interval is a tenth of it.
     pub(crate) election_ms: u64,
     /// The scheduled faults.
@@ -318,6 +320,8 @@ impl World {
         self.size_seed = small.between(1, 1_000_000) * u64::from(small.permille(500));
         let mut constants = Rng::new(self.seed, "constants");
         self.constants_seed = constants.between(1, 1_000_000) * u64::from(constants.permille(500));
+        let mut values = Rng::new(self.seed, "values");
+        self.values_seed = values.between(1, 1_000_000) * u64::from(values.permille(400));
         let mut haste = Rng::new(self.seed, "election timeout");
         // Only where round trips take far less, even on slow links.
         self.election_ms = match (self.message_ms_max, haste.index(8)) {
@@ -384,6 +388,7 @@ impl World {
             transfer_bytes: draw(usual.transfer_bytes, [1, 500, 4_000]),
             apply_work: draw(1 << 18, [64, 320, 1_280]) as u64,
             apply_pause: Duration::from_micros(draw(100, [200, 1_000, 3_000]) as u64),
+            log_bytes_on_disk_max: draw(usual.log_bytes_on_disk_max, [0, 0, 10_000]),
         }
     }
 

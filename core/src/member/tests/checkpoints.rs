@@ -19,7 +19,14 @@ impl Cluster {
 
     fn confirm_checkpoint(&mut self, id: u64, index: u64) {
         let result = Ok(1);
-        self.handle(id, Input::Checkpointed { index, result });
+        self.handle(
+            id,
+            Input::Checkpointed {
+                index,
+                result,
+                files: None,
+            },
+        );
         self.pass(Duration::from_millis(500));
     }
 }
@@ -74,7 +81,14 @@ fn a_snapshot_is_installed_as_soon_as_the_disk_takes_its_checkpoint() {
         panic!("the snapshot alone: {:?}", cluster.unconfirmed);
     };
     let result = Err("no space left on device".into());
-    cluster.handle(behind, Input::Checkpointed { index, result });
+    cluster.handle(
+        behind,
+        Input::Checkpointed {
+            index,
+            result,
+            files: None,
+        },
+    );
     cluster.pass(Duration::from_secs(2));
     assert_eq!(cluster.members[&behind].published().view.revision(), 1);
     let again = *cluster.unconfirmed.last().expect("it is tried again");

@@ -55,3 +55,12 @@ fn no_learner_is_promoted_without_the_setting() {
     cluster.pass(SECONDS);
     assert_eq!(learners(&cluster), [2]);
 }
+
+#[test]
+fn a_single_voter_with_a_learner_needs_a_read_index() {
+    assert!(
+        !with_learner(false).members[&1]
+            .published()
+            .reads_need_no_quorum
+    );
+}

@@ -223,7 +223,14 @@ fn a_leader_asks_for_the_end_of_a_slow_installation_until_there_is_one() {
     // The first answers are lost without a word.
     cluster.lost_snapshot_replies = 2;
     let (index, result) = (installed, Ok(1));
-    cluster.handle(behind, Input::Checkpointed { index, result });
+    cluster.handle(
+        behind,
+        Input::Checkpointed {
+            index,
+            result,
+            files: None,
+        },
+    );
     assert!(cluster.members[&behind].published().applied >= installed);
     cluster.put(leader, 3_000_000, "after");
     cluster.pass(Duration::from_secs(4));
@@ -271,7 +278,14 @@ fn a_member_that_writes_a_snapshot_to_its_disk_goes_on_voting() {
     // That of the leader before, and that of the new one.
     for index in std::mem::take(&mut cluster.unconfirmed) {
         let result = Ok(1);
-        cluster.handle(behind, Input::Checkpointed { index, result });
+        cluster.handle(
+            behind,
+            Input::Checkpointed {
+                index,
+                result,
+                files: None,
+            },
+        );
     }
     cluster.put(next, 3_000_000, "after");
     cluster.pass(Duration::from_secs(10));

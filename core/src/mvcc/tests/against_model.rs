@@ -150,7 +150,7 @@ proptest! {
                     prop_assert_eq!(&read_both_ways(&store.view(), range).map_err(Error::of), &response);
                     let limits = crate::api::validate::TxnLimits::default();
                     if let (Ok(()), Ok(response)) = (crate::api::validate::range_stream(range, &limits), response) {
-                        let chunks: Vec<_> = store.view().range_stream(range, 12).expect("the range succeeds").collect();
+                        let chunks: Vec<_> = store.view().range_stream(range, 12).expect("the range succeeds").map(|it| it.into_response()).collect();
                         prop_assert_eq!(merged(chunks), response);
                     }
                 }

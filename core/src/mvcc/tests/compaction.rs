@@ -208,13 +208,16 @@ fn a_stream_detects_that_its_revision_was_compacted() {
         .view()
         .range_stream(&everything(3), 1)
         .expect("readable");
-    assert_eq!(stream.next().map(|chunk| chunk.kvs.len()), Some(1));
+    assert_eq!(
+        stream.next().map(|chunk| chunk.into_response().kvs.len()),
+        Some(1)
+    );
     assert!(!stream.overtaken_by(3));
     assert!(stream.overtaken_by(4));
-    let last = stream.next().expect("a second chunk");
+    let last = stream.next().expect("a second chunk").into_response();
     assert_eq!(
         (last.count, last.header.expect("in the last").revision),
         (2, 4)
     );
-    assert_eq!(stream.next(), None);
+    assert!(stream.next().is_none());
 }

@@ -22,7 +22,11 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
             continue;
         }
         exists = true;
-        if !holds_for(Some(record), compare) {
+        let is_true = match record.is_evicted() && compare.target == CompareTarget::Value as i32 {
+            true => matches(evicted_order(view, record, compare, work)?, compare),
+            false => holds_for(Some(record), compare),
+        };
+        if !is_true {
             return Ok(false);
         }
     }
@@ -34,7 +38,7 @@ pub(super) fn holds(view: &View, compare: &Compare, work: &mut Work) -> Result<b
 /// The cost of comparing one key.
 fn scan_cost(record: &Record, compare: &Compare) -> u64 {
     let bytes = match &compare.target_union {
-        Some(TargetUnion::Value(given)) => record.value().len().min(given.len()),
+        Some(TargetUnion::Value(given)) => record.value_len().min(given.len()),
         _ => 0,
     };
     Work::SCAN + Work::for_bytes(bytes as u64)
@@ -42,18 +46,42 @@ fn scan_cost(record: &Record, compare: &Compare) -> u64 {
 
 fn holds_for(record: Option<&Record>, compare: &Compare) -> bool {
     let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Value) => {
-            let given = match &compare.target_union {
-                Some(TargetUnion::Value(value)) => value.as_slice(),
-                _ => &[],
-            };
-            record.map_or(&[][..], Record::value).cmp(given)
-        }
+        Ok(CompareTarget::Value) => record
+            .map_or(&[][..], Record::value)
+            .cmp(given_value(compare)),
         Ok(target) => record
             .map_or(0, |record| stored(record, target))
             .cmp(&given(compare, target)),
         Err(_) => Ordering::Equal,
     };
+    matches(ordering, compare)
+}
+
+/// How the value of an evicted record compares with the one in the request.
+fn evicted_order(
+    view: &View,
+    record: &Record,
+    compare: &Compare,
+    work: &mut Work,
+) -> Result<Ordering, KvError> {
+    let given = given_value(compare);
+    match &mut work.compared {
+        Some(compared) => {
+            let rest = KeyRange::new(record.key(), &compare.range_end);
+            compared.order(record, given, view.newest_retained(rest))
+        }
+        None => Ok(work.load(view, record)?.value().cmp(given)),
+    }
+}
+
+fn given_value(compare: &Compare) -> &[u8] {
+    match &compare.target_union {
+        Some(TargetUnion::Value(value)) => value,
+        _ => &[],
+    }
+}
+
+fn matches(ordering: Ordering, compare: &Compare) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),
         Ok(CompareResult::NotEqual) => ordering.is_ne(),

@@ -80,7 +80,8 @@ fn chunks_in_order_become_the_same_snapshot() {
     let state = state();
     let chunks = chunks(&state, 1, 1);
     assert!(chunks.len() > 6);
-    let mut incoming = IncomingSnapshot::new(Duration::from_secs(1));
+    let mut incoming =
+        IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     assert_complete(handle_all(&mut incoming, chunks), &state);
     assert!(!incoming.is_receiving());
 }
@@ -95,7 +96,8 @@ fn reordered_and_repeated_chunks_become_the_same_snapshot() {
     }
     chunks.insert(3, chunks[1].clone());
     chunks.swap(count, count - 1);
-    let mut incoming = IncomingSnapshot::new(Duration::from_secs(1));
+    let mut incoming =
+        IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     assert_complete(handle_all(&mut incoming, chunks), &state);
 }
 
@@ -104,7 +106,8 @@ fn the_newest_request_gets_the_result_and_later_ones_get_the_same() {
     let state = state();
     let chunks = chunks(&state, 1, 1);
     let last = chunks[chunks.len() - 1].clone();
-    let mut incoming = IncomingSnapshot::new(Duration::from_secs(1));
+    let mut incoming =
+        IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     let installation = assert_complete(handle_all(&mut incoming, chunks.clone()), &state);
     for call in [100, 102, 101] {
         let result = incoming.handle_chunk(call, last.clone(), NOW);
@@ -129,7 +132,8 @@ fn the_last_chunk_alone_does_not_ask_for_the_result() {
     let mut few = chunks(&state, 1, 1);
     few.truncate(2);
     few[1].last = true;
-    let mut incoming = IncomingSnapshot::new(Duration::from_secs(1));
+    let mut incoming =
+        IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     for call in 0..3 {
         let result = incoming.handle_chunk(call, few[1].clone(), NOW);
         assert!(matches!(result, ChunkResult::Acknowledged));
@@ -140,7 +144,8 @@ fn the_last_chunk_alone_does_not_ask_for_the_result() {
 fn a_newer_transfer_replaces_an_older_one_whose_late_chunks_are_rejected() {
     let state = state();
     let (old, new) = (chunks(&state, 1, 7), chunks(&state, 2, 1));
-    let mut incoming = IncomingSnapshot::new(Duration::from_secs(1));
+    let mut incoming =
+        IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     handle_all(&mut incoming, old[..3].iter().cloned());
     handle_all(&mut incoming, new[..3].iter().cloned());
     let late = handle_all(&mut incoming, old[3..].iter().cloned());
@@ -161,7 +166,8 @@ fn a_damaged_chunk_ends_the_transfer() {
     let mut frame = chunks[2].frame.to_vec();
     frame[100] ^= 1;
     chunks[2].frame = frame.into();
-    let mut incoming = IncomingSnapshot::new(Duration::from_secs(1));
+    let mut incoming =
+        IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     let rejected = handle_all(&mut incoming, chunks[..3].iter().cloned());
     assert!(matches!(rejected, ChunkResult::Rejected(_)));
     assert!(!incoming.is_receiving());
@@ -174,7 +180,8 @@ fn a_chunk_too_far_ahead_ends_the_transfer() {
     let state = state();
     let mut chunks = chunks(&state, 1, 1);
     let far = chunks.remove(CHUNKS_MAX);
-    let mut incoming = IncomingSnapshot::new(Duration::from_secs(1));
+    let mut incoming =
+        IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     let rejected = handle_all(&mut incoming, [far]);
     assert!(matches!(rejected, ChunkResult::Rejected(_)));
     assert!(!incoming.is_receiving());
@@ -183,7 +190,8 @@ fn a_chunk_too_far_ahead_ends_the_transfer() {
 #[test]
 fn a_transfer_without_chunks_is_dropped_at_its_deadline() {
     let state = state();
-    let mut incoming = IncomingSnapshot::new(Duration::from_secs(1));
+    let mut incoming =
+        IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     handle_all(&mut incoming, chunks(&state, 1, 1).into_iter().take(2));
     let deadline = incoming.deadline().expect("a snapshot is incomplete");
     incoming.drop_expired(deadline - Duration::from_nanos(1));

@@ -119,6 +119,8 @@ fn layout_of_requests() {
         "0701fbe803fcefbeadde"
     );
     assert_eq!(hex(&Request::ListMembers), "08");
+    assert_eq!(hex(&Request::Values(Vec::new())), "0900");
+    assert_eq!(hex(&Request::Snapshot(5)), "0a05");
 }
 
 #[test]
@@ -142,6 +144,7 @@ fn layout_of_replies() {
     assert_eq!(hex(&Reply::Failed("no".into())), "06026e6f");
     let members = vec![(3, vec!["u".to_owned()])];
     assert_eq!(hex(&Reply::Members(members)), "070103010175");
+    assert_eq!(hex(&Reply::Values(Vec::new())), "0800");
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl State {
     }
 
     fn used(&self) -> u64 {
-        Usage::of(self.kv()).bytes
+        self.usage().bytes
     }
 }
 
@@ -123,9 +123,9 @@ fn a_transaction_is_charged_for_its_more_expensive_branch_and_for_the_values_tha
 }
 
 #[test]
-fn small_requests_that_write_large_values_again_stay_within_the_memory() {
+fn below_version_4_small_requests_that_write_large_values_again_stay_within_the_memory() {
     let mut state = State::new();
-    state.publish_limits(1, VERSION, 0, QUOTA);
+    state.publish_limits(1, 3, 0, QUOTA);
     let keys = ["a", "b", "c"];
     for key in keys {
         state.run(Request::Put(put(key, 100_000))).unwrap();
@@ -136,6 +136,12 @@ fn small_requests_that_write_large_values_again_stay_within_the_memory() {
         .collect();
     assert_eq!(errors, vec![SpaceError::Memory; 87]);
     assert!(state.kv().memory_bytes() < QUOTA + QUOTA / 4);
+    state.publish_limits(1, 4, 0, QUOTA);
+    assert_eq!(
+        state.space_error(again),
+        None,
+        "the values may leave memory now"
+    );
 }
 
 #[test]
@@ -143,7 +149,7 @@ fn below_version_3_apply_refuses_nothing() {
     let mut state = State::new();
     state.publish_limits(1, 2, 0, 1000);
     assert_eq!(state.space_error(Request::Put(put("a", 5000))), None);
-    state.publish_limits(1, VERSION, 0, 1000);
+    state.publish_limits(1, 3, 0, 1000);
     assert_eq!(
         state.space_error(Request::Put(put("b", 0))),
         Some(SpaceError::Memory)

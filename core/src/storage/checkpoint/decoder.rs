@@ -1,5 +1,6 @@
 //! Decoder: builds a store from a snapshot that arrives in pieces. Checks everything it reads.
 
+use super::increment::Increment;
 use super::{
     DecodeError, FORMAT_VERSION, FRAME_BYTES_MAX, FRAME_HEAD_BYTES, HEADER_BYTES, KIND_CLOSE,
     KIND_EXTRA, KIND_HEADER, KIND_RECORDS, MAGIC, frame_crc,
@@ -57,6 +58,14 @@ struct Contents {
     leases: Leases,
     records: u64,
     bytes: u64,
+    /// Takes the records instead, if the stream continues another.
+    increment: Option<Box<Increment>>,
+    accepts_evicted: bool,
+    has_evicted: bool,
+    /// The length up to which a value stays inline, and the bytes of longer ones that may still be kept.
+    budget: Option<(usize, u64)>,
+    overflow: Vec<Record>,
+    index_bytes: u64,
 }
 
 type Reason = &'static str;
@@ -65,6 +74,36 @@ impl Decoder {
     /// A decoder without input.
     pub fn new() -> Self {
         Decoder::default()
+    }
+
+    /// A decoder for an index file, which may have evicted records. `before` is the store that the file continues, if it
+    /// is not the first.
+    pub fn index(before: Option<Store>) -> Self {
+        let mut decoder = Self::new();
+        decoder.contents.accepts_evicted = true;
+        decoder.contents.increment = before.map(|it| Increment::after(it).into());
+        decoder
+    }
+
+    /// From now on, keeps only `budget` bytes of the values that are longer than `inline_bytes`, and evicts the others. The
+    /// caller must store those that [`Decoder::take_overflow`] returns.
+    pub fn limit_values(&mut self, inline_bytes: usize, budget: u64) {
+        self.contents.budget = Some((inline_bytes, budget));
+    }
+
+    /// The records that were evicted since the last call, with their values.
+    pub fn take_overflow(&mut self) -> Vec<Record> {
+        std::mem::take(&mut self.contents.overflow)
+    }
+
+    /// The extra data, once all of it has arrived.
+    pub(crate) fn extra(&self) -> Option<&[u8]> {
+        (self.extra.len() as u64 == self.header?.extra_bytes).then_some(&self.extra)
+    }
+
+    /// The sum of [`index_bytes`] over the records so far.
+    pub fn index_bytes(&self) -> u64 {
+        self.contents.index_bytes
     }
 
     /// Decodes the next bytes of the stream.
@@ -225,9 +264,17 @@ impl Contents {
     }
 
     fn push_record(&mut self, bytes: &[u8], header: &Header) -> Result<(), Reason> {
-        let record = Record::from_bytes(bytes).ok_or("an invalid record")?;
+        let record =
+            Record::from_index_bytes(bytes).filter(|it| self.accepts_evicted || !it.is_evicted());
+        let record = self.within_budget(record.ok_or("an invalid record")?);
         if record.mod_revision() > header.revision {
             return Err("a record newer than the snapshot");
+        }
+        self.records += 1;
+        self.index_bytes += index_bytes(&record);
+        self.has_evicted |= record.is_evicted();
+        if let Some(increment) = &mut self.increment {
+            return increment.push(record);
         }
         if let Some(previous) = self.current.last() {
             if previous.key() == record.key() {
@@ -238,13 +285,30 @@ impl Contents {
                 return Err("keys out of order");
             }
         }
-        self.records += 1;
+
         self.bytes += record.size();
         if record.mod_revision() >= header.first_event() {
             self.events.push(record.clone());
         }
         self.current.push(record);
         Ok(())
+    }
+
+    fn within_budget(&mut self, record: Record) -> Record {
+        let Some((_, left)) = self
+            .budget
+            .as_mut()
+            .filter(|(inline, _)| record.value_len() > *inline)
+        else {
+            return record;
+        };
+        if let Some(rest) = left.checked_sub(record.value_len() as u64) {
+            *left = rest;
+            return record;
+        }
+        let evicted = record.evicted();
+        self.overflow.push(record);
+        evicted
     }
 
     fn close_history(&mut self, header: &Header) -> Result<(), Reason> {
@@ -268,16 +332,27 @@ impl Contents {
     }
 
     fn into_store(self, header: Header) -> Result<Store, Reason> {
+        if let Some(increment) = self.increment {
+            return increment.finish(header.revision, header.compact_revision);
+        }
         let view = View {
             keyspace: self.keyspace.finish(),
             log: place_events(self.events, &header)?,
             revision: header.revision,
             compact_revision: header.compact_revision,
+            has_evicted: self.has_evicted,
+            ..View::empty()
         };
         let mut store = Store::from_view(view, self.bytes);
         store.leases = self.leases;
         Ok(store)
     }
+}
+
+/// The least memory that a record takes in a store, in bytes: without its value if that is large, and with its places in a
+/// history and in the event log.
+pub fn index_bytes(record: &Record) -> u64 {
+    record.size() - crate::mvcc::evictable_bytes(record) + 3 * size_of::<Record>() as u64
 }
 
 /// Builds the event log. Every revision above the compact revision must have all its records.

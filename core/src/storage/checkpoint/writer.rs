@@ -16,6 +16,8 @@ pub(crate) struct Writer<W> {
     /// The lengths and checksums of the frames after the header.
     heads: Vec<u8>,
     records: u64,
+    /// The sum of [`super::index_bytes`] over the records.
+    pub(crate) index_bytes: u64,
 }
 
 impl<W: Write + Seek> Writer<W> {
@@ -26,6 +28,7 @@ impl<W: Write + Seek> Writer<W> {
             pending: begin_frame(KIND_RECORDS, &[], 0),
             heads: Vec::new(),
             records: 0,
+            index_bytes: 0,
         })
     }
 
@@ -33,6 +36,7 @@ impl<W: Write + Seek> Writer<W> {
     pub(crate) fn push(&mut self, record: &Record) -> io::Result<()> {
         append_record(record, &mut self.pending);
         self.records += 1;
+        self.index_bytes += super::index_bytes(record);
         while self.pending.len() > FRAME_BYTES_MAX {
             let full = cut_frame(&mut self.pending, FRAME_BYTES_MAX, 2 * FRAME_BYTES_MAX);
             self.write(&full)?;

@@ -103,6 +103,11 @@ pub struct BatchView<'a> {
 }
 
 impl<'a> BatchView<'a> {
+    /// The length of the batch in its segment, in bytes.
+    pub fn bytes(&self) -> usize {
+        BATCH_HEADER_BYTES + self.payload.len().next_multiple_of(ALIGNMENT)
+    }
+
     /// The records in the order they were pushed.
     pub fn records(&self) -> Records<'a> {
         Records { rest: self.payload }
@@ -180,6 +185,19 @@ pub(super) fn batch_at(segment: &[u8], offset: usize, seed: u32) -> BatchAt<'_> 
             fault,
         },
     }
+}
+
+/// Takes the first batch off `bytes`, which are a part of the segment with this header. `None` if it is damaged or missing.
+pub fn read_batch<'a>(bytes: &mut &'a [u8], segment: &SegmentHeader) -> Option<Records<'a>> {
+    let header = header_at(bytes, 0, segment.seed())?;
+    let split =
+        bytes[BATCH_HEADER_BYTES..].split_at_checked(header.length.next_multiple_of(ALIGNMENT));
+    let (body, after) = split.filter(|(body, _)| crc32c::crc32c(body) == header.checksum)?;
+    *bytes = after;
+    let rest = body.get(..header.length)?;
+    check_records(rest, header.records)
+        .is_ok()
+        .then_some(Records { rest })
 }
 
 /// Finds the first valid batch header in `segment` at or after `offset`. Returns its offset and batch sequence.

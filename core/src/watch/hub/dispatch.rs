@@ -6,6 +6,7 @@ use super::{Hub, key_of};
 use crate::mvcc::{Record, View};
 use crate::watch::config::BYTES_PER_CHANGE;
 use crate::watch::event::{EncodedEvent, Event, previous_of};
+use crate::watch::large_revision::LargeEvents;
 use crate::watch::large_revision::Selection;
 use crate::watch::response::{Content, Events, Parts, Response};
 
@@ -20,7 +21,7 @@ impl Hub {
             let matches = self.watchers[watcher as usize].matches(record);
             if matches {
                 let event = encoded.get(self.watchers[watcher as usize].options.previous);
-                self.queue_events(watcher, record.mod_revision(), Parts::One(event));
+                self.queue_events(watcher, record.mod_revision(), event);
             }
         }
         self.found = found;
@@ -117,8 +118,8 @@ impl Hub {
 struct LazyEvent<'a> {
     view: &'a View,
     record: &'a Record,
-    plain: Option<EncodedEvent>,
-    with_previous: Option<EncodedEvent>,
+    plain: Option<Parts>,
+    with_previous: Option<Parts>,
 }
 
 impl<'a> LazyEvent<'a> {
@@ -131,19 +132,23 @@ impl<'a> LazyEvent<'a> {
         }
     }
 
-    fn get(&mut self, previous: bool) -> EncodedEvent {
+    fn get(&mut self, previous: bool) -> Parts {
         let (view, record) = (self.view, self.record);
-        let encoded = if previous {
-            self.with_previous.get_or_insert_with(|| {
-                let previous = previous_of(view, record);
-                Event { record, previous }.to_shared()
-            })
+        let form = if previous {
+            &mut self.with_previous
         } else {
-            let previous = None;
-            self.plain
-                .get_or_insert_with(|| Event { record, previous }.to_shared())
+            &mut self.plain
         };
-        EncodedEvent::clone(encoded)
+        let parts = form.get_or_insert_with(|| {
+            let previous = previous.then(|| previous_of(view, record)).flatten();
+            match (Event { record, previous }) {
+                event if event.lacks_value() => {
+                    Parts::Large(LargeEvents::of(view, &[event]).into())
+                }
+                event => Parts::One(event.to_shared()),
+            }
+        });
+        parts.clone()
     }
 }
 
@@ -160,20 +165,26 @@ struct StepEncoder<'a> {
 impl StepEncoder<'_> {
     fn encode(&mut self, indexes: Selection, previous: bool) -> Option<Parts> {
         self.events_left = self.events_left.checked_sub(indexes.len())?;
+        let event = |index: usize| {
+            let record = &self.records[index];
+            let previous = previous.then(|| previous_of(self.view, record)).flatten();
+            Event { record, previous }
+        };
         let missing = indexes
             .clone()
             .filter(|index| !self.encoded.contains_key(&(*index, previous)))
-            .map(|index| {
-                let record = &self.records[index];
-                let previous = previous.then(|| previous_of(self.view, record)).flatten();
-                (index, Event { record, previous })
-            });
+            .map(|index| (index, event(index)));
         let missing: Vec<_> = missing.collect();
         // What does not fit costs nothing, so that it leaves the step to other watchers.
         let bytes = missing
             .iter()
             .map(|(_, event)| event.entry_len().max(BYTES_PER_CHANGE));
         self.bytes_left = self.bytes_left.checked_sub(bytes.sum())?;
+        if missing.iter().any(|(_, event)| event.lacks_value()) {
+            return Some(Parts::Large(
+                LargeEvents::of(self.view, &Vec::from_iter(indexes.map(event))).into(),
+            ));
+        }
         self.encoded.extend(
             missing
                 .into_iter()

@@ -172,10 +172,10 @@ fn a_large_revision_is_sent_in_steps_and_outlasts_its_compaction() {
             }
         };
         assert!(steps >= keys / SETTINGS.step_changes());
-        let pieces: Vec<_> = response
+        let (first, rest) = response
             .pieces(&ResponseHeader::default())
-            .expect("it is large")
-            .collect();
+            .expect("it is large");
+        let pieces = Vec::from_iter([first].into_iter().chain(rest.map(|it| it.into_bytes())));
         assert!(pieces.iter().all(|it| it.len() <= 64 << 10));
         let events = WatchResponse::decode(&pieces.concat()[..])
             .expect("a message")

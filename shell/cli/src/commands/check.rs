@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use metastore_core::mvcc::ValueError;
+use metastore_core::mvcc::View;
 use metastore_core::raft;
 use metastore_core::state::StateView;
 use metastore_core::state::cluster::VERSION;
@@ -11,13 +13,16 @@ use metastore_disk::checkpoint_file::Checkpoints;
 use metastore_disk::data_dir::{DataDir, SNAP_DIR, WAL_DIR};
 use metastore_disk::files::RealFiles;
 use metastore_disk::peer_directories;
-use metastore_disk::recovery::{decode_log, load_checkpoint};
+use metastore_disk::recovery::decode_log;
+use metastore_disk::store::{Scrub, StoreFiles, StoreOptions};
 use metastore_disk::wal_error::WalError;
 use metastore_disk::wal_recovery::read_chain;
+use metastore_server::tooling::index_bytes_max;
 
 /// Inspect a data directory and report any damage, without modifying it
 ///
-/// This needs as much memory as the member does. The exit code is 1 if the member could not start from the directory.
+/// This needs as much memory as the member does. The exit code is 1 if the member could not start from the directory,
+/// or if a value is damaged.
 #[derive(clap::Args)]
 pub(super) struct Check {
     /// The data directory of a stopped member
@@ -48,13 +53,23 @@ impl Check {
             identity.name
         );
 
-        let files = Checkpoints::at(Arc::new(RealFiles), &self.data_dir.join(SNAP_DIR)).list()?;
+        let checkpoints = Checkpoints::at(Arc::new(RealFiles), &self.data_dir.join(SNAP_DIR));
+        let files = checkpoints.list()?;
+        let mut store = StoreFiles::open(checkpoints, StoreOptions::default())?;
         let newest = files.first();
-        let checkpoint = newest.map(|it| load_checkpoint(&RealFiles, it)).transpose();
+        let checkpoint = newest
+            .map(|it| match it.bytes > index_bytes_max() {
+                true => store.verify(it),
+                false => store.load(it),
+            })
+            .transpose();
         match (&checkpoint, newest) {
             (Err(error), _) => say!("checkpoint  DAMAGED: {error}"),
-            (_, Some(it)) => say!("checkpoint  up to entry {}, {} bytes", it.index, it.bytes),
-            (_, None) => say!("checkpoint  none yet"),
+            (Ok(Some((keys, _))), Some(it)) => {
+                let bytes = it.bytes + keys.view().files().bytes();
+                say!("checkpoint  up to entry {}, {bytes} bytes", it.index);
+            }
+            _ => say!("checkpoint  none yet"),
         }
         let dir = self.wal_dir.unwrap_or_else(|| self.data_dir.join(WAL_DIR));
         let log = peer_directories::read(&RealFiles, &dir, identity.directory_id())
@@ -76,7 +91,9 @@ impl Check {
         }
         let log = decode_log(log.replayed, newest, checkpoint.as_ref())
             .map_err(|it| anyhow!("the WAL is damaged: {it}"))?;
-        let state = raft::replay(checkpoint, log)?.view();
+        let state = raft::replay(checkpoint, log)
+            .map_err(|it| anyhow!(it))?
+            .view();
         ensure!(
             state.cluster.version <= VERSION,
             "{path} was written by a newer release; check it with that release"
@@ -84,9 +101,28 @@ impl Check {
         let revision = state.kv.revision();
         say!("revision    {revision}, including entries that may not be committed");
         describe(&state)?;
-        say!("nothing is damaged");
-        Ok(())
+        check_values(&state.kv)
     }
+}
+
+/// Reads all values that are in files, and lists the damaged ones.
+fn check_values(view: &View) -> Result<()> {
+    let mut count = 0;
+    for error in Scrub::all(view).flatten() {
+        if let ValueError::Damaged(damage) = error {
+            say!(
+                "value       DAMAGED: key \"{}\": {damage}",
+                damage.record.key().escape_ascii()
+            );
+            count += 1;
+        }
+    }
+    ensure!(
+        count == 0,
+        "damaged values: {count}. The member can start, and repairs them if it has peers. Otherwise overwrite or delete these keys, and compact"
+    );
+    say!("nothing is damaged");
+    Ok(())
 }
 
 /// Prints a summary of the keys, leases, users and alarms.

@@ -303,7 +303,7 @@ async fn save(state: StateView, path: &Path) -> Result<()> {
         .open(path)?;
     let mut chunks = snapshot_stream::spawn(state, Selection::Snapshot(LeaseTime::Remaining), ())?;
     while let Some(chunk) = chunks.recv().await {
-        file.write_all(&chunk.bytes)?;
+        file.write_all(&chunk?.bytes)?;
     }
     file.sync_all()?;
     say!("Snapshot saved at {}", path.display());

@@ -199,6 +199,7 @@ impl Destination {
         let mut import = while_syncing(checkpoint.as_file(), || {
             conversion.import(checkpoint.as_file())
         })?;
+        check_memory(import.index_bytes())?;
         // Members that are restored separately cannot agree on a random number. A fingerprint of the data takes its
         // place, so that the IDs differ from those of the old cluster and of a member that was given another snapshot.
         let token = match config.initial_cluster.len() {
@@ -283,6 +284,19 @@ impl Destination {
             let _ = is_new.then(|| fs::remove_dir(data_dir));
         })
     }
+}
+
+/// Fails if a member under the memory limit of this process would refuse to start with an index of `needed` bytes.
+fn check_memory(needed: u64) -> Result<()> {
+    let available = metastore_server::tooling::index_bytes_max();
+    ensure!(
+        needed <= available,
+        "the keys, their history and the short values need about {} MiB of memory, but the memory limit leaves only {} MiB \
+         for them; raise the limit of this command and of the member",
+        needed.div_ceil(1 << 20),
+        available >> 20
+    );
+    Ok(())
 }
 
 /// Syncs the file periodically while `work` runs, so that the final fsync has little left to write.

@@ -4,6 +4,24 @@ use super::*;
 use crate::files::RealFiles;
 use crate::files::faulty::{Fault, FaultyFiles};
 
+impl<F: Files> Checkpoints<F> {
+    /// Writes a checkpoint and keeps the older ones.
+    fn add(
+        &self,
+        index: u64,
+        pace: Pace,
+        chunks: impl IntoIterator<Item = Vec<u8>>,
+    ) -> Result<CheckpointFile, CheckpointError> {
+        self.write(index, pace, chunks.into_iter().map(Ok), || ())
+    }
+}
+
+impl CheckpointFile {
+    fn chunks(&self) -> Result<CheckpointReader, CheckpointError> {
+        CheckpointReader::open(&RealFiles, &self.path, self.bytes)
+    }
+}
+
 fn open(dir: &Path) -> Checkpoints<RealFiles> {
     Checkpoints::open(Arc::new(RealFiles), dir, true).unwrap()
 }
@@ -13,10 +31,7 @@ fn chunks(seed: u8) -> impl Iterator<Item = Vec<u8>> {
 }
 
 fn read(file: &CheckpointFile) -> Vec<u8> {
-    file.read(&RealFiles)
-        .unwrap()
-        .flat_map(Result::unwrap)
-        .collect()
+    file.chunks().unwrap().flat_map(Result::unwrap).collect()
 }
 
 #[test]
@@ -28,11 +43,11 @@ fn a_checkpoint_is_read_back_in_chunks_of_at_most_a_mebibyte() {
         Pace::Unsynced,
     ] {
         let dir = TempDir::new().unwrap();
-        let written = open(dir.path()).write(42, pace, chunks(1)).unwrap();
+        let written = open(dir.path()).add(42, pace, chunks(1)).unwrap();
         assert_eq!((written.index, written.bytes), (42, 4_000_000));
         assert!(read(&written) == chunks(1).flatten().collect::<Vec<_>>());
         let lengths: Vec<_> = written
-            .read(&RealFiles)
+            .chunks()
             .unwrap()
             .map(|chunk| chunk.unwrap().len())
             .collect();
@@ -45,7 +60,7 @@ fn checkpoints_are_listed_newest_first_and_older_ones_removed() {
     let dir = TempDir::new().unwrap();
     let checkpoints = open(dir.path());
     for index in [5, 300, 20] {
-        checkpoints.write(index, Pace::OneSync, [vec![7]]).unwrap();
+        checkpoints.add(index, Pace::OneSync, [vec![7]]).unwrap();
     }
     let listed = checkpoints.list().unwrap();
     assert_eq!(
@@ -60,7 +75,7 @@ fn checkpoints_are_listed_newest_first_and_older_ones_removed() {
 fn opening_makes_the_newest_checkpoint_durable_even_if_the_last_process_did_not() {
     let dir = TempDir::new().unwrap();
     let unsynced = Checkpoints::open(Arc::new(RealFiles), dir.path(), false).unwrap();
-    let written = [5, 300].map(|index| unsynced.write(index, Pace::Unsynced, [vec![7]]).unwrap());
+    let written = [5, 300].map(|index| unsynced.add(index, Pace::Unsynced, [vec![7]]).unwrap());
     for (sync, expected) in [(false, vec![]), (true, vec![written[1].path.clone()])] {
         let files = Arc::new(FaultyFiles::default());
         Checkpoints::open(Arc::clone(&files), dir.path(), sync).unwrap();
@@ -85,11 +100,11 @@ fn a_failed_write_leaves_the_checkpoint_before_it() {
         let files = Arc::new(FaultyFiles::default());
         let checkpoints = Checkpoints::open(Arc::clone(&files), dir.path(), true).unwrap();
         let before = checkpoints
-            .write(1, Pace::SlicesWithPauses, chunks(1))
+            .add(1, Pace::SlicesWithPauses, chunks(1))
             .unwrap();
         files.inject(fault);
         let error = checkpoints
-            .write(1, Pace::SlicesWithPauses, chunks(2))
+            .add(1, Pace::SlicesWithPauses, chunks(2))
             .unwrap_err();
         assert!(
             error
@@ -111,7 +126,7 @@ fn opening_makes_the_name_of_a_checkpoint_durable() {
     files.inject(Fault::FailSyncDir);
     assert!(
         checkpoints
-            .write(7, Pace::SlicesWithPauses, [vec![1]])
+            .add(7, Pace::SlicesWithPauses, [vec![1]])
             .is_err()
     );
     drop(checkpoints);
@@ -135,7 +150,7 @@ fn after_any_crash_a_file_with_the_name_of_a_checkpoint_is_complete() {
     let mut durable = Vec::new();
     for index in 1..4u8 {
         let file = checkpoints
-            .write(index.into(), Pace::SlicesWithPauses, contents(index))
+            .add(index.into(), Pace::SlicesWithPauses, contents(index))
             .unwrap();
         durable.push((files.ops(), file.index));
         checkpoints.remove_older_than(&file).unwrap();

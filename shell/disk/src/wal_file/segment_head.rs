@@ -7,6 +7,7 @@ pub(super) struct SegmentHead {
     pub(super) vote: Option<Vec<u8>>,
     pub(super) committed: Option<Vec<u8>>,
     pub(super) purged: Option<(u64, Vec<u8>)>,
+    pub(super) first_index: Option<u64>,
     pub(super) last_index: Option<u64>,
 }
 

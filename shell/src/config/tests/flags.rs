@@ -33,7 +33,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate
         auto-compaction-mode auto-compaction-retention enable-grpc-gateway corrupt-check-time compact-hash-check-time
         compaction-batch-limit compaction-sleep-interval watch-progress-notify-interval downgrade-check-time
-        bootstrap-defrag-threshold-megabytes unsafe-no-fsync feature-gates config-file check-config generate version";
+        bootstrap-defrag-threshold-megabytes unsafe-no-fsync feature-gates config-file check-config value-memory-bytes generate version";
     let mut known: Vec<&str> = known.split_whitespace().collect();
     let mut table: Vec<&str> = flag_table::flags().map(|flag| flag.name).collect();
     known.sort_unstable();

@@ -115,10 +115,6 @@ fn zero_means_the_default_or_off() {
 fn doubtful_values_are_accepted_with_a_warning() {
     let cases = [
         (
-            "--quota-backend-bytes 8589934593",
-            "--quota-backend-bytes=8589934593 exceeds the recommended maximum of 8589934592 (8 GiB)",
-        ),
-        (
             "--max-request-bytes 10485761",
             "--max-request-bytes=10485761 exceeds the recommended maximum of 10485760 (10 MiB)",
         ),
@@ -147,7 +143,7 @@ fn doubtful_values_are_accepted_with_a_warning() {
         Duration::from_millis(100)
     );
     assert_eq!(
-        warnings("--quota-backend-bytes 8589934592"),
+        warnings("--quota-backend-bytes 30000000000"),
         Vec::<String>::new()
     );
     assert_eq!(

@@ -66,9 +66,7 @@ impl CallBatch {
                 }
                 inputs.push(Input::Written { up_to, result });
             }
-            MemberCall::Checkpointed { index, result } => {
-                inputs.push(Input::Checkpointed { index, result });
-            }
+            MemberCall::Disk(input) => inputs.push(*input),
             MemberCall::StateView(reader) => self.state_readers.push(reader),
             MemberCall::Stop => self.stop = true,
         }

@@ -11,9 +11,12 @@ use metastore_core::api::auth::Caller;
 use metastore_core::api::command::{MemberAttributes, Request};
 use metastore_core::api::error::RequestError;
 use metastore_core::api::response::CommandResponse;
+use metastore_core::config::ValueConfig;
 use metastore_core::config::{AutoCompaction, MemberLimits};
 use metastore_core::state::cluster::VERSION;
 use metastore_core::watch::HubConfig;
+use metastore_disk::checkpoint_file::Checkpoints;
+use metastore_disk::store::StoreOptions;
 use metastore_proto::etcdserverpb::{
     PutRequest, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
@@ -28,6 +31,7 @@ use crate::member::{pending_calls, queue};
 use crate::services::watch_streams::{self, WatchStream};
 use crate::sync::model::{block_on, check, draw, run_tasks};
 use crate::sync::mpsc::Receiver;
+use crate::sync::mpsc::sync_channel;
 
 const KEY: &[u8] = b"key";
 /// Longer than the timeouts that expire in one schedule.
@@ -67,6 +71,7 @@ fn settings() -> MemberConfig {
         request_timeout: LONG,
         snapshot_entries: 100,
         catch_up_entries: 50,
+        values: ValueConfig::with_budget(1 << 30),
         checkpoint_wal_bytes: 1 << 30,
         checkpoint_entries: Some(1),
         lease_record_interval: None,
@@ -86,8 +91,9 @@ impl Threads {
     fn start(dir: &Path) -> io::Result<Self> {
         let files = Arc::<ScheduledFiles>::default();
         let (calls, receiver) = queue::new();
-        let wal = spawn_wal(files.create_wal(dir, 4096), calls.clone())?;
+        let (wal, reads) = spawn_wal(files.create_wal(dir, 4096), calls.clone())?;
         let checkpoints = Checkpoints::at(Arc::clone(&files), dir);
+        let store = StoreFiles::open(checkpoints, StoreOptions::default()).expect("a directory");
         let queues = ThreadQueues::for_threads(2);
         let ((ready, readiness), (stop, stopped)) = (sync_channel(2), channel());
         let member = MemberThread {
@@ -96,7 +102,8 @@ impl Threads {
             origin: Instant::now(),
             calls: receiver,
             wal: wal.ops(),
-            checkpoints: spawn_checkpoints(checkpoints, calls.clone())?,
+            checkpoints: spawn_checkpoints(store, watch::Sender::default(), calls.clone())?,
+            reads,
             replaced: spawn_dropper()?,
             compaction_hasher: CompactionHashes::default().spawn()?,
             compacted_views: None,

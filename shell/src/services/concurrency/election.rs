@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
 
 use futures_util::{Stream, StreamExt, stream};
 use metastore_core::api::key::prefix_end;
@@ -27,6 +26,7 @@ use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::keys::{HeldKey, Ownership, authorize_prefix, delete_key, update_value};
+use crate::admission::values;
 use crate::admission::{AdmittedRequest, Context, LINEARIZABLE, blocking_read};
 use crate::rpc::status;
 use crate::services::renewals::Renewals;
@@ -262,30 +262,31 @@ async fn next_events(
     context: &Context,
     stream: &WatchStream,
 ) -> Result<Option<WatchResponse>, Status> {
-    poll_fn(|cx| {
-        loop {
-            match stream.poll_next(cx) {
-                Poll::Ready(Ok((response, term))) => match response.content {
-                    Content::Events(_) => {
-                        let header = context.ids.header(0, term);
-                        let mut bytes = Vec::with_capacity(response.encoded_len(&header));
-                        response.encode(&header, &mut bytes);
-                        let response = WatchResponse::decode(bytes.as_slice());
-                        let response =
-                            response.map_err(|error| Status::internal(error.to_string()));
-                        return Poll::Ready(response.map(Some));
-                    }
-                    Content::Compacted { .. } | Content::Denied(_) | Content::Refused(_) => {
-                        return Poll::Ready(Ok(None));
-                    }
-                    _ => {}
-                },
-                Poll::Ready(Err(_)) => return Poll::Ready(Err(status::server_stopped())),
-                Poll::Pending => return Poll::Pending,
+    let (response, term) = loop {
+        let (response, term) = poll_fn(|cx| stream.poll_next(cx))
+            .await
+            .map_err(|_| status::server_stopped())?;
+        match response.content {
+            Content::Events(_) => break (response, term),
+            Content::Compacted { .. } | Content::Denied(_) | Content::Refused(_) => {
+                return Ok(None);
+            }
+            _ => {}
+        }
+    };
+    let (header, mut bytes) = (context.ids.header(0, term), Vec::new());
+    match response.pieces(&header) {
+        None => response.encode(&header, &mut bytes),
+        Some((first, pieces)) => {
+            bytes = first;
+            for piece in pieces {
+                bytes.extend(values::load(context, piece).await?.into_bytes());
             }
         }
-    })
-    .await
+    }
+    WatchResponse::decode(bytes.as_slice())
+        .map(Some)
+        .map_err(|error| Status::internal(error.to_string()))
 }
 
 /// The oldest key under a prefix, from a linearizable read, and the header of that read.
@@ -299,13 +300,20 @@ async fn oldest_key(
     let caller = request.caller.clone();
     let find = move |published: &Published, work: &mut Work| {
         Operation::Range(&range, &caller).authorize(published)?;
-        let mut found = published.view.select_range(&range, work)?.into_response();
-        Ok((found.kvs.pop(), published.view.revision()))
+        Ok((
+            published.view.select_range(&range, work)?,
+            published.view.revision(),
+        ))
     };
     let found = blocking_read::run(request, find).await;
     // An observer may now wait for a long time, and the other long reads of its connection must not.
     request.call.release_read_permit();
-    let (kv, revision) = found?;
+    let (found, revision) = found?;
+    let kv = values::load(&request.context, found)
+        .await?
+        .into_response()
+        .kvs
+        .pop();
     Ok((kv, request.context.header(revision)))
 }
 

@@ -4,8 +4,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use metastore_core::api::error::KvError;
+use metastore_core::mvcc::RangeSelection;
 use metastore_core::mvcc::RangeStream;
-use metastore_proto::etcdserverpb::RangeStreamResponse;
 use parking_lot::Mutex;
 use tonic::Status;
 
@@ -45,7 +45,7 @@ impl RangeChunks {
 }
 
 impl Iterator for RangeChunks {
-    type Item = Result<RangeStreamResponse, Status>;
+    type Item = Result<RangeSelection, Status>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let mut state = self.state.lock();
@@ -65,9 +65,7 @@ impl Iterator for RangeChunks {
                     let state = Arc::downgrade(&self.state);
                     tokio::spawn(end_when_compacted(state, Arc::clone(&self.context)));
                 }
-                Some(Ok(RangeStreamResponse {
-                    range_response: Some(chunk),
-                }))
+                Some(Ok(chunk))
             }
             ChunkState::Compacted => {
                 *state = ChunkState::Ended;

@@ -13,7 +13,8 @@ use crate::admission::AdmittedRequest;
 use crate::config::ETCD_VERSION;
 use crate::rpc::status;
 use crate::services::until_stopped::until_stopped;
-use crate::snapshot::stream::{Chunk, Selection, spawn};
+use crate::snapshot::stream::Chunks;
+use crate::snapshot::stream::{Selection, spawn};
 
 /// A snapshot takes a thread, and keeps records that have been compacted since. Further calls wait.
 static PERMITS: Semaphore = Semaphore::const_new(2);
@@ -50,7 +51,7 @@ pub(super) async fn responses(
 
 /// A stream is not polled while its client reads nothing. So a task keeps the time.
 fn with_timeout(
-    mut chunks: mpsc::Receiver<Chunk>,
+    mut chunks: Chunks,
     timeout: Duration,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (sender, receiver) = mpsc::channel(1);
@@ -68,6 +69,10 @@ fn with_timeout(
                 )),
                 None,
             ));
+        };
+        let chunk = match chunk {
+            Ok(chunk) => chunk,
+            Err(error) => return Some((Err(Status::data_loss(error.to_string())), None)),
         };
         let response = SnapshotResponse {
             header: None,
@@ -90,11 +95,11 @@ mod tests {
         let (sender, chunks) = mpsc::channel(1);
         let responses = with_timeout(chunks, Duration::from_millis(1));
         while sender
-            .send(Chunk {
+            .send(Ok(crate::snapshot::stream::Chunk {
                 bytes: vec![0],
                 remaining: 1,
                 is_hash: false,
-            })
+            }))
             .await
             .is_ok()
         {}

@@ -11,6 +11,7 @@ use metastore_core::api::command::Request;
 use metastore_core::api::lease::LeaseRequestKind;
 use metastore_core::api::request::ClientRequest;
 use metastore_core::config::AutoCompaction;
+use metastore_core::config::ValueConfig;
 use metastore_core::config::{MemberConfig, MemberLimits};
 use metastore_core::member::Input;
 use metastore_core::member::Output;
@@ -158,6 +159,7 @@ fn settings(seed: u64) -> MemberConfig {
         request_timeout: Duration::from_secs(7),
         snapshot_entries: 100,
         catch_up_entries: 50,
+        values: ValueConfig::with_budget(1 << 30),
         checkpoint_wal_bytes: 20_000,
         checkpoint_entries: None,
         auto_compaction: AutoCompaction::Off,
@@ -206,6 +208,10 @@ fn describe(member: &mut Member, text: &mut String, unconfirmed: &mut Vec<u64>) 
             ),
             Output::Response { token, result } => writeln!(text, "answer {token} {result:?}"),
             Output::Compacted { revision } => writeln!(text, "compacted {revision}"),
+            Output::Disk(DiskOp::Read(..) | DiskOp::Stage(..))
+            | Output::ValuesRepaired { .. }
+            | Output::AwaitsValue { .. }
+            | Output::ValueLost { .. } => unreachable!("everything is in memory"),
             Output::Removed => writeln!(text, "removed"),
             Output::Corrupt { index, .. } => writeln!(text, "corrupt {index}"),
             Output::Diverged { index, .. } => writeln!(text, "diverged {index}"),

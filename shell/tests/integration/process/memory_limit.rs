@@ -17,6 +17,7 @@ const FULL: &str = "ResourceExhausted: etcdserver: mvcc: database space exceeded
 /// In bytes.
 const LIMIT: usize = 300 << 20;
 const VALUE_BYTES: usize = 100 << 10;
+const INLINE_BYTES: usize = 256;
 
 fn put(number: usize) -> PutRequest {
     PutRequest {
@@ -26,12 +27,22 @@ fn put(number: usize) -> PutRequest {
     }
 }
 
-/// Puts until the store is full; returns the number of puts.
+/// Puts a hundred of the longest values that never leave memory.
+fn inline_values(batch: usize) -> TxnRequest {
+    puts(batch, INLINE_BYTES)
+}
+
+/// Puts until the store is full; returns the number of keys.
 async fn fill(connection: &mut Connection) -> usize {
-    for number in 0..(LIMIT / VALUE_BYTES) {
-        match connection.kv.put(put(number)).await.map_err(status_text) {
+    for number in 0..(LIMIT / INLINE_BYTES / 100) {
+        match connection
+            .kv
+            .txn(inline_values(number))
+            .await
+            .map_err(status_text)
+        {
             Ok(_) => {}
-            Err(error) if error == FULL => return number,
+            Err(error) if error == FULL => return 100 * number,
             Err(other) => panic!("{other}"),
         }
     }
@@ -47,19 +58,19 @@ fn all_keys() -> RangeRequest {
 }
 
 /// Reads all keys in one response; returns their number.
-async fn read_all(connection: &mut Connection) -> usize {
+async fn read_all(connection: &mut Connection, value_bytes: usize) -> usize {
     let response = connection.kv.range(all_keys()).await.expect("a response");
     let kvs = response.into_inner().kvs;
-    assert!(kvs.iter().all(|kv| kv.value.len() == VALUE_BYTES));
+    assert!(kvs.iter().all(|kv| kv.value.len() == value_bytes));
     kvs.len()
 }
 
 /// A transaction that puts a hundred keys.
-fn small_keys(batch: usize) -> TxnRequest {
+fn puts(batch: usize, value_bytes: usize) -> TxnRequest {
     let put = |index| {
         Request::RequestPut(PutRequest {
             key: format!("k{batch:06}{index:02}").into_bytes(),
-            value: vec![b'v'; 16],
+            value: vec![b'v'; value_bytes],
             ..PutRequest::default()
         })
     };
@@ -75,10 +86,16 @@ fn op(request: Request) -> RequestOp {
     }
 }
 
-/// Deletes all keys; returns the revision.
+/// Deletes all keys; returns a revision whose compaction frees them. A compaction keeps the tombstones of its own revision,
+/// so one key is deleted later than the others.
 async fn delete_all(connection: &mut Connection) -> i64 {
+    delete_from(connection, b"k000001").await;
+    delete_from(connection, b"k").await
+}
+
+async fn delete_from(connection: &mut Connection, key: &[u8]) -> i64 {
     let delete = DeleteRangeRequest {
-        key: b"k".to_vec(),
+        key: key.to_vec(),
         range_end: b"l".to_vec(),
         ..DeleteRangeRequest::default()
     };
@@ -145,17 +162,22 @@ fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
     single_threaded_runtime().block_on(async {
         let mut connection = server.connect().await;
         let stored = fill(&mut connection).await;
-        assert!(stored * VALUE_BYTES > LIMIT / 5, "{stored}");
+        // The index takes about as much again for each key.
+        assert!(stored * 2 * INLINE_BYTES > LIMIT / 5, "{stored}");
         let alarms = connection.maintenance.alarm(AlarmRequest::default()).await;
         let alarms = alarms.expect("a response").into_inner().alarms;
         assert_eq!(alarms.len(), 1);
         assert_eq!(alarms[0].alarm(), AlarmType::Nospace);
         for _ in 0..2 {
-            assert_eq!(read_all(&mut connection).await, stored);
+            assert_eq!(read_all(&mut connection, INLINE_BYTES).await, stored);
             server.kill();
             start_full(&mut server);
             connection = server.connect().await;
-            let rejected = connection.kv.put(put(stored)).await.map_err(status_text);
+            let rejected = connection
+                .kv
+                .txn(inline_values(stored))
+                .await
+                .map_err(status_text);
             assert_eq!(rejected.map(|_| ()), Err(FULL.to_owned()));
         }
         let revision = delete_all(&mut connection).await;
@@ -169,7 +191,7 @@ fn a_store_that_fills_its_memory_can_be_read_restarted_and_emptied() {
         compact(&mut connection, revision).await;
         wait_until_compacted(&server).await;
         let again = fill(&mut connection).await;
-        assert!(again.abs_diff(stored) <= 2, "{again} instead of {stored}");
+        assert!(again.abs_diff(stored) <= 200, "{again} instead of {stored}");
         assert!(server.is_running());
     });
     server.stop();
@@ -222,7 +244,7 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
         let kv = connection.kv.clone();
         let writes = stream::iter(0..LIMIT).map(|batch| {
             let mut kv = kv.clone();
-            async move { kv.txn(small_keys(batch)).await.map_err(status_text) }
+            async move { kv.txn(puts(batch, 16)).await.map_err(status_text) }
         });
         let error = writes.buffered(16).filter_map(async |it| it.err());
         let error = std::pin::pin!(error).next().await;
@@ -235,7 +257,7 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
         recorded.expect("room is kept, also beside what deletions leave");
         compact(&mut connection, revision).await;
         wait_until_compacted(&server).await;
-        let taken = connection.kv.txn(small_keys(0)).await;
+        let taken = connection.kv.txn(puts(0, 16)).await;
         taken.expect("there is room again");
     });
     server.stop();
@@ -245,7 +267,11 @@ fn small_keys_that_fill_the_memory_can_be_deleted_at_once() {
 /// and to receive a snapshot beside it.
 #[test]
 fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
-    let flags = ["--quota-backend-bytes=-1", "--snapshot-catchup-entries=10"];
+    let flags = [
+        "--quota-backend-bytes=-1",
+        "--snapshot-catchup-entries=10",
+        "--snapshot-count=500",
+    ];
     let mut cluster = Cluster::of(3, &flags);
     cluster.members[1].limit_memory(LIMIT);
     cluster.start();
@@ -254,7 +280,11 @@ fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
         let smallest = smallest.header.expect("a header").member_id;
         let mut connection = cluster.members[0].connect().await;
         let stored = fill(&mut connection).await;
-        let rejected = connection.kv.put(put(stored)).await.map_err(status_text);
+        let rejected = connection
+            .kv
+            .txn(inline_values(stored))
+            .await
+            .map_err(status_text);
         assert_eq!(rejected.map(|_| ()), Err(FULL.to_owned()));
         let reported = cluster.members[0].stderr();
         assert!(
@@ -270,7 +300,7 @@ fn a_cluster_stores_no_more_than_its_smallest_member_can_hold() {
         let stored = fill(&mut connection).await;
         start_full(&mut cluster.members[1]);
         let mut back = cluster.members[1].connect().await;
-        assert_eq!(read_all(&mut back).await, stored);
+        assert_eq!(read_all(&mut back, INLINE_BYTES).await, stored);
         assert!(cluster.members[1].is_running());
     });
 }
@@ -295,7 +325,7 @@ fn write_again(keys: usize) -> TxnRequest {
 #[test]
 fn small_requests_that_write_large_values_again_exhaust_the_memory_neither_at_once_nor_at_a_restart()
  {
-    let mut server = ServerProcess::metastore(&["--quota-backend-bytes=-1"]);
+    let mut server = ServerProcess::metastore(&["--quota-backend-bytes=70000000"]);
     server.limit_memory(LIMIT);
     server.start();
     single_threaded_runtime().block_on(async {
@@ -334,7 +364,10 @@ fn small_requests_that_write_large_values_again_exhaust_the_memory_neither_at_on
         }
         server.kill();
         start_full(&mut server);
-        assert_eq!(read_all(&mut server.connect().await).await, 100);
+        assert_eq!(
+            read_all(&mut server.connect().await, VALUE_BYTES).await,
+            100
+        );
     });
     server.stop();
 }

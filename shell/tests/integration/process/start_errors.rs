@@ -181,7 +181,8 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "max-inflight-response-bytes",
             "max-open-streams",
             "max-page-bytes",
-            "page-retention"
+            "page-retention",
+            "value-memory-bytes"
         ]
     );
 }

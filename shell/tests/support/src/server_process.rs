@@ -327,7 +327,7 @@ pub fn run_to_exit(command: &mut Command) -> ProcessOutput {
     let mut child = child.unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let stdout = read_in_background(child.stdout.take().expect("stdout is a pipe"));
     let stderr = read_in_background(child.stderr.take().expect("stderr is a pipe"));
-    let status = wait_with_timeout(&mut child, STOP_LIMIT);
+    let status = wait_with_timeout(&mut child, COMMAND_LIMIT);
     ProcessOutput {
         status,
         stdout: stdout.join().expect("stdout was read"),
@@ -413,4 +413,6 @@ pub fn free_ports() -> [u16; 2] {
 const NAME: &str = "one";
 const START_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
+/// Enough for a debug build to restore a few hundred megabytes on a busy machine.
+const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 const READY: &str = "ready to serve client requests";

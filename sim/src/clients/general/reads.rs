@@ -20,6 +20,7 @@ use super::{LIMITS, wait_for_view};
 use crate::clients::client::Client;
 use crate::cluster::Process;
 use crate::cluster::requests::range_as_sent;
+use crate::cluster::values;
 use crate::reference::difference::{brief, same};
 use crate::reference::{Model, work};
 
@@ -115,6 +116,7 @@ fn stream(
         "only a later compaction ends a stream"
     );
     Ok(stream.fold(RangeResponse::default(), |mut all, chunk| {
+        let chunk = chunk.read().expect("checkers read intact files");
         assert_eq!(
             (all.header, all.more, all.count),
             (None, false, 0),
@@ -277,5 +279,5 @@ fn check_read_cost(
 
 fn decode<T: Message + Default>(message: LazyMessage) -> T {
     assert!(message.memory_bytes() > 0, "a response has a header");
-    T::decode(message).expect("what the store encodes can be decoded")
+    values::decode(message)
 }

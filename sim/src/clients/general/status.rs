@@ -111,8 +111,8 @@ fn check_events(view: &View, model: &metastore_model::Model, from: i64) -> Resul
         changes
             .map(|it| {
                 (
-                    Some(it.record.to_key_value()),
-                    it.previous.map(|it| it.to_key_value()),
+                    view.key_value(&it.record).ok(),
+                    it.previous.and_then(|it| view.key_value(&it).ok()),
                 )
             })
             .collect::<Vec<_>>()
@@ -157,9 +157,14 @@ fn check_space(published: &Published, model: &Model) -> Result<(), String> {
     let is_full =
         is_near(usage.bytes, limits.backend) || is_near(usage.memory_bytes, limits.memory);
     same("is_nearly_full", &usage.is_nearly_full(limits), &is_full)?;
-    let by_memory = limits
-        .memory
-        .map(|it| usage.bytes + it.bytes.saturating_sub(usage.memory_bytes));
+    let by_memory = limits.memory.map(|it| {
+        // The rest of the memory holds as many bytes for each of its own as the part in use, and at first 64.
+        let assumed = it.bytes * u64::from(usage.evicts);
+        let memory = (usage.memory_bytes + assumed / 64).max(1);
+        usage.bytes
+            + it.bytes.saturating_sub(usage.memory_bytes) * (usage.bytes + assumed).max(memory)
+                / memory
+    });
     let bytes_max = [by_memory, limits.backend.map(|it| it.bytes)]
         .into_iter()
         .flatten()

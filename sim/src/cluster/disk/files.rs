@@ -1,18 +1,23 @@
 //! The simulated file system as the server's code sees it. Operations can fail, and the process can die between any two
 //! of them.
 
+use std::collections::BTreeSet;
 use std::io::{self, Cursor, ErrorKind, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::{Mutex, MutexGuard};
 
+use metastore_core::mvcc::Wait;
+use metastore_disk::files::ReadAt;
 use metastore_disk::files::{Files, Lock, Metadata};
 
+use super::page_cache::Frozen;
 use super::page_cache::{NameChange, Node, Operation, PageCache};
 use crate::faults::schedule::DiskError;
 use crate::runner::rng::Rng;
 
 /// The files of one node. The lock is there only because the server shares its files between threads.
-pub(crate) struct SimulatedFiles(Mutex<State>);
+pub(crate) struct SimulatedFiles(Arc<Mutex<State>>);
 
 struct State {
     cache: PageCache,
@@ -21,16 +26,86 @@ struct State {
     journal: Option<Vec<Operation>>,
     /// The error that is to come, and the chance of each operation to have it, in permille.
     error: Option<(DiskError, u64)>,
+    reads: Reads,
+}
+
+/// What happens to reads at an offset, which are those of values and of old entries.
+#[derive(Default)]
+pub(super) struct Reads {
+    /// The inodes and offsets of rotten bytes. One in four fails the read, and the others have a bit flipped.
+    pub(super) rot: BTreeSet<(u64, u64)>,
+    /// Whether reads see the rot. Those of the checkers do not, so that they can compare every view with the model.
+    pub(super) is_exposed: bool,
+    /// Set while the member handles an input, when nothing may read.
+    pub(super) is_forbidden: bool,
+    /// The number of processes that have ended. Checkers may keep the views of those.
+    pub(super) ended_processes: u64,
+}
+
+struct Reader {
+    files: SimulatedFiles,
+    path: PathBuf,
+    inode: u64,
+    contents: Frozen,
+    process: u64,
+}
+
+impl ReadAt for Reader {
+    fn fill(&self, bytes: &mut [u8], offset: u64, _: Wait) -> io::Result<()> {
+        let mut state = self.files.state();
+        assert!(!state.reads.is_forbidden, "a member reads no file");
+        let exists =
+            state.reads.ended_processes != self.process || state.cache.node(&self.path).is_some();
+        assert!(
+            exists,
+            "no file is deleted under a view: {}",
+            self.path.display()
+        );
+        state.draw_error(&[DiskError::Io])?;
+        let small = |number| usize::try_from(number).expect("files are small");
+        let end = offset + bytes.len() as u64;
+        bytes.copy_from_slice(
+            self.contents
+                .bytes()
+                .get(small(offset)..small(end))
+                .ok_or(ErrorKind::UnexpectedEof)?,
+        );
+        for (_, at) in state
+            .reads
+            .rot
+            .range((self.inode, offset)..(self.inode, end))
+            .filter(|_| state.reads.is_exposed)
+        {
+            if at % 4 == 0 {
+                return Err(io::Error::other("input/output error"));
+            }
+            bytes[small(at - offset)] ^= 1 << (at % 8);
+        }
+        Ok(())
+    }
 }
 
 impl SimulatedFiles {
     pub(super) fn new(cache: PageCache, rng: Rng) -> Self {
-        Self(Mutex::new(State {
+        Self(Arc::new(Mutex::new(State {
             cache,
             rng,
             journal: None,
             error: None,
-        }))
+            reads: Reads::default(),
+        })))
+    }
+
+    pub(super) fn with_reads<T>(&self, work: impl FnOnce(&mut Reads) -> T) -> T {
+        work(&mut self.state().reads)
+    }
+
+    /// Runs the server's code, which sees the rot.
+    pub(super) fn exposed<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.state().reads.is_exposed = true;
+        let result = work();
+        self.state().reads.is_exposed = false;
+        result
     }
 
     pub(super) fn with_cache<T>(&self, work: impl FnOnce(&mut PageCache) -> T) -> T {
@@ -234,6 +309,19 @@ impl Files for SimulatedFiles {
             bytes.truncate(state.rng.index(bytes.len() + 1));
         }
         Ok(Box::new(Cursor::new(bytes).chain(End(error))))
+    }
+
+    fn open_reader(&self, path: &Path) -> io::Result<Box<dyn ReadAt>> {
+        let mut state = self.state();
+        state.draw_error(&[DiskError::Io])?;
+        let (inode, process) = (state.inode(path)?, state.reads.ended_processes);
+        Ok(Box::new(Reader {
+            files: Self(Arc::clone(&self.0)),
+            path: path.to_owned(),
+            inode,
+            contents: state.cache.freeze(inode),
+            process,
+        }))
     }
 
     fn nonce(&self) -> u64 {

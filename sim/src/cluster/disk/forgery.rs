@@ -1,11 +1,16 @@
 //! Gives files wrong contents with valid checksums, as a bug in a writer or a mix-up of directories would. Random
 //! damage never reaches the checks behind a checksum.
 
+use std::path::Path;
+
+use metastore_core::storage::checkpoint::manifest::Manifest;
 use metastore_core::storage::wal::{
     BATCH_HEADER_BYTES, Encoder, Expected, RecordRef, SEGMENT_HEADER_BYTES, SegmentContents,
     SegmentHeader, decode_segment, segment_end,
 };
+use metastore_disk::data_dir::SNAP_DIR;
 
+use super::DATA_DIR;
 use super::Disk;
 use crate::runner::rng::Rng;
 
@@ -29,14 +34,27 @@ impl Disk {
         }
         let mut segments = self.segments();
         let newest = segments.pop().expect("a WAL has a segment");
+        let framed = match self.checkpoints().pop() {
+            Some((_, inode)) if self.contents(inode).starts_with(&Manifest::header()) => {
+                // A crash may have left newer files that no manifest names.
+                let manifest = Manifest::from_bytes(&self.contents(inode)).expect("it is intact");
+                let name = format!(
+                    "{:016x}.index",
+                    manifest.index_files[manifest.index_files.len() - 1].number
+                );
+                self.files_in(&Path::new(DATA_DIR).join(SNAP_DIR), "index")
+                    .into_iter()
+                    .find(|(path, _)| path.ends_with(&name))
+            }
+            single_file => single_file,
+        };
         // The end of a segment may be missing as long as the next one has only its head, but a stop writes more.
-        let (forge, (path, inode)): (Forgery, _) =
-            match (rng.index(10), self.checkpoints().pop(), segments.pop()) {
-                (0..3, Some(checkpoint), _) => (change_frame, checkpoint),
-                (0..6, _, Some(sealed)) => (change_end, sealed),
-                (6, ..) => (change_header, newest),
-                _ => (append_batch, newest),
-            };
+        let (forge, (path, inode)): (Forgery, _) = match (rng.index(10), framed, segments.pop()) {
+            (0..3, Some(checkpoint), _) => (change_frame, checkpoint),
+            (0..6, _, Some(sealed)) => (change_end, sealed),
+            (6, ..) => (change_header, newest),
+            _ => (append_batch, newest),
+        };
         let mut forged = self.contents(inode);
         let (what, error) = forge(&mut forged, rng);
         self.change(inode, |bytes| bytes.clone_from(&forged));
@@ -79,10 +97,11 @@ fn change_frame(file: &mut Vec<u8>, rng: &mut Rng) -> (String, &'static str) {
         _ => {
             let (head, contents) = file[frame].split_at_mut(8);
             contents[rng.index(contents.len())] ^= 1 << rng.index(8);
-            head[4..].copy_from_slice(&crc32c::crc32c(contents).to_le_bytes());
+            let checksum = crc32c::crc32c_append(crc32c::crc32c(&head[..4]), contents);
+            head[4..].copy_from_slice(&checksum.to_le_bytes());
         }
     }
-    (what, "checkpoint")
+    (what, SNAP_DIR)
 }
 
 #[expect(clippy::ptr_arg, reason = "all forgeries have one signature")]

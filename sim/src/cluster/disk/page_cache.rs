@@ -162,6 +162,11 @@ impl PageCache {
         &self.inodes[&inode].cached
     }
 
+    /// The contents of a file as they are now, which later changes do not affect.
+    pub(super) fn freeze(&self, inode: u64) -> Frozen {
+        Frozen(Arc::clone(&self.inodes[&inode]))
+    }
+
     fn inode_mut(&mut self, inode: u64) -> &mut Inode {
         let inode = self.inodes.get_mut(&inode);
         Arc::make_mut(inode.expect("nobody writes to a removed file"))
@@ -179,6 +184,15 @@ impl PageCache {
         let nodes = self.names.values().chain(self.durable_names.values());
         let named: BTreeSet<u64> = nodes.chain(unsynced).filter_map(|it| it.inode()).collect();
         self.inodes.retain(|inode, _| named.contains(inode));
+    }
+}
+
+/// See [`PageCache::freeze`].
+pub(super) struct Frozen(Arc<Inode>);
+
+impl Frozen {
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.0.cached
     }
 }
 

@@ -43,7 +43,9 @@ impl SegmentQueue {
         let state = &mut *self.state();
         for request in state.requests.drain(..) {
             match request {
-                SegmentRequest::Prepare => state.spare = Some(state.worker.prepare(|| false)),
+                SegmentRequest::Prepare(filling) => {
+                    state.spare = Some(state.worker.prepare(filling, || false))
+                }
                 SegmentRequest::Remove(paths) => state.worker.remove(paths),
             }
         }

@@ -15,10 +15,15 @@ impl Disk {
     /// Names the files that were left behind.
     pub(crate) fn check_only_checkpoint(&self, index: u64) -> Result<(), String> {
         let dir = Path::new(DATA_DIR).join(SNAP_DIR);
-        let (files, checkpoints) = (
+        let (mut files, checkpoints) = (
             self.files.with_cache(|it| it.children(&dir)),
             self.checkpoints(),
         );
+        // Views may still need the files of older checkpoints. A drill checks that those are deleted in the end.
+        files.retain(|(path, _)| {
+            path.extension()
+                .is_none_or(|it| it != "index" && it != "values")
+        });
         // A checkpoint that was reported as failed may have its name, and be newer.
         let newest = checkpoints.iter().filter(|it| number_of(&it.0) >= index);
         match files.len() == newest.count() {

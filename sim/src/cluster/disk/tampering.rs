@@ -11,6 +11,7 @@ use metastore_core::raft::types::{LogId, Vote};
 use metastore_core::state::whole::WholeState;
 use metastore_disk::data_dir::SNAP_DIR;
 use metastore_disk::files::Files;
+use metastore_disk::store::Scrub;
 
 use super::page_cache::PageCache;
 use super::{DATA_DIR, Disk};
@@ -58,8 +59,8 @@ impl Disk {
         let (what, words) = intact.forge(rng);
         match intact.find() {
             Err(error) if error.contains(words) => Ok(refused + 1),
-            // The WAL may still have all entries that a forged checkpoint covers.
-            Ok(found) if words == "checkpoint" && found == expected => Ok(refused),
+            // The forged file may be one that the start does not need.
+            Ok(found) if words == SNAP_DIR && found == expected => Ok(refused),
             other => Err(format!(
                 "{what}, and the error is not about `{words}`: {:?}",
                 other.err()
@@ -74,8 +75,11 @@ impl Disk {
             recovered.log.entries.last().map(|it| it.log_id),
         );
         let last = last.or(recovered.log.purged);
-        let state = raft::replay(recovered.checkpoint, recovered.log)
-            .expect("recovery has checked the checkpoint");
+        let state =
+            raft::replay(recovered.checkpoint, recovered.log).map_err(|it| it.to_string())?;
+        if let Some(error) = Scrub::all(&state.kv().view()).flatten().next() {
+            return Err(error.to_string());
+        }
         Ok((vote, last, state.whole(), state.kv().state_hash()))
     }
 

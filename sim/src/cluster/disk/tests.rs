@@ -168,8 +168,7 @@ fn a_new_checkpoint_replaces_a_damaged_one() {
     let mut disk = disk(1);
     start(&mut disk);
     let write_checkpoint = |disk: &mut Disk| {
-        disk.begin_checkpoint(7, vec![0; 100]);
-        assert_eq!(disk.write_checkpoint(false), Ok(100));
+        disk.place_checkpoint(7, vec![0; 100]);
     };
     write_checkpoint(&mut disk);
     disk.damage = Some(Damage {

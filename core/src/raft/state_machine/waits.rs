@@ -1,0 +1,164 @@
+//! What apply waits for before an entry: memory for its values, and the evicted values that it needs.
+//!
+//! If such a value is damaged, the entry waits for its repair. Peers that have compacted the value send a snapshot instead.
+//! openraft installs no snapshot while it waits for apply, and none whose entries are in the log. So apply skips the entries
+//! that the snapshot covers, and switches to it at its last one. Until then the state stays as it was.
+
+use openraft::EntryPayload;
+use openraft::async_runtime::OneshotSender;
+use openraft::type_config::TypeConfigExt;
+use openraft::type_config::alias::OneshotSenderOf;
+use std::sync::Arc;
+
+use super::{StateMachine, StateMachineData};
+use crate::api::command::Request;
+use crate::api::error::NoResponse;
+use crate::mvcc::Record;
+use crate::mvcc::file_set::take_batch;
+use crate::mvcc::missing_values::{MissingValues, Purpose};
+use crate::raft::types::{Entry, Snapshot, TypeConfig};
+use crate::raft::values;
+
+/// The values of a response that are loaded under any memory limit, in bytes.
+const RESPONSE_BYTES_MIN: u64 = 8 << 20;
+
+/// Why apply does not go on.
+#[derive(Default)]
+pub(crate) struct ApplyWaits {
+    /// Lets the entry that waits for memory proceed.
+    memory: Option<OneshotSenderOf<TypeConfig, ()>>,
+    /// The record whose damaged value the next entry needs.
+    pub(crate) damaged: Option<Record>,
+    /// The durable snapshot up to which entries are skipped.
+    replacement: Option<Box<Snapshot>>,
+    /// The durable snapshot that openraft installs once apply is idle.
+    pub(crate) installing: Option<Box<Snapshot>>,
+}
+
+impl ApplyWaits {
+    pub(crate) fn lacks_memory(&self) -> bool {
+        self.memory.is_some()
+    }
+
+    /// Lets the entry that waits for memory proceed. This must run inside the executor.
+    pub(crate) fn resume(&mut self) {
+        let _ = self.memory.take().map(|it| it.send(()));
+    }
+}
+
+impl StateMachineData {
+    /// Offers a durable snapshot, which is taken if apply is stuck at an entry that it covers.
+    pub(crate) fn offer(&mut self, snapshot: &Snapshot) {
+        if self.waits.damaged.is_some() && self.last_applied < snapshot.meta.last_log_id {
+            self.waits.replacement = Some(snapshot.clone().into());
+        }
+    }
+
+    /// Returns whether a snapshot stands in for the entry at `index`.
+    pub(super) fn skip_for_snapshot(&mut self, index: u64) -> bool {
+        let is_last =
+            |it: &mut Box<Snapshot>| it.meta.last_log_id.is_some_and(|id| id.index() == index);
+        if let Some(snapshot) = self.waits.replacement.take_if(is_last) {
+            let installing = self.waits.installing.take();
+            self.install(&snapshot.meta, &snapshot.snapshot, index);
+            self.waits.installing = installing;
+            return true;
+        }
+        self.waits.replacement.is_some()
+    }
+}
+
+impl StateMachine {
+    /// False for a store that fits into memory.
+    pub(super) fn may_wait(&self) -> bool {
+        let data = self.data.borrow();
+        data.state.kv().view.has_evicted || self.values.is_exceeded_by(data.state.kv())
+    }
+
+    /// Holds back an entry that may add values while there are too many in memory. The member decides when it goes on.
+    pub(super) async fn await_memory(&self, entry: &Entry) {
+        let adds = matches!(&entry.payload, EntryPayload::Normal(it) if matches!(it.request(), Request::Put(_) | Request::Txn(_)));
+        if adds && self.values.is_exceeded_by(self.data.borrow().state.kv()) {
+            let (sender, resumed) = TypeConfig::oneshot();
+            self.data.borrow_mut().waits.memory = Some(sender);
+            let _ = resumed.await;
+        }
+    }
+
+    /// Loads what an entry needs, and adds the records that should be evicted again afterwards to `loaded`. It clears
+    /// `with_response` if only the response lacks values.
+    pub(super) async fn await_values(
+        &self,
+        entry: &Entry,
+        with_response: &mut bool,
+        loaded: &mut Vec<Record>,
+    ) {
+        let EntryPayload::Normal(command) = &entry.payload else {
+            return;
+        };
+        // A response is copied twice on its way.
+        let response_bytes_max = (self.memory_bytes_max / 3).max(RESPONSE_BYTES_MIN);
+        while self.data.borrow().waits.replacement.is_none() {
+            let missing = self
+                .data
+                .borrow_mut()
+                .state
+                .missing_values(command, *with_response);
+            let Some(missing) = missing else { break };
+            let is_for_response = missing.purpose == Purpose::Response;
+            let failure = match is_for_response
+                && missing.records.iter().map(Record::size).sum::<u64>() > response_bytes_max
+            {
+                true => NoResponse::TooLarge,
+                false => match self.load(missing, loaded).await {
+                    Ok(()) => continue,
+                    Err(_) if is_for_response => NoResponse::Damaged,
+                    Err(damaged) => {
+                        self.await_repair(damaged).await;
+                        continue;
+                    }
+                },
+            };
+            self.outbox.borrow_mut().omit_response(failure);
+            *with_response = false;
+        }
+        self.data.borrow_mut().waits.damaged = None;
+    }
+
+    /// Supplies the state with the values, or returns the first record whose value is damaged.
+    async fn load(
+        &self,
+        MissingValues { records, purpose }: MissingValues,
+        loaded: &mut Vec<Record>,
+    ) -> Result<(), Record> {
+        let files = Arc::clone(self.data.borrow().state.kv().view.files());
+        let (first, mut rest) = (records[0].position(), records.into_iter());
+        while rest.len() > 0 {
+            let evicted = take_batch(&mut rest, self.limits.read_bytes);
+            let mut batch = evicted.clone();
+            values::load(&self.outbox, &files, &mut batch).await;
+            for (record, evicted) in batch.into_iter().zip(evicted) {
+                match (record.is_evicted(), purpose) {
+                    // The compare may end before it reaches this value.
+                    (true, Purpose::Compare(_)) if record.position() != first => return Ok(()),
+                    (true, _) => return Err(record),
+                    (false, Purpose::Compare(_)) => {}
+                    (false, _) => loaded.push(evicted),
+                }
+                self.data.borrow_mut().state.supply(record, purpose);
+            }
+        }
+        Ok(())
+    }
+
+    async fn await_repair(&self, damaged: Record) {
+        {
+            let mut data = self.data.borrow_mut();
+            data.waits.damaged = Some(damaged);
+            if let Some(snapshot) = data.waits.installing.clone() {
+                data.offer(&snapshot);
+            }
+        }
+        TypeConfig::sleep(self.repair_interval).await;
+    }
+}

@@ -1,0 +1,143 @@
+//! Loads the evicted values of a response.
+//!
+//! A connection thread reads them itself if the page cache has them. Otherwise one of a bounded number of other threads waits
+//! for the disk. A read that finds damage waits a while for the repair, and then fails with `DATA_LOSS`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Buf;
+use futures_util::{StreamExt, stream};
+use metastore_core::mvcc::{Damage, LazyMessage, Load, Piece, Record, ValueError, Wait};
+use metastore_disk::store::Scrub;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::context::Context;
+use super::request::AdmittedRequest;
+use crate::metrics;
+use crate::rpc::large_message::Pieces;
+use crate::rpc::reply::{self, Reply};
+use crate::rpc::request_body::PREFIX_BYTES;
+use crate::rpc::status;
+
+/// The bytes of a response that are loaded at a time. Reading them from the page cache takes about 50 microseconds.
+pub(crate) const PIECE_BYTES: usize = 128 << 10;
+
+/// The reads that may wait for the disk at the same time.
+static READERS: Semaphore = Semaphore::const_new(16);
+
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Loads the values that `item` lacks.
+pub(crate) async fn load<T: Load + Send + 'static>(
+    context: &Context,
+    mut item: T,
+) -> Result<T, Status> {
+    if item.load(Wait::Never).is_ok() {
+        return Ok(item);
+    }
+    metrics::COLD_READS.inc();
+    loop {
+        let result;
+        (result, item) = on_reader(move || (item.load(Wait::ForDisk), item)).await?;
+        match result {
+            Ok(()) => return Ok(item),
+            Err(ValueError::Damaged(damage)) => item.supply(&repaired(context, &damage).await?),
+            Err(ValueError::WouldBlock) => unreachable!("the read may wait"),
+        }
+    }
+}
+
+/// Loads each piece when it is asked for.
+pub(crate) fn load_pieces(
+    context: &Arc<Context>,
+    pieces: impl Iterator<Item = Piece> + Send + 'static,
+) -> Pieces {
+    let context = Arc::clone(context);
+    let next = move |piece: Piece| {
+        let context = Arc::clone(&context);
+        async move { Ok(load(&context, piece).await?.into_bytes()) }
+    };
+    stream::iter(pieces).then(next).boxed()
+}
+
+/// The reply with a large message, which may lack values. Its memory is reserved.
+pub(crate) async fn reply<T>(
+    request: &AdmittedRequest,
+    mut message: LazyMessage,
+) -> Result<Reply<T>, Status> {
+    let Some(has_known_damage) = message.files().map(|it| it.has_known_damage()) else {
+        return reply::of_read(&request.call, message);
+    };
+    let bytes = message.remaining();
+    message.prepend(reply::prefix(bytes)?.into());
+    request
+        .call
+        .reserve_response(message.memory_bytes() + bytes.min(2 * PIECE_BYTES))?;
+    // Most clients report an error in the middle of a message as a broken stream, and not with its status.
+    if has_known_damage && bytes > PIECE_BYTES {
+        for piece in message.clone().into_pieces(PIECE_BYTES) {
+            load(&request.context, piece).await?;
+            tokio::task::yield_now().await;
+        }
+    }
+    let mut pieces = message.into_pieces(PIECE_BYTES);
+    let first = load(&request.context, pieces.next().expect("there is a prefix"))
+        .await?
+        .into_bytes();
+    if first.len() == bytes + PREFIX_BYTES {
+        return Ok(Reply::Large(Box::new(first.into())));
+    }
+    let rest = load_pieces(&request.context, pieces);
+    Ok(Reply::Streamed(
+        bytes,
+        stream::iter([Ok(first)]).chain(rest).boxed(),
+    ))
+}
+
+/// Reads all values that are in files. A hash needs only their checksums, but operators ask for one to check a member's data.
+pub(crate) async fn verify_all(request: &AdmittedRequest) -> Result<(), Status> {
+    let (context, mut scrub) = (&request.context, Scrub::default());
+    loop {
+        let (view, errors);
+        view = context.published().view.clone();
+        (errors, scrub) =
+            on_reader(move || (scrub.step(&view, 32 * PIECE_BYTES, usize::MAX), scrub)).await?;
+        let Some(errors) = errors else { return Ok(()) };
+        for error in errors {
+            if let ValueError::Damaged(damage) = error {
+                repaired(context, &damage).await?;
+            }
+        }
+    }
+}
+
+/// Waits until the published view has an intact copy of a damaged value.
+pub(super) async fn repaired(context: &Context, damage: &Damage) -> Result<Record, Status> {
+    let deadline = Instant::now() + 2 * context.limits.election_timeout;
+    loop {
+        let (published, record) = (Arc::clone(&context.published()), damage.record.clone());
+        let is_compacted = published.view.own_copy(&record).is_none();
+        let is_hopeless = published.members.len() < 2 || Instant::now() > deadline;
+        match on_reader(move || published.view.repaired(&record)).await? {
+            Some(record) => return Ok(record),
+            // A repeated request does not need the value any more.
+            None if is_compacted => return Err(Status::unavailable(damage.to_string())),
+            None if is_hopeless => return Err(Status::data_loss(damage.to_string())),
+            None => tokio::time::sleep(REPAIR_POLL_INTERVAL).await,
+        }
+    }
+}
+
+async fn on_reader<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let permit = READERS.acquire().await.expect("it is never closed");
+    let reading = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        read()
+    });
+    reading.await.map_err(|_| status::server_stopped())
+}

@@ -1,0 +1,137 @@
+//! The thread that scrubs the value files, and lowers this member's quota when its disk has no room for it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+use metastore_core::member::Input;
+use metastore_core::state::disk_quota::{DiskQuota, DiskSpace};
+use metastore_core::state::published::Published;
+use metastore_disk::store::Scrub;
+
+use crate::config::Config;
+use crate::member::handle::MemberHandle;
+use crate::memory::MemoryBudget;
+use crate::{background, metrics};
+
+/// How often the free space is checked between two passes of the scrub.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The scrub reads at most 10 MiB, and visits at most 10,240 records, in a second.
+const SCRUB_INTERVAL: Duration = Duration::from_millis(100);
+const SCRUB_BYTES: usize = 1 << 20;
+const SCRUB_RECORDS: usize = 1024;
+/// After a pass it pauses for this many times as long as the pass took.
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+
+/// Starts the thread, which exits when the result is dropped. `dir` is on the disk of the checkpoints.
+pub(super) fn spawn(
+    member: MemberHandle,
+    dir: PathBuf,
+    config: &Config,
+    memory: MemoryBudget,
+) -> io::Result<Sender<()>> {
+    let mut quota = DiskQuota::new(config.quota_backend_bytes, memory.disk_reserve_bytes());
+    let (running, stopped) = channel();
+    background::spawn("disk-monitor", move || {
+        let (mut scrub, mut pass_at, mut has_warned) =
+            (Scrub::default(), Instant::now() + IDLE_INTERVAL, false);
+        let (mut log_room, mut applied) = (quota.log_room(0), 0);
+        loop {
+            let published = Arc::clone(&member.published());
+            follow_free_space(&member, &published, &dir, &mut quota);
+            if std::mem::replace(&mut log_room, quota.log_room(published.usage.bytes)) != log_room {
+                member.report(Input::LogRoom(log_room));
+            }
+            let is_filling =
+                std::mem::replace(&mut applied, published.applied) != applied && quota.is_lowered();
+            has_warned = has_warned || warn_of_index_limit(&published);
+            let is_scrubbing = pass_at <= Instant::now();
+            if is_scrubbing
+                && scrub
+                    .step(&published.view, SCRUB_BYTES, SCRUB_RECORDS)
+                    .is_none()
+            {
+                for error in published.view.files().verify() {
+                    tracing::error!(
+                        error,
+                        "found a broken file, and will replace it; check the disk"
+                    );
+                    metrics::VALUES_DAMAGED.inc();
+                    member.report(Input::BrokenFile);
+                }
+                metrics::SCRUBS.inc();
+                pass_at = Instant::now() + PAUSE_MIN.max(pass_at.elapsed() * PAUSE_FACTOR);
+            }
+            drop(published);
+            let pause = if is_scrubbing || is_filling {
+                SCRUB_INTERVAL
+            } else {
+                IDLE_INTERVAL
+            };
+            if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        }
+    })?;
+    Ok(running)
+}
+
+/// The size of the file system of `dir`. Some network and FUSE file systems report none.
+pub(super) fn space(dir: &Path) -> Option<DiskSpace> {
+    let stats = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
+    let [free_bytes, total_bytes] =
+        [stats.f_bavail, stats.f_blocks].map(|it| it.saturating_mul(stats.f_frsize));
+    Some(DiskSpace {
+        free_bytes,
+        total_bytes,
+    })
+}
+
+fn follow_free_space(
+    member: &MemberHandle,
+    published: &Published,
+    dir: &Path,
+    quota: &mut DiskQuota,
+) {
+    let Some(space) = space(dir) else { return };
+    let (free_bytes, was_lowered) = (space.free_bytes, quota.is_lowered());
+    let Some(bytes) = quota.update(
+        space,
+        published.usage.bytes,
+        published.view.files().index_bytes(),
+    ) else {
+        return;
+    };
+    member.report(Input::BackendQuota(bytes));
+    match (was_lowered, quota.is_lowered()) {
+        (false, true) => tracing::warn!(
+            dir = %dir.display(), free_bytes, quota = bytes,
+            "the free disk space lowers the quota of the store; free some space, or use a larger disk"
+        ),
+        (true, false) => tracing::info!(
+            free_bytes,
+            "the free disk space no longer lowers the quota of the store"
+        ),
+        _ => {}
+    }
+}
+
+/// Warns if half of the memory for the index is used, and the rest will not last until the backend quota is reached.
+fn warn_of_index_limit(Published { usage, limits, .. }: &Published) -> bool {
+    let Some(memory) = limits.memory.filter(|it| usage.memory_bytes > it.bytes / 2) else {
+        return false;
+    };
+    let quota = usage.bytes_max(*limits);
+    let is_lower = limits.backend.is_none_or(|it| quota < Some(it.bytes));
+    if is_lower {
+        tracing::warn!(
+            quota,
+            member_id = format!("{:x}", memory.member),
+            "the memory for keys and short values lowers the quota of the store; raise the memory limit of that member"
+        );
+    }
+    is_lower
+}
