@@ -56,7 +56,7 @@ groups:
         expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} is far from member {{ $labels.To }}. Set --election-timeout to ten round trips."}
+        annotations: {summary: "{{ $labels.instance }} is far from member {{ $labels.To }}. Check the link, or raise this threshold if the distance is intended."}
       - alert: MetaStoreBusy
         expr: rate(metastore_member_busy_seconds_total[5m]) > 0.8
         for: 10m

@@ -242,6 +242,9 @@ pub(crate) struct Compare {
     /// Additional argument for MetaStore, may be repeated
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) metastore_arg: Vec<String>,
+    /// The mount point of a spare file system, which the network suite freezes to stall all disks at once. This needs root
+    #[arg(long, value_name = "MOUNT")]
+    pub(crate) freeze: Option<PathBuf>,
     /// Where to create the data directories. The disk that holds them is measured too
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
@@ -274,6 +277,8 @@ pub(crate) enum SuiteName {
     Kubernetes,
     /// A store of 8 kB values under --memory-limit: memory, disk, restart, cold reads; needs the right to create cgroups
     Storage,
+    /// Clusters behind distant, narrow and one-way links; fails if a leader changes or a request fails
+    Network,
 }
 
 impl LoadArgs {

@@ -23,6 +23,7 @@ pub(crate) mod cluster;
 mod cluster_suite;
 mod kubernetes_suite;
 pub(crate) mod kv_suite;
+mod network_suite;
 pub(crate) mod server;
 mod storage_suite;
 mod stream_suite;
@@ -54,6 +55,9 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     }
     if options.suite == SuiteName::Kubernetes {
         comparison.kubernetes_suite(&options.kubernetes)?;
+    }
+    if options.suite == SuiteName::Network {
+        comparison.network_suite(options, directory.path(), selected)?;
     }
     if options.suite == SuiteName::Storage {
         comparison.storage_suite(options, directory.path(), selected)?;
@@ -297,6 +301,7 @@ fn notes(options: &Compare, directory: &Path) -> io::Result<Vec<String>> {
     let load = load.split_whitespace().next().unwrap_or_default();
     let members = match options.suite {
         SuiteName::Cluster => "three members each, all on this machine",
+        SuiteName::Network => "three or five members each, behind proxies",
         _ => "one member each",
     };
     let mut notes = vec![

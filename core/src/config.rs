@@ -27,7 +27,7 @@ pub struct MemberConfig {
     /// The members of the cluster that this member joins, with their peer URLs. Until its own log lists the members, it
     /// accepts messages only from these, or from anyone if the map is empty.
     pub known_members: BTreeMap<u64, Vec<String>>,
-    /// The interval of heartbeats. A heartbeat and its reply may take a quarter of the election timeout.
+    /// The interval of heartbeats.
     pub heartbeat: Duration,
     /// How long a follower waits for a heartbeat. At least five heartbeat intervals.
     pub election_timeout: Duration,

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::election_timer::ElectionTimer;
 use self::eviction::Eviction;
 use self::value_repair::ValueRepair;
 use crate::api::command::Request;
@@ -26,6 +27,7 @@ use crate::raft::types::{Peer, Raft};
 use crate::state::StateView;
 use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
+use crate::storage::directories::Directories;
 
 pub mod admission;
 mod attributes;
@@ -36,6 +38,7 @@ mod checkpoints;
 mod context;
 mod corruption_check;
 mod divergence;
+mod election_timer;
 mod eviction;
 mod input;
 mod input_batch;
@@ -120,6 +123,7 @@ pub struct Member {
     attributes: AttributePublisher,
     learner_promotion: LearnerPromotion,
     check_quorum: CheckQuorum,
+    election_timer: ElectionTimer,
     member_discovery: MemberDiscovery,
     peer_directories: PeerDirectories,
     corruption_check: CorruptionCheck,
@@ -166,7 +170,7 @@ impl Member {
         let proposer = proposer::ProposalQueue::default();
         executor.enter(|| proposer.run(&executor, raft.clone(), Rc::clone(&outbox)));
         let view = state_machine.borrow().state.view();
-        let mut cx = Context {
+        let cx = Context {
             id: settings.id,
             now,
             published: Published::at_start(view.kv, view.bytes_in_use),
@@ -182,7 +186,25 @@ impl Member {
             outputs: VecDeque::new(),
             config: settings,
         };
-        let peer_directories = PeerDirectories::new(&mut cx, recovered.directories);
+        Ok(Self::start(
+            cx,
+            recovered.directories,
+            checkpoints,
+            log_compaction,
+            value_repair,
+        ))
+    }
+
+    /// Creates the remaining protocols, and takes the first step.
+    fn start(
+        mut cx: Context,
+        directories: Directories,
+        checkpoints: Checkpoints,
+        log_compaction: LogCompaction,
+        value_repair: ValueRepair,
+    ) -> Self {
+        let removed = cx.state_machine.borrow().state.removed().clone();
+        let peer_directories = PeerDirectories::new(&mut cx, directories);
         let config = &cx.config;
         let mut member = Self {
             is_stopped: false,
@@ -195,11 +217,12 @@ impl Member {
             attributes: AttributePublisher::default(),
             learner_promotion: LearnerPromotion::default(),
             check_quorum: CheckQuorum::default(),
-            member_discovery: MemberDiscovery::new(&cx, &view.removed),
+            election_timer: ElectionTimer::new(&cx),
+            member_discovery: MemberDiscovery::new(&cx, &removed),
             peer_directories,
             corruption_check: CorruptionCheck::default(),
             snapshot_check: SnapshotCheck::default(),
-            auto_compactor: AutoCompactor::new(config.auto_compaction, now),
+            auto_compactor: AutoCompactor::new(config.auto_compaction, cx.now),
             background_compaction: BackgroundCompaction::new(&cx),
             checkpoints,
             eviction: Eviction::default(),
@@ -211,7 +234,7 @@ impl Member {
         };
         member.bootstrap();
         member.step();
-        Ok(member)
+        member
     }
 
     /// Handles one input at the time `now`, which counts from an origin of the caller's choice.
@@ -222,6 +245,7 @@ impl Member {
         assert!(now >= self.cx.now, "time never goes backwards");
         let before = std::mem::replace(&mut self.cx.now, now);
         let cx = &mut self.cx;
+        cx.outbox.borrow_mut().now = now;
         match input {
             Input::Requests(requests) => {
                 self.handle_requests(requests);
@@ -243,6 +267,7 @@ impl Member {
                 known,
             } => self.handle_handshake(from, directory, known),
             Input::PeerUnreachable { message, reason } => self.handle_unreachable(message, reason),
+            Input::PeerProgress(peer) => cx.update_link(peer, |it| it.progressed_at = now),
             Input::Written { up_to, result } => {
                 self.wal_stall.handle_synced(up_to);
                 let confirm = || cx.outbox.borrow_mut().confirm_writes(up_to, &result);
@@ -308,6 +333,7 @@ impl Member {
 
     /// Creates the cluster if this is one of its first members. A single voter is elected at once.
     fn bootstrap(&mut self) {
+        self.cx.outbox.borrow_mut().now = self.cx.now;
         let is_new = self.cx.state_machine.borrow().last_applied.is_none()
             && self.cx.log.last_id().is_none();
         self.cx.executor.run_until_idle(self.cx.now);
@@ -476,6 +502,11 @@ impl Member {
         has_work |= self.corruption_check.poll(&self.cx, is_raft_leader);
         self.report_corruption();
         self.check_leader_hash();
+        let is_busy = is_raft_leader || self.is_stopped || self.wal_stall.has_unsynced_vote();
+        has_work |= self.election_timer.poll(
+            &self.cx,
+            !is_busy && self.corruption_check.may_campaign(&self.cx),
+        );
         has_work |= self.member_discovery.poll(&self.cx);
         has_work |= self.member_discovery.poll_removed(&self.cx, is_raft_leader);
         if !self.is_stopped && self.member_discovery.is_removed(&self.cx, is_raft_leader) {

@@ -7,7 +7,10 @@
 
 mod append_stream;
 pub mod disk_op;
+pub mod flow_control;
 mod force_new_cluster;
+mod heartbeats;
+pub(crate) mod links;
 pub(crate) mod log_compaction;
 pub mod log_storage;
 pub(crate) mod membership;

@@ -9,7 +9,9 @@ mod connection;
 mod login_queue;
 mod time_slice;
 mod write_queue;
+mod write_window;
 
+pub(crate) use self::write_window::Distance;
 pub(crate) use budget::{Budgets, LoadLimits, Overloaded, Pool};
 pub(crate) use call::{Call, CallKind, FREE_BYTES, Unsent};
 pub(crate) use connection::{ConnectionLoad, READ_CLASSES, parallel_reads};

@@ -4,6 +4,7 @@
 //! other member opened. One connection carries urgent messages (heartbeats, votes, replies) and the other carries bulk
 //! data (entries, snapshot chunks), so a heartbeat never waits behind bulk data in a queue or a socket buffer.
 //! `peers/connection.rs` maintains outgoing connections, and `peers/server.rs` serves incoming ones.
+//! If only one of two members can dial the other, `peers/tunnel.rs` carries the connections of both.
 //!
 //! A member connects to the members in the newest membership of its raft log or, until it has one, to those it was
 //! given at startup. From other senders it accepts only short messages. It replies at the URLs that they provide, for
@@ -21,6 +22,7 @@ mod handshake;
 mod inbound_limit;
 mod local_task;
 mod server;
+mod tunnel;
 pub(crate) mod unary;
 
 use std::cell::RefCell;
@@ -35,12 +37,12 @@ use metastore_core::api::response::MemberInfo;
 use metastore_core::member::DirectoryCheck;
 use metastore_core::raft::PeerMessage;
 use tokio::runtime::Builder;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use self::connection::PeerConnections;
-use self::handshake::HandshakeError;
+use self::handshake::{Handshake, HandshakeError};
 use crate::member::handle::MemberCall;
 use crate::member::outbound_queue::{OutboundMessage, OutboundQueue};
 use crate::member::queue::CallQueue;
@@ -84,6 +86,8 @@ struct PeerTransport {
     calls: CallQueue,
     connectivity: PeerConnectivity,
     directories: SharedDirectories,
+    /// Passes the tunnels that this member opens to its server.
+    tunnels: mpsc::UnboundedSender<tunnel::OpenedTunnel>,
     /// Connections to other processes, by member id.
     peers: BTreeMap<u64, PeerConnections>,
     members: Arc<[MemberInfo]>,
@@ -121,7 +125,8 @@ impl PeerThread {
         let connectivity = PeerConnectivity::default();
         let (queue, status) = (outbound.clone(), connectivity.clone());
         let thread = thread::Builder::new().name("peers".into()).spawn(move || {
-            let transport = PeerTransport::new(local, limits, calls, status);
+            let (tunnels, opened) = mpsc::unbounded_channel();
+            let transport = PeerTransport::new(local, limits, calls, status, tunnels);
             let transport = Rc::new(RefCell::new(transport));
             LocalSet::new().block_on(&runtime, async move {
                 let inbound_max = limits.inbound / listeners.len().max(1);
@@ -129,6 +134,7 @@ impl PeerThread {
                     let accepting = server::accept(listener, inbound_max, Rc::clone(&transport));
                     tokio::task::spawn_local(accepting);
                 }
+                tokio::task::spawn_local(server::serve_tunnels(opened, Rc::clone(&transport)));
                 tokio::task::spawn_local(close_expired(Rc::clone(&transport)));
                 send_outbound(&transport, &queue).await;
             });
@@ -190,8 +196,10 @@ impl PeerTransport {
         limits: PeerConnectionLimits,
         calls: CallQueue,
         connectivity: PeerConnectivity,
+        tunnels: mpsc::UnboundedSender<tunnel::OpenedTunnel>,
     ) -> Self {
         Self {
+            tunnels,
             local,
             calls,
             connectivity,
@@ -261,6 +269,14 @@ impl PeerTransport {
         }
     }
 
+    /// Reads and checks the handshake of a sender.
+    fn check_handshake(&self, headers: &http::HeaderMap) -> Result<Handshake, HandshakeError> {
+        let handshake = Handshake::read(headers)?;
+        handshake.check(self.local.cluster_id, self.local.member_id)?;
+        self.check_directory(handshake.from, handshake.directory)?;
+        Ok(handshake)
+    }
+
     /// Checks the data directory that a sender has named.
     fn check_directory(&self, member: u64, directory: u64) -> Result<(), HandshakeError> {
         let checked = self.directories.borrow().check(member, directory);
@@ -284,6 +300,9 @@ impl PeerTransport {
     /// Remembers the peer URLs of a sender that is no member, or none yet. This member connects to it only when it has
     /// a message for it.
     fn note_sender(&mut self, id: u64, peer_urls: &[String]) {
+        if let Some(peer) = self.peers.get(&id) {
+            peer.end_backoff();
+        }
         if self.is_member(id) {
             return;
         }
@@ -307,6 +326,7 @@ impl PeerTransport {
                 calls,
                 connectivity,
                 directories,
+                self.tunnels.clone(),
                 Arc::clone(&permits),
             )
         };

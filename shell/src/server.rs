@@ -173,7 +173,7 @@ pub struct Server {
 /// vote.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a stop waits until another member leads.
+/// How long a stop waits until another member leads, in addition to four round trips.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
@@ -261,7 +261,8 @@ impl Server {
         let handle = MemberHandle::new(calls.clone(), published);
         let _disk_monitor = disk_monitor::spawn(handle.clone(), data.snap_dir(), config, memory)?;
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
-        let options = options::connection_options(config, memory, client_tls);
+        let distance = peers.connectivity().distance;
+        let options = options::connection_options(config, memory, client_tls, distance);
         let connections =
             Connections::start(client_listeners, limits, queues, &dispatcher, &options)?;
         let context = &dispatcher.context;
@@ -310,10 +311,11 @@ impl Server {
     /// Transfers leadership if this member has it, so that the others need not wait for an election.
     fn step_down(&self) {
         let (done, stepped_down) = channel();
+        let timeout = STEP_DOWN_TIMEOUT + 4 * self.peers.connectivity().distance.get();
         if self.calls.send(MemberCall::StepDown(done)).is_ok()
-            && stepped_down.recv_timeout(STEP_DOWN_TIMEOUT).is_err()
+            && stepped_down.recv_timeout(timeout).is_err()
         {
-            tracing::warn!(waited = ?STEP_DOWN_TIMEOUT, "no other member took over leadership; stopping anyway");
+            tracing::warn!(waited = ?timeout, "no other member took over leadership; stopping anyway");
         }
     }
 }
@@ -377,6 +379,7 @@ impl Shared {
                 context.clone(),
                 config.console,
                 self.dialer,
+                connectivity.clone(),
                 self.queries,
             )),
             context: Arc::new(context),

@@ -1,9 +1,11 @@
-//! A cluster of three members on this machine, and the measurements that need one.
+//! A cluster on this machine, and the measurements that need one.
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+use metastore_links::Links;
 
 use crate::compare::server::{Server, ServerConfig};
 use crate::measurement::Metric;
@@ -11,13 +13,16 @@ use crate::measurement::Metric;
 pub(crate) mod catch_up;
 pub(crate) mod failover;
 mod failover_clients;
-mod member_status;
+pub(crate) mod member_status;
 pub(crate) mod transfer;
 mod trials;
 
 /// The members of a cluster. Each has its own data directory and ports, and may be stopped.
 pub(crate) struct Cluster {
     members: Vec<Member>,
+    links: Option<Links>,
+    /// The longest time to elect a leader, and for a member to catch up.
+    pub(crate) timeout: Duration,
 }
 
 struct Member {
@@ -53,20 +58,27 @@ impl Cluster {
     /// `directory`.
     pub(crate) fn new(binary: &Path, arguments: &[String], directory: &Path) -> io::Result<Self> {
         let configs = ServerConfig::cluster(binary, arguments, directory, &NAMES)?;
+        Ok(Self::of(configs, None))
+    }
+
+    /// Prepares a cluster of these members, which may be behind proxies.
+    pub(crate) fn of(configs: Vec<ServerConfig>, links: Option<Links>) -> Self {
         let members = configs.into_iter().map(|config| Member {
             config,
             server: None,
         });
-        Ok(Self {
+        Self {
             members: members.collect(),
-        })
+            links,
+            timeout: TIMEOUT,
+        }
     }
 
     /// Starts all members as a new cluster without data. Returns when all are healthy and in sync.
     pub(crate) fn start(&mut self) -> io::Result<()> {
-        for member in &mut self.members {
-            member.config.clear()?;
-            member.server = Some(member.config.spawn()?);
+        for member in 0..self.members.len() {
+            self.members[member].config.clear()?;
+            self.restart(member)?;
         }
         for server in self.running() {
             server.wait_healthy()?;
@@ -88,9 +100,12 @@ impl Cluster {
 
     /// Starts a killed member with its data. Does not wait for it.
     pub(crate) fn restart(&mut self, member: usize) -> io::Result<()> {
-        let member = &mut self.members[member];
-        assert!(member.server.is_none(), "a member runs once");
-        member.server = Some(member.config.spawn()?);
+        let Member { config, server } = &mut self.members[member];
+        assert!(server.is_none(), "a member runs once");
+        let pid = server.insert(config.spawn()?).pid();
+        if let Some(links) = &self.links {
+            links.set_pid(member, pid);
+        }
         Ok(())
     }
 
@@ -114,7 +129,7 @@ impl Cluster {
 
     /// Waits until all running members agree on a leader among them, and returns its index.
     pub(crate) fn leader(&mut self) -> io::Result<usize> {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + self.timeout;
         loop {
             let running = self.members.iter().enumerate();
             let running = running.filter(|(_, it)| it.server.is_some());
@@ -130,7 +145,7 @@ impl Cluster {
 
     /// Waits until the member `member` has caught up with the leader. Returns when that was seen.
     pub(crate) fn await_in_sync(&mut self, member: usize) -> io::Result<Instant> {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + self.timeout;
         let endpoints = self.endpoints();
         loop {
             let leader = self.leader()?;
@@ -162,7 +177,7 @@ impl Cluster {
 }
 
 const NAMES: [&str; 3] = ["m1", "m2", "m3"];
-/// Longest time to elect a leader, and for a member to catch up.
+
 const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(5);
 

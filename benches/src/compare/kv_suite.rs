@@ -32,7 +32,8 @@ pub(crate) fn rows(name: SuiteName) -> &'static [Row] {
         | SuiteName::Streams
         | SuiteName::Cluster
         | SuiteName::Kubernetes
-        | SuiteName::Storage => &[],
+        | SuiteName::Storage
+        | SuiteName::Network => &[],
     }
 }
 

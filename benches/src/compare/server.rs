@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use metastore_launcher::{Member, Process, check_health, initial_cluster};
+use metastore_links::Links;
 
 use super::cgroup::Cgroup;
 use crate::client::request::{PreparedRequest, RangeOptions};
@@ -69,11 +70,30 @@ impl ServerConfig {
                 cgroup: None,
             });
         }
+        Self::introduce(&mut configs);
+        Ok(configs)
+    }
+
+    /// Makes the members of a cluster reach each other through proxies.
+    pub(crate) fn connect_through_proxies(configs: &mut [Self]) -> Links {
+        let links = Links::open(&Vec::from_iter(configs.iter().map(|it| it.member.peer)));
+        for (index, config) in configs.iter_mut().enumerate() {
+            config.member.advertised_peer_url = Some(format!("http://{}", links.address(index)));
+        }
+        Self::introduce(configs);
+        links
+    }
+
+    fn introduce(configs: &mut [Self]) {
         let members = initial_cluster(configs.iter().map(|it| &it.member));
-        for config in &mut configs {
+        for config in configs {
             config.member.initial_cluster = Some(members.clone());
         }
-        Ok(configs)
+    }
+
+    /// Keeps the data in `directory`, apart from the log.
+    pub(crate) fn store_in(&mut self, directory: &Path) {
+        self.member.data_dir = directory.join(&self.member.name);
     }
 
     /// Removes all data.

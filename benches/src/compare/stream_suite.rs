@@ -56,9 +56,11 @@ enum Runs {
 
 pub(super) fn of(name: SuiteName) -> Vec<Scenario> {
     match name {
-        SuiteName::Kv | SuiteName::Cluster | SuiteName::Kubernetes | SuiteName::Storage => {
-            Vec::new()
-        }
+        SuiteName::Kv
+        | SuiteName::Cluster
+        | SuiteName::Kubernetes
+        | SuiteName::Storage
+        | SuiteName::Network => Vec::new(),
         SuiteName::Watch => WATCH.to_vec(),
         SuiteName::Lease => LEASE.to_vec(),
         SuiteName::Stm => STM.to_vec(),

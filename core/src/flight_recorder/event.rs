@@ -183,6 +183,7 @@ fn describe(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Input::BackendQuota(bytes) => write!(f, "the disk allows a quota of {bytes} bytes"),
         Input::LogRoom(bytes) => write!(f, "the disk has room for {bytes} bytes of entries"),
         Input::BrokenFile => write!(f, "a file of the store is broken"),
+        Input::PeerProgress(peer) => write!(f, "delayed messages are reaching {peer:x}"),
         Input::StepEnded => write!(f, "a long step has ended"),
         Input::LockCallEnded { call, end } => write!(f, "lock call {call} ends: {end:?}"),
     }

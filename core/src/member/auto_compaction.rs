@@ -66,7 +66,9 @@ impl AutoCompactor {
             newest: view.revision(),
             compacted: view.compact_revision(),
         };
-        let revision = self.check(cx.now, cx.is_leader(), revisions)?;
+        // A new leader may have a compaction of its predecessor in its log that the view does not show yet.
+        let leads = cx.is_leader() && cx.state_machine.borrow().has_applied_term(cx.term());
+        let revision = self.check(cx.now, leads, revisions)?;
         Some(CompactionRequest {
             revision,
             physical: false,

@@ -5,8 +5,7 @@
 //! for an election timeout, or a leader has not heard from a quorum for that long, it may be partitioned. Its clients
 //! are then told that there is no leader.
 //!
-//! This module also schedules heartbeats. openraft uses one value as both the heartbeat interval and the heartbeat
-//! timeout, so no heartbeat would ever succeed if the round trip took longer than the interval.
+//! This module also schedules heartbeats, which `raft/heartbeats.rs` sends.
 //!
 //! # Silence
 //!
@@ -24,8 +23,7 @@ use super::context::Context;
 use super::kept::Kept;
 use crate::api::error::RequestError;
 use crate::raft::message::{MessageKind, PeerMessage};
-use crate::raft::metrics::{self, RaftStatus};
-use crate::raft::types::Vote;
+use crate::raft::metrics::RaftStatus;
 
 /// A leader without a quorum is silent in these election timeouts of each period, counted from the loss of contact. It still
 /// sends in the first one, since members with a slow disk answer late. In the second one the others notice that their leader
@@ -55,11 +53,9 @@ pub(super) struct CheckQuorum {
 }
 
 impl CheckQuorum {
-    /// Records that a message has arrived from the leader with this vote.
-    pub(super) fn handle_leader_message(&mut self, cx: &Context, vote: Vote) {
-        if vote.committed && vote >= metrics::vote(&cx.raft) {
-            self.heard = Some((vote.leader_id.term, cx.now));
-        }
+    /// Records that a message has arrived from the current leader, which has this term.
+    pub(super) fn handle_leader_message(&mut self, cx: &Context, term: u64) {
+        self.heard = Some((term, cx.now));
     }
 
     /// Sends the heartbeats that are due. They are skipped while raft is blocked, because they would pile up in its

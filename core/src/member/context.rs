@@ -25,6 +25,7 @@ use crate::api::error::RequestError;
 use crate::api::response::ClientResponse;
 use crate::config::MemberConfig;
 use crate::member::Output;
+use crate::raft::links::Link;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::message::{Body, Forwarded, LeaseResponses, PeerMessage};
 use crate::raft::metrics::{self, Progress};
@@ -141,8 +142,7 @@ impl Context {
         let (state_machine, published) = (self.state_machine.borrow(), &self.published);
         self.request_numbers
             .forget(state_machine.state.removed(), leader);
-        let applied = state_machine.last_applied;
-        if applied.is_some_and(|id| id.committed_leader_id().term == published.term) {
+        if state_machine.has_applied_term(published.term) {
             let members = || {
                 published
                     .members
@@ -168,6 +168,13 @@ impl Context {
     /// This leader's view of its followers. A follower is active if it has responded within an election timeout.
     pub(super) fn followers(&self) -> Progress {
         Progress::of(&self.raft, self.now, self.config.election_timeout)
+    }
+
+    /// Records an observation of the link to a member, and forgets the links to all others.
+    pub(super) fn update_link(&self, peer: u64, update: impl FnOnce(&mut Link)) {
+        let links = &mut self.outbox.borrow_mut().links;
+        update(links.entry(peer).or_default());
+        links.retain(|id, _| self.published.members.iter().any(|it| it.id == *id));
     }
 
     /// Runs a task on raft's executor. It starts in the next step of the executor.

@@ -158,14 +158,15 @@ impl CorruptionCheck {
             self.answer_check(cx);
         } else {
             let result = self.check_own_state(cx);
-            self.apply(cx, result);
+            self.apply(result);
         }
     }
 
     /// On the leader, starts a check if one is due. On other members, answers the leader's check for the indexes
     /// applied so far. Returns whether anything was sent.
     pub(super) fn poll(&mut self, cx: &Context, is_raft_leader: bool) -> bool {
-        self.update_candidacy(cx);
+        self.leaderless_since = (self.is_corrupt && cx.leader().is_none())
+            .then(|| self.leaderless_since.unwrap_or(cx.now));
         let interval = cx.config.comparison_interval;
         let Some(interval) = interval.filter(|_| is_raft_leader && !self.is_corrupt) else {
             self.next_check = None;
@@ -203,17 +204,8 @@ impl CorruptionCheck {
     }
 
     /// A corrupt member stands for election only if there has been no leader for long.
-    fn update_candidacy(&mut self, cx: &Context) {
-        if !self.is_corrupt {
-            return;
-        }
-        if cx.leader().is_none() {
-            self.leaderless_since.get_or_insert(cx.now);
-            let stands = self.stands_at(cx).is_some_and(|at| at <= cx.now);
-            cx.raft.runtime_config().elect(stands);
-        } else if self.leaderless_since.take().is_some() {
-            cx.raft.runtime_config().elect(false);
-        }
+    pub(super) fn may_campaign(&self, cx: &Context) -> bool {
+        !self.is_corrupt || self.stands_at(cx).is_some_and(|at| at <= cx.now)
     }
 
     /// Sends the hashes that the leader's check asks for and that are new, and checks the own state again. Returns whether
@@ -242,22 +234,22 @@ impl CorruptionCheck {
         add(&mut self.sent, &own);
         match self.check_own_state(cx) {
             CheckResult::Disputed(index) => self.dispute(cx, leader, index),
-            result => self.apply(cx, result),
+            result => self.apply(result),
         }
         let votes = cx.raft.voter_ids().any(|voter| voter == cx.id);
         votes && send(cx, &own)
     }
 
-    fn apply(&mut self, cx: &Context, result: CheckResult) {
+    fn apply(&mut self, result: CheckResult) {
         match result {
             CheckResult::Unknown | CheckResult::Disputed(_) => {}
             CheckResult::Sound => {
                 self.dispute = None;
-                self.mark_sound(cx);
+                self.mark_sound();
             }
             CheckResult::Corrupt(index) => {
                 self.is_confirmed = true;
-                self.mark_corrupt(cx, index);
+                self.mark_corrupt(index);
             }
         }
     }
@@ -283,7 +275,7 @@ impl CorruptionCheck {
             last: cx.now,
         });
         if times >= DISPUTES_MAX && !self.is_corrupt {
-            self.mark_corrupt(cx, index);
+            self.mark_corrupt(index);
         }
     }
 
@@ -310,12 +302,9 @@ impl CorruptionCheck {
     }
 
     /// A member that gave way to its leader is marked again once a majority confirms it.
-    fn mark_corrupt(&mut self, cx: &Context, index: u64) {
+    fn mark_corrupt(&mut self, index: u64) {
         let is_new = !self.is_corrupt;
-        if is_new {
-            self.is_corrupt = true;
-            cx.raft.runtime_config().elect(false);
-        }
+        self.is_corrupt = true;
         self.change = Some(CorruptionChange::Corrupt {
             index,
             by_majority: self.is_confirmed,
@@ -323,11 +312,10 @@ impl CorruptionCheck {
         });
     }
 
-    fn mark_sound(&mut self, cx: &Context) {
+    fn mark_sound(&mut self) {
         if self.is_corrupt && !self.is_confirmed {
             self.is_corrupt = false;
             self.leaderless_since = None;
-            cx.raft.runtime_config().elect(true);
             self.change = Some(CorruptionChange::Cleared);
         }
     }

@@ -81,6 +81,9 @@ pub enum Input {
     LogRoom(u64),
     /// [`StoreFile::verify`](crate::mvcc::file_set::StoreFile::verify) has found a file that the next checkpoint must replace.
     BrokenFile,
+    /// Bulk messages to this peer are delayed, but their bytes keep arriving. See
+    /// [`SendQueue::is_progress_due`](crate::peers::send_queue::SendQueue::is_progress_due).
+    PeerProgress(u64),
 }
 
 /// The contents of the disk at the start of a member.

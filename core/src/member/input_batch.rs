@@ -48,9 +48,10 @@ impl InputBatch {
             | Input::BackendQuota(_)
             | Input::LogRoom(_)
             | Input::BrokenFile => self.disk_results.push(input),
-            Input::Peer { .. } | Input::Handshake { .. } | Input::PeerUnreachable { .. } => {
-                self.peer_messages.push(input)
-            }
+            Input::Peer { .. }
+            | Input::Handshake { .. }
+            | Input::PeerUnreachable { .. }
+            | Input::PeerProgress(_) => self.peer_messages.push(input),
             Input::LockCallEnded { .. } => self.ended_calls.push(input),
             Input::Requests(requests) => {
                 for (token, request) in requests {

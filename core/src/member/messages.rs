@@ -12,10 +12,11 @@ use super::value_repair::ValueRepair;
 use crate::member::Output;
 use crate::raft::MessageKind;
 use crate::raft::disk_op::DiskOp;
-use crate::raft::message::{Body, Forwarded, PeerMessage};
+use crate::raft::message::{Body, Forwarded, PeerMessage, STALL_NOTICE};
 use crate::raft::network::{Reply, Request};
 use crate::raft::outbox::OutgoingMessage;
 use crate::raft::snapshot_send::Chunk;
+use crate::raft::types::{Append, Vote};
 use crate::raft::{metrics, rpc};
 use crate::storage::directories::Directories;
 
@@ -82,6 +83,13 @@ impl Member {
         }
         // The sender takes it for lost.
         if self.wal_stall.is_hung(self.cx.now) && waits_for_disk(&message.body) {
+            if let Body::Request(Request::Append(append)) = &message.body
+                && append.vote == metrics::vote(&self.cx.raft)
+                && append.vote.leader_id.voted_for == from
+            {
+                self.election_timer.handle_leader_message(&self.cx);
+                self.report_stall(from, append);
+            }
             return;
         }
         // A member that receives nothing keeps sending these two, and could never answer a comparison.
@@ -115,9 +123,45 @@ impl Member {
             return;
         }
         self.member_discovery.handle_reply(&self.cx, from, &reply);
-        self.cx
-            .executor
-            .enter(|| self.cx.outbox.borrow_mut().finish_call(call, Ok(reply)));
+        let (cx, sample) = (&self.cx, self.cx.outbox.borrow().round_trip_of(call));
+        if let Some(sample) = sample {
+            cx.update_link(from, |it| it.round_trip.add(sample));
+            self.election_timer.handle_round_trip(cx, sample);
+        }
+        let result = match reply {
+            Reply::Vote(it) if !self.election_timer.handle_response(cx, &it) => {
+                Err("this member yields to another candidate".into())
+            }
+            reply => Ok(reply),
+        };
+        cx.executor
+            .enter(|| cx.outbox.borrow_mut().finish_call(call, result));
+    }
+
+    /// Records a message from the leader with this vote. Returns false if that leader is deposed.
+    fn handle_leader_message(&mut self, vote: Vote) -> bool {
+        let is_current = vote.committed && vote >= metrics::vote(&self.cx.raft);
+        if is_current {
+            self.check_quorum
+                .handle_leader_message(&self.cx, vote.leader_id.term);
+            self.election_timer.handle_leader_message(&self.cx);
+        }
+        is_current
+    }
+
+    /// Raft replies only after the pending writes. If all disks stall, the leader must still know that it is followed.
+    fn report_stall(&mut self, leader: u64, append: &Append) {
+        if append.entries.is_empty()
+            && self.wal_stall.waited(self.cx.now) >= self.cx.config.heartbeat
+            && !self.wal_stall.has_unsynced_vote()
+        {
+            let term = append.vote.leader_id.term;
+            self.cx.send(
+                leader,
+                STALL_NOTICE,
+                Forwarded::LeadershipConfirmed { term },
+            );
+        }
     }
 
     fn handle_request(&mut self, from: u64, call: u64, request: Request) {
@@ -147,14 +191,17 @@ impl Member {
             }
             // A corrupt member does not accept leadership. The old leader is silent now, so a sound member gets elected.
             Request::Transfer(_) if self.corruption_check.is_corrupt() => return,
+            Request::Transfer(_) => self.election_timer.handle_transfer(&self.cx),
+            Request::PreVote(ref it) => self.election_timer.handle_pre_vote(&self.cx, from, it),
             _ => {}
         }
         if let Request::Append(append) | Request::AppendInOrder(append) = &request {
             if let Err(last) = check_append(&self.cx, self.sender(from), append) {
                 return self.stop(*last);
             }
-            self.check_quorum
-                .handle_leader_message(&self.cx, append.vote);
+            if self.handle_leader_message(append.vote) {
+                self.report_stall(from, append);
+            }
             if !append.entries.is_empty() && self.is_apply_congested() {
                 let reply = Reply::Failed("too many entries wait to be applied".into());
                 return self.cx.outbox.borrow_mut().reply(from, call, reply);
@@ -183,8 +230,8 @@ impl Member {
     }
 
     fn handle_chunk(&mut self, from: u64, call: u64, chunk: Chunk) {
+        self.handle_leader_message(chunk.vote());
         let (cx, leader) = (&self.cx, self.sender(from));
-        self.check_quorum.handle_leader_message(cx, chunk.vote());
         if let Err(last) = self.snapshot_install.handle_chunk(cx, leader, call, chunk) {
             self.stop(*last);
         }
@@ -232,6 +279,9 @@ impl Member {
             Forwarded::NoReadIndex => self.read_index.handle_response(cx, from, number, None),
             Forwarded::LeadershipCheck { term } => {
                 read_index::respond_to_quorum_check(cx, from, number, term);
+            }
+            Forwarded::LeadershipConfirmed { term } if number == STALL_NOTICE => {
+                cx.update_link(from, |it| it.stall_notices += u64::from(term == cx.term()))
             }
             Forwarded::LeadershipConfirmed { term } => {
                 self.read_index

@@ -199,8 +199,7 @@ impl PeerDirectories {
         }
         let data = cx.state_machine.borrow();
         // An entry of an earlier term may be followed by a forced new cluster, which resets the ids.
-        let term = data.last_applied.map(|id| id.committed_leader_id().term);
-        let is_current = term == Some(cx.term());
+        let is_current = data.has_applied_term(cx.term());
         let mut known = self.check.known.clone();
         for (id, directory) in data.state.directories() {
             if id != cx.id && (is_current || !known.contains_key(&id)) {

@@ -6,8 +6,10 @@
 //! 3. **Wait for apply**: the reads proceed once this member has applied the log up to the index.
 //!
 //! A read index is valid only for clients that were already waiting when it was requested, and only while this member
-//! sees the same leader in the same term. Otherwise the clients wait for the next request. The same happens if a
-//! request takes longer than an election timeout, since the process may have been paused. Every client has a deadline.
+//! sees the same leader in the same term. Otherwise the clients wait for the next request. Every client has a deadline.
+//!
+//! Requests are pipelined, so a read does not wait for an earlier round trip. The result of a request also serves the clients
+//! of all earlier ones. A message that may be lost is therefore not resent; another request is started instead.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -33,7 +35,8 @@ pub(super) struct ReadIndex {
     waiting: Vec<Waiter>,
     /// Reads of this member's clients without a response.
     reads: usize,
-    request: Option<ReadIndexRequest>,
+    /// The requests in flight, oldest first. All have the same leader.
+    requests: VecDeque<ReadIndexRequest>,
     /// Have a read index that this member has yet to apply.
     applying: VecDeque<WaitForApply>,
     /// What came of requests: from raft on this leader, before the quorum check, or from another member.
@@ -66,12 +69,11 @@ enum ReadClient {
 struct ReadIndexRequest {
     number: u64,
     leader: Leader,
-    /// When it has taken too long, and is replaced by a new request.
-    restart_at: Duration,
+    began: Duration,
     waiters: Vec<Waiter>,
     /// Set on the leader once it has a read index.
     quorum_check: Option<QuorumCheck>,
-    /// When to ask the leader or the voters again: messages may be lost.
+    /// When the next request starts even without new clients, because messages may be lost.
     resend_at: Duration,
 }
 
@@ -92,6 +94,11 @@ struct Leader {
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(160);
 
+/// The least time between two requests in flight. On a local network, a request ends before the next one would start.
+const PIPELINE_PAUSE_MIN: Duration = Duration::from_millis(2);
+/// The pause is at least this part of the age of the oldest request, which bounds the number of requests in flight.
+const PIPELINE_DEPTH: u32 = 32;
+
 /// The pause after a message that is known to be lost.
 const LOST_MESSAGE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -100,7 +107,7 @@ impl ReadIndex {
         Self {
             waiting: Vec::new(),
             reads: 0,
-            request: None,
+            requests: VecDeque::new(),
             applying: VecDeque::new(),
             results: Rc::default(),
             next_number: first_request_id(incarnation) + 1,
@@ -154,7 +161,7 @@ impl ReadIndex {
         number: u64,
         response: Option<(u64, u64)>,
     ) {
-        let is_expected = self.request.as_ref().is_some_and(|request| {
+        let is_expected = self.requests.iter().any(|request| {
             request.number == number
                 && request.leader.id == from
                 && response.is_none_or(|(term, _)| term == request.leader.term)
@@ -176,39 +183,45 @@ impl ReadIndex {
         term: u64,
     ) {
         let leader = Leader { term, id: cx.id };
-        let has_passed = |request: &mut ReadIndexRequest| {
-            let is_expected = request.number == number && request.leader == leader;
-            let check = request.quorum_check.as_mut().filter(|_| is_expected);
-            check.is_some_and(|check| check.handle_response(from))
+        let Some(place) = self
+            .requests
+            .iter()
+            .position(|it| it.number == number && it.leader == leader)
+        else {
+            return;
         };
-        if let Some(mut request) = self.request.take_if(has_passed)
-            && let Some(check) = request.quorum_check.take()
-        {
-            self.wait_for_apply(cx, request, check.index);
+        // The voter has also responded after the clients of all earlier requests arrived.
+        let mut passed = None;
+        for request in self.requests.range_mut(..=place) {
+            if let Some(check) = &mut request.quorum_check
+                && check.handle_response(from)
+            {
+                passed = Some((request.number, check.index));
+            }
+        }
+        if let Some((number, index)) = passed {
+            self.wait_for_apply(cx, number, index);
         }
     }
 
-    /// Brings the resend of request `number` forward, because one of its messages may have been lost.
+    /// Brings the next request forward, because a message of request `number` may have been lost.
     pub(super) fn handle_unreachable(&mut self, cx: &Context, number: u64) {
         let soon = cx.now + LOST_MESSAGE_PAUSE;
-        if let Some(request) = self.request.as_mut()
+        if let Some(request) = self.requests.back_mut()
             && request.number == number
         {
             request.resend_at = request.resend_at.min(soon);
         }
     }
 
-    /// Starts a request for all waiting clients, unless one is in progress. If another member is the leader, the lease
+    /// Starts a request for all waiting clients, if one is due. If another member is the leader, the lease
     /// requests are passed to `forward`.
     pub(super) fn start(
         &mut self,
         cx: &mut Context,
         forward: impl FnMut(&mut Context, PendingLeaseRequest),
     ) {
-        if self.request.is_some() {
-            return self.resend(cx);
-        }
-        if self.waiting.is_empty() || self.retry_at > cx.now {
+        if self.next_start().is_none_or(|at| at > cx.now) {
             return;
         }
         let Some(leader) = known_leader(cx) else {
@@ -217,7 +230,7 @@ impl ReadIndex {
         let mut waiters = std::mem::take(&mut self.waiting);
         if leader.id != cx.id {
             waiters = keep_reads(cx, waiters, forward);
-            if waiters.is_empty() {
+            if waiters.is_empty() && self.requests.is_empty() {
                 return;
             }
         }
@@ -226,12 +239,12 @@ impl ReadIndex {
         let request = ReadIndexRequest {
             number,
             leader,
-            restart_at: cx.now + cx.config.election_timeout,
+            began: cx.now,
             waiters,
             quorum_check: None,
             resend_at: cx.now + RESEND_INTERVAL,
         };
-        self.request = Some(request);
+        self.requests.push_back(request);
         if leader.id != cx.id {
             return cx.send(leader.id, number, Forwarded::ReadIndexRequest);
         }
@@ -249,9 +262,7 @@ impl ReadIndex {
         loop {
             let next = self.results.borrow_mut().pop_front();
             let Some((number, result)) = next else { break };
-            if let Some(request) = self.request.take_if(|request| request.number == number) {
-                self.handle_result(cx, request, result);
-            }
+            self.handle_result(cx, number, result);
         }
         let lease_requests = self.finish_applied(cx);
         for client in self.take_expired(cx.now) {
@@ -263,7 +274,7 @@ impl ReadIndex {
     /// Answers all waiting clients with an error.
     pub(super) fn close(&mut self, cx: &mut Context, error: &RequestError) {
         let applying = std::mem::take(&mut self.applying).into_iter();
-        let request = self.request.take().into_iter();
+        let request = std::mem::take(&mut self.requests).into_iter();
         let mut waiters = std::mem::take(&mut self.waiting);
         waiters.extend(applying.flat_map(|it| it.waiters));
         waiters.extend(request.flat_map(|it| it.waiters));
@@ -275,36 +286,28 @@ impl ReadIndex {
     /// Fails the reads that are waiting for apply. With `all`, also fails those that have no read index yet.
     pub(super) fn reject_reads(&mut self, cx: &mut Context, error: &RequestError, all: bool) {
         let applying = self.applying.iter_mut().map(|it| &mut it.waiters);
-        let request = self.request.iter_mut().map(|it| &mut it.waiters);
+        let request = self.requests.iter_mut().map(|it| &mut it.waiters);
         let earlier = request.chain([&mut self.waiting]).filter(|_| all);
         let mut rejected = Vec::new();
         for waiters in applying.chain(earlier) {
             rejected.extend(waiters.extract_if(.., |it| matches!(it.client, ReadClient::Reads(_))));
         }
         self.applying.retain(|it| !it.waiters.is_empty());
-        self.request.take_if(|it| it.waiters.is_empty());
+        self.drop_unneeded();
         for waiter in rejected {
             self.fail(cx, waiter.client, error.clone());
         }
     }
 
-    /// When the next request must be started or resent, or the next client times out.
+    /// When the next request must be started, or the next client times out.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
-        let next = match &self.request {
-            // Raft is about to give this leader its read index.
-            Some(request) if request.leader.id == cx.id && request.quorum_check.is_none() => {
-                Some(request.restart_at)
-            }
-            Some(request) => Some(request.resend_at.min(request.restart_at)),
-            None if self.waiting.is_empty() || cx.leader().is_none() => None,
-            None => Some(self.retry_at.max(cx.now)),
-        };
+        let next = cx.leader().and(self.next_start()).map(|at| at.max(cx.now));
         next.into_iter().chain(self.client_deadline()).min()
     }
 
     /// Adds the per-member state of this protocol to `kept`.
     pub(super) fn list_kept(&self, kept: &mut Kept) {
-        let requested = self.request.iter().map(|it| (it.leader, &it.waiters));
+        let requested = self.requests.iter().map(|it| (it.leader, &it.waiters));
         let applying = self.applying.iter().map(|it| (it.leader, &it.waiters));
         let indexes = requested.chain(applying);
         kept.add("a read index", indexes.clone().map(|(leader, _)| leader.id));
@@ -319,52 +322,70 @@ impl ReadIndex {
         kept.add("a request for a read index", members);
     }
 
-    fn handle_result(
-        &mut self,
-        cx: &mut Context,
-        request: ReadIndexRequest,
-        result: Result<u64, RequestError>,
-    ) {
+    fn next_start(&self) -> Option<Duration> {
+        let at = match self.requests.front().zip(self.requests.back()) {
+            None if self.waiting.is_empty() => return None,
+            None => Duration::ZERO,
+            Some((_, newest)) if self.waiting.is_empty() => newest.resend_at,
+            Some((oldest, newest)) => {
+                newest.began
+                    + PIPELINE_PAUSE_MIN.max((newest.began - oldest.began) / PIPELINE_DEPTH)
+            }
+        };
+        Some(at.max(self.retry_at))
+    }
+
+    fn handle_result(&mut self, cx: &mut Context, number: u64, result: Result<u64, RequestError>) {
+        let Some(request) = self.requests.iter_mut().find(|it| it.number == number) else {
+            return;
+        };
         match result {
             Ok(index) if request.leader.id == cx.id => {
                 let check = QuorumCheck::new(cx, request.leader.term, index);
-                self.continue_quorum_check(cx, request, check);
+                if check.has_quorum() {
+                    return self.wait_for_apply(cx, number, index);
+                }
+                check.send(cx, request.leader.term, number);
+                request.resend_at = cx.now + cx.config.heartbeat;
+                request.quorum_check = Some(check);
             }
-            Ok(index) => self.wait_for_apply(cx, request, index),
+            Ok(index) => self.wait_for_apply(cx, number, index),
             Err(RequestError::Stopped) => {
-                for waiter in request.waiters {
+                for waiter in self.take_up_to(number) {
                     self.fail(cx, waiter.client, RequestError::Stopped);
                 }
             }
             Err(_) => {
                 self.retry_at = cx.now + self.retry_pause;
                 self.retry_pause = (self.retry_pause * 2).min(RETRY_PAUSE_MAX);
-                self.wait_again(request.waiters);
+                let waiters = self.take_up_to(number);
+                self.wait_again(waiters);
             }
         }
     }
 
-    /// Goes on if a quorum has responded. Otherwise asks the voters that have not.
-    fn continue_quorum_check(
-        &mut self,
-        cx: &mut Context,
-        mut request: ReadIndexRequest,
-        check: QuorumCheck,
-    ) {
-        if check.has_quorum() {
-            return self.wait_for_apply(cx, request, check.index);
-        }
-        check.send(cx, request.leader.term, request.number);
-        request.resend_at = cx.now + cx.config.heartbeat;
-        request.quorum_check = Some(check);
-        self.request = Some(request);
+    /// Ends a request and all earlier ones, and returns their clients.
+    fn take_up_to(&mut self, number: u64) -> Vec<Waiter> {
+        let ended = std::iter::from_fn(|| self.requests.pop_front_if(|it| it.number <= number));
+        let waiters = ended.flat_map(|it| it.waiters).collect();
+        self.drop_unneeded();
+        waiters
+    }
+
+    /// Drops the requests whose results no client could use.
+    fn drop_unneeded(&mut self) {
+        while self
+            .requests
+            .pop_front_if(|it| it.waiters.is_empty())
+            .is_some()
+        {}
     }
 
     /// The read index is valid. Other members get it at once, and wait for apply themselves.
-    fn wait_for_apply(&mut self, cx: &mut Context, request: ReadIndexRequest, index: u64) {
-        let leader = request.leader;
+    fn wait_for_apply(&mut self, cx: &mut Context, number: u64, index: u64) {
+        let leader = self.requests[0].leader;
         self.retry_pause = RETRY_PAUSE_MIN;
-        let mut waiters = request.waiters;
+        let mut waiters = self.take_up_to(number);
         waiters.retain(|waiter| {
             let ReadClient::Member { member, number } = waiter.client else {
                 return true;
@@ -401,32 +422,16 @@ impl ReadIndex {
         lease_requests
     }
 
-    /// Asks the leader or the voters again if it is time.
-    fn resend(&mut self, cx: &mut Context) {
-        let is_due = |request: &mut ReadIndexRequest| request.resend_at <= cx.now;
-        let Some(mut request) = self.request.take_if(is_due) else {
-            return;
-        };
-        if request.leader.id != cx.id {
-            request.resend_at = cx.now + RESEND_INTERVAL;
-            cx.send(
-                request.leader.id,
-                request.number,
-                Forwarded::ReadIndexRequest,
-            );
-        } else if let Some(check) = request.quorum_check.take() {
-            return self.continue_quorum_check(cx, request, check);
-        }
-        self.request = Some(request);
-    }
-
-    /// Clients wait for the next request if there is another leader or term, or if their request took too long.
+    /// Clients wait for the next request if there is another leader or term.
     fn restart_invalid(&mut self, cx: &Context) {
         let leader = known_leader(cx);
-        let is_invalid =
-            |it: &mut ReadIndexRequest| Some(it.leader) != leader || it.restart_at <= cx.now;
-        if let Some(request) = self.request.take_if(is_invalid) {
-            self.wait_again(request.waiters);
+        if self
+            .requests
+            .front()
+            .is_some_and(|it| Some(it.leader) != leader)
+        {
+            let waiters = self.take_up_to(u64::MAX);
+            self.wait_again(waiters);
         }
         if self.applying.iter().any(|it| Some(it.leader) != leader) {
             let applying = std::mem::take(&mut self.applying).into_iter();
@@ -442,7 +447,7 @@ impl ReadIndex {
 
     fn client_deadline(&self) -> Option<Duration> {
         let applying = self.applying.iter().flat_map(|it| &it.waiters);
-        let request = self.request.iter().flat_map(|it| &it.waiters);
+        let request = self.requests.iter().flat_map(|it| &it.waiters);
         let all = applying.chain(request).chain(&self.waiting);
         all.map(|waiter| waiter.deadline).min()
     }
@@ -452,13 +457,13 @@ impl ReadIndex {
             return Vec::new();
         }
         let applying = self.applying.iter_mut().map(|it| &mut it.waiters);
-        let request = self.request.iter_mut().map(|it| &mut it.waiters);
+        let request = self.requests.iter_mut().map(|it| &mut it.waiters);
         let mut expired = Vec::new();
         for waiters in applying.chain(request).chain([&mut self.waiting]) {
             expired.extend(waiters.extract_if(.., |waiter| waiter.deadline <= now));
         }
         self.applying.retain(|it| !it.waiters.is_empty());
-        self.request.take_if(|it| it.waiters.is_empty());
+        self.drop_unneeded();
         expired.into_iter().map(|waiter| waiter.client).collect()
     }
 

@@ -4,9 +4,10 @@
 //! majority in a cluster of three, and the corruption check would blame the only healthy member.
 //!
 //! A snapshot is sent as soon as a majority of the voters agree with the leader's hash at the snapshot's index or a
-//! later one. Without such a majority, it is withheld if any voter disagrees, or while a voter that could answer has
-//! not done so. If the voters that have the entries are down, or too few to commit under a new leader, nobody can verify
-//! the state, and the cluster needs the receiver for its quorum. In that case the snapshot is sent unchecked.
+//! later one. The receiver has no such hash, so it counts only if it has disagreed. Without such a majority, the snapshot
+//! is withheld if any voter disagrees, or while a voter that could answer has not done so. If the voters that have the
+//! entries are down, or too few to commit under a new leader, nobody can verify the state, and the cluster needs the
+//! receiver for its quorum. In that case the snapshot is sent unchecked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -71,9 +72,9 @@ impl SnapshotCheck {
             let verdict = match is_corrupt {
                 _ if !is_checked(cx) => Verdict::Send,
                 true => Verdict::Withhold(cx.id),
-                false => {
-                    Voters::of(cx, &request, since, &self.heard).verdict(comparisons, request.index)
-                }
+                false => Voters::of(cx, &request, since, &self.heard)
+                    .without_abstainer(target, comparisons)
+                    .verdict(comparisons, request.index),
             };
             if verdict == Verdict::Send {
                 self.is_reported = false;
@@ -153,6 +154,15 @@ impl Voters {
             awaited: awaited.collect(),
             others,
         }
+    }
+
+    /// Leaves out the receiver unless it has disagreed. Otherwise two of four voters could not outvote a third.
+    fn without_abstainer(mut self, receiver: u64, comparisons: &BTreeMap<u64, Comparison>) -> Self {
+        if comparisons.get(&receiver).is_none_or(|it| it.is_equal) && self.others.remove(&receiver)
+        {
+            self.count -= 1;
+        }
+        self
     }
 
     /// The verdict on a snapshot at this index.

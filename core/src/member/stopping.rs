@@ -11,7 +11,6 @@ impl Member {
     pub(super) fn stop(&mut self, last: Output) {
         let error = RequestError::Stopped;
         self.is_stopped = true;
-        self.cx.raft.runtime_config().elect(false);
         self.proposals.close(&mut self.cx, &error);
         self.lock_keys.close(&mut self.cx, &error);
         self.background_compaction.close(&mut self.cx, &error);

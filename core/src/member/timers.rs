@@ -7,7 +7,7 @@ use super::Member;
 /// What a timeout is for, so that a trace can name it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Timer {
-    /// Raft: elections, replication, pauses of its tasks.
+    /// Raft: replication, pauses of its tasks.
     Raft,
     /// Raft has tasks that can run at once.
     RaftTasks,
@@ -17,6 +17,8 @@ pub enum Timer {
     ProposalForwarding,
     /// A heartbeat is due, or the leader has been silent for too long.
     CheckQuorum,
+    /// This member campaigns.
+    Election,
     /// A linearizable read needs its next step, or times out.
     ReadIndex,
     /// The next slice of a background compaction is due.
@@ -64,7 +66,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 22] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 23] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -74,6 +76,7 @@ impl Member {
             (Timer::ProposalTimeout, self.proposals.deadline()),
             (Timer::ProposalForwarding, self.proposals.send_at(cx)),
             (Timer::CheckQuorum, self.check_quorum.deadline()),
+            (Timer::Election, self.election_timer.deadline(cx)),
             (Timer::ReadIndex, self.read_index.deadline(cx)),
             (
                 Timer::BackgroundCompaction,

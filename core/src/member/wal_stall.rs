@@ -112,6 +112,11 @@ impl WalStall {
         (waited >= step).then(|| step.saturating_mul(steps()))
     }
 
+    /// Whether raft waits for a vote to be synced.
+    pub(super) fn has_unsynced_vote(&self) -> bool {
+        self.vote.is_some()
+    }
+
     /// Whether the WAL is stalled while raft waits for a vote to be synced. Raft's view of the leader is then out of
     /// date.
     pub(super) fn blocks_raft(&self, now: Duration) -> bool {
@@ -131,15 +136,21 @@ impl WalStall {
 
     /// Whether this leader's disk is so much slower than its followers' that it should hand over leadership.
     pub(super) fn should_hand_over(&self, now: Duration) -> bool {
-        let Some(others) = self.writes.front().and_then(|it| it.committed_after) else {
+        if self.committed_writes == 0 {
             return false;
-        };
+        }
         let pause = self.election_timeout * PAUSE_TIMEOUTS;
         let least = match self.handed_over_at.is_some_and(|at| now < at + pause) {
             true => self.election_timeout * PAUSE_WAIT_TIMEOUTS,
             false => self.step(),
         };
-        let is_slower = self.waited(now) >= least.max(others * TIMES_SLOWER);
+        // Every write counts, because shared storage may have stalled for the others a moment later.
+        let mut others = self
+            .writes
+            .iter()
+            .map(|it| it.committed_after.unwrap_or(now - it.began));
+        let waited = self.waited(now);
+        let is_slower = waited >= least && others.all(|took| waited >= took * TIMES_SLOWER);
         is_slower || self.is_hung(now)
     }
 
@@ -154,7 +165,8 @@ impl WalStall {
         Some(began + self.stalled_for(now).unwrap_or_default() + self.step())
     }
 
-    fn waited(&self, now: Duration) -> Duration {
+    /// How long the oldest write has waited.
+    pub(super) fn waited(&self, now: Duration) -> Duration {
         self.writes
             .front()
             .map_or(Duration::ZERO, |it| now - it.began)
@@ -198,6 +210,17 @@ mod tests {
         assert_eq!(hands_over_after(stall, 0, Some(600)), Some(2400));
         assert_eq!(hands_over_after(stall, 0, Some(10_000)), Some(10_000));
         assert_eq!(hands_over_after(stall, 0, None), None);
+    }
+
+    #[test]
+    fn a_leader_stays_if_the_other_disks_stall_a_moment_later_and_recover_first() {
+        let stall = &mut WalStall::new(&MemberConfig::usual(1));
+        write_entry(stall, 0, 1);
+        stall.handle_committed(ms(2), 1);
+        write_entry(stall, 50, 2);
+        assert!(!stall.should_hand_over(ms(1400)));
+        stall.handle_committed(ms(1400), 2);
+        assert!(!stall.should_hand_over(ms(1401)));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::frame::FrameBuilder;
 use crate::raft::PeerMessage;
+use crate::raft::flow_control::RoundTrip;
 
 /// The outgoing messages of one connection. `T` is the type of timestamps.
 pub struct SendQueue<T> {
@@ -26,7 +27,7 @@ pub struct SendQueue<T> {
     in_flight_bytes: usize,
     /// The number of frames sent on the present connection.
     frames: u64,
-    /// When the receiver last acknowledged a frame.
+    /// When the receiver last acknowledged any bytes.
     acknowledged_at: T,
     /// When a frame was last sent.
     sent_at: T,
@@ -37,6 +38,9 @@ pub struct SendQueue<T> {
     /// Wakes that connection.
     waker: Option<Waker>,
     too_long: usize,
+    round_trip: RoundTrip,
+    /// When progress was last reported to the member.
+    reported_at: T,
 }
 
 struct QueuedMessage<T> {
@@ -91,6 +95,8 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         Self {
             limits,
             too_long: 0,
+            round_trip: RoundTrip::default(),
+            reported_at: now,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             in_flight: VecDeque::new(),
@@ -146,7 +152,8 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         self.connect(now);
     }
 
-    /// Records that the receiver has received the first `frames` frames of the current connection.
+    /// Records that the receiver has received the first `frames` frames of the current connection. It repeats the number
+    /// while the bytes of a large frame arrive.
     pub fn acknowledge(&mut self, now: T, frames: u64) {
         let open = self.frames.saturating_sub(frames);
         while self.in_flight.len() as u64 > open {
@@ -157,6 +164,23 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         }
         self.acknowledged_at = now;
         self.wake();
+    }
+
+    /// The estimate that [`SendQueue::check_health`] follows. The caller adds its measurements.
+    pub fn round_trip(&mut self) -> &mut RoundTrip {
+        &mut self.round_trip
+    }
+
+    /// Whether the member must be told that its messages are delayed but not lost. Call it on the bulk connection, before
+    /// each [`SendQueue::acknowledge`]. It is true at most four times in an election timeout, and never on a fast link.
+    pub fn is_progress_due(&mut self, now: T, election_timeout: Duration) -> bool {
+        let oldest = self.in_flight.iter().flat_map(|it| &it.messages).next();
+        let is_due =
+            oldest.is_some_and(|it| now - it.since.max(self.reported_at) >= election_timeout / 4);
+        if is_due {
+            self.reported_at = now;
+        }
+        is_due
     }
 
     /// When the oldest unacknowledged frame was sent, and the total size of all unacknowledged frames in bytes.
@@ -186,9 +210,10 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
             true => (election_timeout, election_timeout * 2),
             false => (election_timeout / 4, election_timeout),
         };
+        let round_trip = self.round_trip.high().min(election_timeout);
         match now - first.at.max(self.acknowledged_at) {
-            silence if silence >= dead_after => Health::Dead,
-            silence if silence >= suspect_after => Health::Suspect,
+            silence if silence >= dead_after + 4 * round_trip => Health::Dead,
+            silence if silence >= suspect_after + 2 * round_trip => Health::Suspect,
             _ => Health::Good,
         }
     }

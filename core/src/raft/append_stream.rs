@@ -14,6 +14,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
 };
 
+use super::flow_control::Window;
 use super::log_storage::entry_bytes;
 use super::network::{Reply, Request, mismatched, unreachable_peer};
 use super::outbox::SharedOutbox;
@@ -22,13 +23,17 @@ use super::rpc::Call;
 use super::types::{LogId, TypeConfig};
 use crate::sizes::Size;
 
-/// The maximum number of pending requests.
+/// The maximum number of pending requests on a local network, and on a distant link.
 const REQUESTS_MAX: usize = 16;
+const DISTANT_REQUESTS_MAX: usize = 1024;
+
+/// A distant link may have this many times the bytes in flight.
+const DISTANT_BYTES_FACTOR: usize = 4;
 
 /// The timeout grows by its basic length for each of these pending bytes.
 const BYTES_PER_TIMEOUT: usize = 512 << 10;
 
-type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Sends requests while the limits allow it, and returns the results in the order of the requests.
 ///
@@ -43,7 +48,8 @@ pub(super) struct AppendStream<S> {
     pending: VecDeque<PendingAppend>,
     bytes: usize,
     /// No further request starts while this many bytes are pending. The last one may exceed it.
-    bytes_max: usize,
+    byte_window: Window,
+    request_window: Window,
     /// The last entry that the peer acknowledged on this stream.
     acknowledged: Option<LogId>,
 }
@@ -72,7 +78,8 @@ impl<S> AppendStream<S> {
             input: Some(input),
             pending: VecDeque::new(),
             bytes: 0,
-            bytes_max,
+            byte_window: Window::new(bytes_max, DISTANT_BYTES_FACTOR * bytes_max),
+            request_window: Window::new(REQUESTS_MAX, DISTANT_REQUESTS_MAX),
             acknowledged: None,
         }
     }
@@ -135,8 +142,8 @@ where
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Appended>> {
         let this = &mut *self;
-        while !Size::PendingAppends.is_reached(this.pending.len(), REQUESTS_MAX)
-            && this.bytes < this.bytes_max
+        while !Size::PendingAppends.is_reached(this.pending.len(), this.request_window.size())
+            && this.bytes < this.byte_window.size()
         {
             let Some(input) = &mut this.input else { break };
             match input.poll_next_unpin(cx) {
@@ -166,6 +173,14 @@ where
         let Some(append) = this.pending.pop_front() else {
             return Poll::Ready(None);
         };
+        let (latency, round_trip) = (
+            append.call.elapsed(),
+            this.outbox.borrow().link(this.target).round_trip.min(),
+        );
+        this.byte_window
+            .acknowledge(append.bytes, this.bytes, latency, round_trip);
+        this.request_window
+            .acknowledge(1, this.pending.len() + 1, latency, round_trip);
         this.bytes -= append.bytes;
         let (appended, continues) = this.handle_reply(&append, reply);
         if !continues {

@@ -16,6 +16,9 @@ use crate::api::membership::MembershipChange;
 /// Larger lease responses are sent behind heartbeats. An approximate size in bytes.
 const URGENT_BYTES_MAX: usize = 256 << 10;
 
+/// A number that no quorum check has, so older releases ignore a confirmation with it.
+pub(crate) const STALL_NOTICE: u64 = 0;
+
 /// A request or a reply between members. A reply carries the call number of its request.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct PeerMessage {
@@ -84,6 +87,8 @@ pub(crate) enum Forwarded {
     /// Sent by the leader of this term. Asks whether the receiver has voted in a later term.
     LeadershipCheck { term: u64 },
     /// The reply to `LeadershipCheck`: the voter has not voted in a term after this one.
+    ///
+    /// With the number [`STALL_NOTICE`], it instead answers a heartbeat whose reply has to wait for the disk.
     LeadershipConfirmed { term: u64 },
     /// Requests for the lessor, with the sender's numbers as tokens.
     LeaseRequests(Vec<LeaseRequest>),
@@ -279,12 +284,21 @@ impl PeerMessage {
         }
     }
 
-    /// Whether this message carries entries, a snapshot chunk or large lease responses, or must stay in order behind
+    /// The position of a chunk in its snapshot, if this message is one.
+    pub fn chunk_number(&self) -> Option<u64> {
+        match &self.body {
+            Body::Request(Request::Chunk(chunk)) => Some(chunk.number),
+            _ => None,
+        }
+    }
+
+    /// Whether this message carries entries, proposals, a snapshot chunk or large lease responses, or must stay in order behind
     /// entries. Such messages must not delay heartbeats and votes, so they are sent on a separate connection.
     pub fn is_bulk(&self) -> bool {
         match &self.body {
             Body::Request(Request::Append(rpc)) => !rpc.entries.is_empty(),
-            Body::Request(Request::AppendInOrder(_)) => true,
+            Body::Request(Request::AppendInOrder(_))
+            | Body::Forwarded(Forwarded::Proposals { .. }) => true,
             Body::Request(Request::Chunk(_)) | Body::Reply(Reply::Values(_)) => true,
             Body::Forwarded(Forwarded::LeaseResponses(_)) => self.encoded_size() > URGENT_BYTES_MAX,
             _ => false,

@@ -142,10 +142,7 @@ pub(crate) fn vote(raft: &Raft) -> Vote {
 pub(crate) fn membership_is_settled(raft: &Raft, data: &StateMachineData) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
-    let caught_up = data
-        .last_applied
-        .is_some_and(|id| id.committed_leader_id().term == metrics.current_term);
-    caught_up
+    data.has_applied_term(metrics.current_term)
         && metrics.membership_config == metrics.committed_membership_config
         && data.membership.log_id() == metrics.membership_config.log_id()
 }

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -17,6 +17,7 @@ use openraft::{AnyError, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
 use super::append_stream::AppendStream;
+use super::heartbeats::Heartbeats;
 use super::openraft_config::INSTALL_TIMEOUT_MS;
 use super::outbox::SharedOutbox;
 use super::retention::{self, SharedLogRetention};
@@ -75,6 +76,7 @@ pub(crate) enum Reply {
 /// Makes a client for each peer.
 #[derive(Clone)]
 pub struct Network {
+    heartbeat: Duration,
     outbox: SharedOutbox,
     timeout: Duration,
     retention: SharedLogRetention,
@@ -83,6 +85,7 @@ pub struct Network {
 
 /// The client for one peer.
 pub struct PeerClient {
+    heartbeats: Heartbeats,
     target: u64,
     outbox: SharedOutbox,
     timeout: Duration,
@@ -100,6 +103,7 @@ impl Network {
     ) -> Self {
         Self {
             outbox,
+            heartbeat: config.heartbeat,
             timeout: config.election_timeout,
             retention,
             limits: config.limits,
@@ -126,6 +130,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, _node: &Peer) -> PeerClient {
         PeerClient {
+            heartbeats: Heartbeats::new(self.heartbeat, 2 * self.timeout),
             target,
             outbox: Rc::clone(&self.outbox),
             timeout: self.timeout,
@@ -192,12 +197,22 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
     fn stream_append<'s, S>(
         &'s mut self,
-        input: S,
+        mut input: S,
         _option: RPCOption,
     ) -> BoxFuture<'s, Result<Appended<'s>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
+        // openraft passes a heartbeat as a stream of one request, and replication as one of unknown length.
+        if input.size_hint() == (1, Some(1)) {
+            let reply: Appended<'s> = Box::pin(stream::once(async move {
+                let request = input.next().await.ok_or_else(mismatched)?;
+                self.heartbeats
+                    .send(&self.outbox, self.target, request)
+                    .await
+            }));
+            return Box::pin(std::future::ready(Ok(reply)));
+        }
         let stream = AppendStream::new(
             self.target,
             Rc::clone(&self.outbox),

@@ -6,9 +6,9 @@ use openraft::{Config, SnapshotPolicy};
 
 use crate::config::MemberConfig;
 
-/// The part of an election timeout that a heartbeat and its reply may take. Operators are told to set the election
-/// timeout to ten round trips.
-const HEARTBEAT_SHARE: u64 = 4;
+/// For this many thousandths of an election timeout after a message from its leader, a follower grants no vote. It is also
+/// the time for which openraft waits for a vote, and so the longest round trip with which a leader can be elected.
+pub(crate) const LEADER_LEASE_PERMILLE: u32 = 1150;
 
 /// How long a peer may take to install a received snapshot, in milliseconds. Writing a large one to a slow disk takes
 /// minutes, and after a timeout all of it is sent again. Meanwhile the sender checks that the peer still has the
@@ -19,27 +19,22 @@ pub(super) const INSTALL_TIMEOUT_MS: u64 = 60 * 60 * 1000;
 pub(crate) fn openraft_config(member: &MemberConfig) -> Config {
     let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let election = millis(member.election_timeout);
-    let heartbeat = (election / HEARTBEAT_SHARE).max(millis(member.heartbeat));
-    // This version of openraft checks its timers at intervals. On average they fire late by half an interval.
-    let late = heartbeat * 13 / 64 / 2;
+    let lease = millis(member.election_timeout * LEADER_LEASE_PERMILLE / 1000);
     let config = Config {
         cluster_name: "metastore".into(),
-        // openraft gives up a heartbeat after this time and sends no other one meanwhile. So this is the longest round
-        // trip with which a leader without writes can keep its leadership. The member sends heartbeats more often
-        // (`check_quorum.rs`).
-        heartbeat_interval: heartbeat,
+        // The member schedules heartbeats (`check_quorum.rs`), and each ends before this timeout (`heartbeats.rs`).
+        heartbeat_interval: (election / 4).max(millis(member.heartbeat) + 1),
         enable_heartbeat: false,
-        // A follower without heartbeats first waits for the end of the leader's lease, which takes the maximum timeout,
-        // and then for its own timeout. The sum is 1.25 to 1.5 times the configured election timeout.
-        election_timeout_min: election / 2 - late,
-        election_timeout_max: election * 3 / 4 - late,
+        // openraft's own timer would wait for the sum of these two, so the member starts elections (`election_timer.rs`).
+        enable_elect: false,
+        election_timeout_min: lease - 1,
+        election_timeout_max: lease,
         install_snapshot_timeout: INSTALL_TIMEOUT_MS,
         max_payload_entries: 4096,
         replication_lag_threshold: member.snapshot_entries.max(1) + member.catch_up_entries,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(member.snapshot_entries.max(1)),
         // `log_compaction.rs` alone decides what is purged.
         max_in_snapshot_log_to_keep: u64::MAX,
-        enable_pre_vote: Some(member.pre_vote),
         // A follower may restart without entries that it had, because its disk lied or was told not to sync. It gets
         // them again. Without this setting the leader would send the same entries forever, without a pause.
         allow_log_reversion: Some(true),
@@ -70,18 +65,10 @@ mod tests {
         for heartbeat in (1..=50).chain([99, 100, 101, 500, 5_000, 10_000]) {
             for election in [5 * heartbeat, 5 * heartbeat + 1, 10 * heartbeat, 50_000] {
                 let config = openraft_config(&member(heartbeat, election));
-                assert!(config.heartbeat_interval >= heartbeat);
+                assert!(config.heartbeat_interval > heartbeat);
                 assert!(config.heartbeat_interval < config.election_timeout_min);
-                assert!(config.election_timeout_max < election);
+                assert!(config.election_timeout_max < election * 6 / 5);
             }
         }
-    }
-
-    #[test]
-    fn by_default_a_heartbeat_may_take_250_ms() {
-        let config = openraft_config(&member(100, 1000));
-        assert_eq!(config.heartbeat_interval, 250);
-        let (least, most) = (config.election_timeout_min, config.election_timeout_max);
-        assert_eq!((least, most), (475, 725));
     }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::errors::{ForwardReason, ForwardToLeader};
 use openraft::storage::IOFlushed;
@@ -16,6 +17,7 @@ use openraft::type_config::alias::{OneshotReceiverOf, OneshotSenderOf};
 use openraft::type_config::async_runtime::OneshotSender;
 
 use super::disk_op::DiskReply;
+use super::links::{Link, Links};
 use super::message::{Body, PeerMessage};
 use super::network::{Reply, Request};
 use super::types::TypeConfig;
@@ -69,10 +71,20 @@ pub(crate) struct Outbox {
     pending_writes: VecDeque<(u64, PendingWrite)>,
     /// The index of the snapshot that is installed once it is durable, and the channel that waits for that.
     checkpoint: Option<(u64, OneshotSenderOf<TypeConfig, CheckpointResult>)>,
-    /// Pending requests: the receiver and the channel that waits for the reply.
-    calls: BTreeMap<u64, (u64, ReplySender)>,
+    calls: BTreeMap<u64, PendingCall>,
+    /// The time of the current step.
+    pub(crate) now: Duration,
+    pub(crate) links: Links,
     next_call: u64,
     snapshot_requests: VecDeque<SnapshotRequest>,
+}
+
+/// A request to a peer that has no reply yet.
+struct PendingCall {
+    to: u64,
+    reply: ReplySender,
+    /// `None` for a bulk message, whose time says little about the round trip.
+    sent_at: Option<Duration>,
 }
 
 /// Raft's request for permission to send a snapshot. Dropping the request denies it.
@@ -192,7 +204,7 @@ impl Outbox {
 
     /// The receivers of the pending calls.
     pub(crate) fn called(&self) -> impl Iterator<Item = u64> {
-        self.calls.values().map(|(to, _)| *to)
+        self.calls.values().map(|it| it.to)
     }
 
     fn write(&mut self, records: Vec<Record>, sync: bool) -> u64 {
@@ -249,11 +261,19 @@ impl Outbox {
         let call = self.next_call;
         self.next_call += 1;
         let (sender, receiver) = TypeConfig::oneshot();
-        self.calls.insert(call, (to, sender));
         let message = PeerMessage {
             call,
             body: Body::Request(request),
         };
+        let sent_at = (!message.is_bulk()).then_some(self.now);
+        self.calls.insert(
+            call,
+            PendingCall {
+                to,
+                reply: sender,
+                sent_at,
+            },
+        );
         let queue = match message.is_bulk() {
             true => &mut self.bulk,
             false => &mut self.urgent,
@@ -306,13 +326,22 @@ impl Outbox {
     /// Whether `call` is a pending request to member `from`. If not, the reply is late, belongs to an earlier
     /// incarnation, or comes from the wrong member.
     pub(crate) fn is_pending(&self, from: u64, call: u64) -> bool {
-        self.calls.get(&call).is_some_and(|(to, _)| *to == from)
+        self.calls.get(&call).is_some_and(|it| it.to == from)
+    }
+
+    /// How long a small request has waited for its reply.
+    pub(crate) fn round_trip_of(&self, call: u64) -> Option<Duration> {
+        Some(self.now - self.calls.get(&call)?.sent_at?)
+    }
+
+    pub(crate) fn link(&self, peer: u64) -> Link {
+        self.links.get(&peer).copied().unwrap_or_default()
     }
 
     /// Completes a request. Unknown numbers are ignored: the reply is late or belongs to an earlier incarnation.
     pub(crate) fn finish_call(&mut self, call: u64, result: Result<Reply, String>) {
-        if let Some((_, sender)) = self.calls.remove(&call) {
-            drop(sender.send(result));
+        if let Some(pending) = self.calls.remove(&call) {
+            drop(pending.reply.send(result));
         }
     }
 

@@ -8,16 +8,20 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
+use openraft::rt::Instant as _;
 use openraft::type_config::alias::OneshotReceiverOf;
 
 use super::network::{Reply, Request};
 use super::outbox::SharedOutbox;
-use super::runtime::{Sleep, Stepped};
+use super::runtime::{Instant, Sleep, Stepped};
 use super::types::{Raft, TypeConfig};
 
 /// A future for the reply to a request, or for the reason why there is none. Dropping it cancels the call.
 pub(super) struct Call {
     number: u64,
+    to: u64,
+    is_bulk: bool,
+    began: Instant,
     outbox: SharedOutbox,
     reply: OneshotReceiverOf<TypeConfig, Result<Reply, String>>,
     timeout: Duration,
@@ -33,7 +37,8 @@ pub(super) enum CallError {
 }
 
 impl Call {
-    /// Sends a request with a timeout. This must run in a task of the executor.
+    /// Sends a request. The timeout does not count the usual round trip, or the time in which a slow link is still carrying
+    /// bulk messages. This must run in a task of the executor.
     pub(super) fn start(
         outbox: &SharedOutbox,
         to: u64,
@@ -43,11 +48,29 @@ impl Call {
         let (number, reply) = outbox.borrow_mut().call(to, request);
         Self {
             number,
+            to,
+            is_bulk: outbox.borrow().round_trip_of(number).is_none(),
+            began: Instant::now(),
             outbox: Rc::clone(outbox),
             reply,
             timeout,
             sleep: Stepped::sleep(timeout),
         }
+    }
+
+    /// The time since the request was sent.
+    pub(super) fn elapsed(&self) -> Duration {
+        Instant::now() - self.began
+    }
+
+    fn deadline(&self) -> Instant {
+        let link = self.outbox.borrow().link(self.to);
+        let progressed = self
+            .is_bulk
+            .then(|| Instant::since_epoch(link.progressed_at));
+        progressed.map_or(self.began, |it| it.max(self.began))
+            + self.timeout
+            + link.round_trip.high().min(2 * self.timeout)
     }
 }
 
@@ -63,13 +86,16 @@ impl Future for Call {
                 Err(_) => Err(CallError::Failed("the member is stopping".into())),
             });
         }
-        let elapsed = Pin::new(&mut self.sleep).poll(cx);
-        elapsed.map(|()| {
-            Err(CallError::Lost(format!(
-                "no reply within {:?}",
-                self.timeout
-            )))
-        })
+        loop {
+            std::task::ready!(Pin::new(&mut self.sleep).poll(cx));
+            if self.deadline() <= Instant::now() {
+                return Poll::Ready(Err(CallError::Lost(format!(
+                    "no reply within {:?}",
+                    self.elapsed()
+                ))));
+            }
+            self.sleep = Stepped::sleep_until(self.deadline());
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use openraft::raft::SnapshotResponse;
 
 use super::disk_op::Stage as StagedValues;
 use super::network::Reply;
-use super::snapshot_send::{self, CHUNKS_MAX, Chunk};
+use super::snapshot_send::{self, Chunk, DISTANT_CHUNKS_MAX};
 use super::state_machine::decode_metadata;
 use super::state_machine::snapshot_from;
 use super::types::{Snapshot, Vote};
@@ -241,7 +241,7 @@ impl PartialSnapshot {
         if chunk.number < self.next {
             return Ok(false);
         }
-        if chunk.number >= self.next + CHUNKS_MAX as u64 {
+        if chunk.number >= self.next + DISTANT_CHUNKS_MAX as u64 {
             return Err(format!("chunk {} is too far ahead", chunk.number));
         }
         self.early.insert(chunk.number, chunk);

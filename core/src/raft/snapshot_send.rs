@@ -17,6 +17,7 @@ use openraft::raft::SnapshotResponse;
 use openraft::rt::Instant as _;
 use serde::{Deserialize, Serialize};
 
+use super::flow_control::Window;
 use super::network::{Reply, Request, mismatched, unreachable_peer};
 use super::outbox::SharedOutbox;
 use super::rpc::{Call, CallError};
@@ -26,8 +27,9 @@ use super::types::{Snapshot, TypeConfig, Vote};
 use super::values;
 use crate::storage::checkpoint::Encoder;
 
-/// The maximum number of unacknowledged chunks.
+/// The maximum number of unacknowledged chunks on a local network, and on a distant link.
 pub(crate) const CHUNKS_MAX: usize = 4;
+pub(crate) const DISTANT_CHUNKS_MAX: usize = 16;
 
 /// The timeout of a chunk, given the timeout `small` of a small request. It is longer because a chunk holds half a
 /// megabyte, which the peer has to decode.
@@ -138,9 +140,9 @@ impl SnapshotSender {
         let files = Arc::clone(checkpoint.view.files());
         let mut frames = Encoder::with_frames(checkpoint.view, &about, self.chunk_bytes);
         let mut pending = VecDeque::new();
-        let mut number = 0;
+        let (mut number, mut window) = (0, Window::new(CHUNKS_MAX, DISTANT_CHUNKS_MAX));
         loop {
-            while pending.len() < CHUNKS_MAX && !frames.is_finished() {
+            while pending.len() < window.size() && !frames.is_finished() {
                 if !values::load(&self.outbox, &files, frames.read_ahead()).await {
                     return Err("a value of the snapshot is damaged".into());
                 }
@@ -154,13 +156,17 @@ impl SnapshotSender {
             let Some((chunk, call)) = pending.pop_front() else {
                 return Err("a snapshot without chunks".into());
             };
+            let began = Instant::now() - call.elapsed();
             match self.await_acknowledgement(&chunk, call).await? {
                 Reply::Acknowledged if chunk.last => {
                     // Otherwise the snapshot would stay in memory while the peer installs it.
                     drop((frames, files));
                     return self.await_installation(&chunk).await;
                 }
-                Reply::Acknowledged => {}
+                Reply::Acknowledged => {
+                    let round_trip = self.outbox.borrow().link(self.target).round_trip.min();
+                    window.acknowledge(1, pending.len() + 1, Instant::now() - began, round_trip);
+                }
                 other => return Ok(other),
             }
         }

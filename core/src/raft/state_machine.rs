@@ -145,6 +145,12 @@ impl StateMachineData {
         self.last_applied.map(|id| id.index())
     }
 
+    /// Whether the last applied entry is of this term, so that all committed entries of earlier terms are applied.
+    pub(crate) fn has_applied_term(&self, term: u64) -> bool {
+        self.last_applied
+            .is_some_and(|id| id.committed_leader_id().term == term)
+    }
+
     pub(super) fn apply_membership(&mut self, log_id: LogId, membership: &MembershipConfig) {
         let before = self.membership.membership().nodes().map(|(id, _)| *id);
         let left = before.filter(|id| membership.get_node(id).is_none());

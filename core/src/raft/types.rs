@@ -59,6 +59,10 @@ pub type LogId = alias::LogIdOf<TypeConfig>;
 pub type Entry = alias::EntryOf<TypeConfig>;
 /// An append from a leader to a follower.
 pub(crate) type Append = openraft::raft::AppendEntriesRequest<TypeConfig>;
+/// A request for a vote or a pre-vote.
+pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
+/// The response to a [`VoteRequest`].
+pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 /// The vote of a member: a term and a candidate.
 pub type Vote = alias::VoteOf<TypeConfig>;
 /// A membership and the entry that set it.

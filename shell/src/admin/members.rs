@@ -44,7 +44,12 @@ pub(super) async fn ask(
         };
         (member.peer_urls.clone(), request)
     });
-    let theirs = ask_all(requests.collect(), admin.dialer.clone(), timeout);
+    let theirs = ask_all(
+        requests.collect(),
+        admin.dialer.clone(),
+        admin.connectivity.clone(),
+        timeout,
+    );
     let ours = async {
         let (query, member) = own.into_iter().next()?;
         Some((member, answer(admin, query).await))

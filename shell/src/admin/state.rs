@@ -10,8 +10,8 @@ use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
 use crate::config::Console;
-use crate::peers::Dialer;
 use crate::peers::admin::AdminQueue;
+use crate::peers::{Dialer, PeerConnectivity};
 use crate::services::renewals::Renewals;
 
 /// The state of the Admin service, which all connection threads share.
@@ -22,6 +22,7 @@ pub(crate) struct AdminState {
     pub(crate) renewals: Arc<Renewals>,
     pub(crate) counters: Arc<RecentCounters>,
     pub(super) dialer: Dialer,
+    pub(super) connectivity: PeerConnectivity,
     /// The queries that other members have sent.
     pub(super) queries: AdminQueue,
     /// The runtimes of the connection threads, which own the watchers.
@@ -35,6 +36,7 @@ impl AdminState {
         context: Context,
         console: Console,
         dialer: Dialer,
+        connectivity: PeerConnectivity,
         queries: AdminQueue,
     ) -> Self {
         Self {
@@ -44,6 +46,7 @@ impl AdminState {
             renewals: Arc::new(Renewals::new(console != Console::Off)),
             counters: Arc::default(),
             dialer,
+            connectivity,
             queries,
             threads: Mutex::default(),
             space: Mutex::default(),

@@ -100,7 +100,7 @@ const INITIAL_MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
 
 /// How long a joining member asks the members of its cluster.
 const MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
-    total: Duration::from_secs(3),
+    total: Duration::from_secs(5),
     after_first: Duration::from_millis(500),
 };
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::write_window::Distance;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::sync::atomic::AtomicUsize;
 use crate::sync::atomic::Ordering::Relaxed;
@@ -37,6 +38,8 @@ pub(crate) struct LoadLimits {
 /// The budgets of a server. Clones refer to the same budgets.
 #[derive(Clone)]
 pub(crate) struct Budgets {
+    /// How far apart the members are.
+    pub(super) distance: Distance,
     pub(super) limits: LoadLimits,
     /// The budgets of each pool, indexed by [`Pool`].
     pub(super) pools: [Resources<Arc<Budget>>; 2],
@@ -105,9 +108,14 @@ impl Budgets {
             response_bytes: bytes(limits.response_bytes),
         };
         Self {
+            distance: Distance::default(),
             limits,
             pools: [users, anonymous],
         }
+    }
+
+    pub(crate) fn at_distance(self, distance: Distance) -> Self {
+        Self { distance, ..self }
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::budget::{Overloaded, Pool, Resources, Share};
-use super::connection::{ConnectionLoad, WRITE_PERMITS_BYTES};
+use super::connection::ConnectionLoad;
 use crate::metrics::{Rpc, Wait};
 
 /// This many bytes of a request, and of a response, are not charged to the memory budgets. The limit on the number of
@@ -83,6 +83,8 @@ struct Held {
     /// Whether one of them has its memory, and is still being made.
     is_producing: bool,
     write_permit: Option<OwnedSemaphorePermit>,
+    /// When the write began, if the members are far apart.
+    write_began: Option<Instant>,
     read_permit: Option<OwnedSemaphorePermit>,
     denial: Option<AuthError>,
 }
@@ -217,7 +219,9 @@ impl Call {
 
     /// Takes a write permit for `cost` bytes if one is available now, and returns whether the call holds one.
     pub(crate) fn try_write_permit(&self, cost: usize) -> bool {
-        let (permit, cost) = (&mut self.held.lock().write_permit, permit_bytes(cost));
+        let (mut held, cost) = (self.held.lock(), self.write_permits(cost));
+        held.write_began = self.connection.write_window.is_distant().then(Instant::now);
+        let permit = &mut held.write_permit;
         // A cost that has grown a little is no reason to queue again.
         if permit
             .as_ref()
@@ -228,6 +232,12 @@ impl Call {
                 .try_acquire_many_owned(cost)
                 .ok();
         }
+        // The window may have grown during the wait.
+        if let Some(permit) = permit
+            && permit.num_permits() > cost as usize
+        {
+            drop(permit.split(permit.num_permits() - cost as usize));
+        }
         permit.is_some()
     }
 
@@ -236,7 +246,7 @@ impl Call {
         let _wait = Wait::begin("write_turn");
         let permit = self
             .connection
-            .wait_for_write_permit(permit_bytes(cost))
+            .wait_for_write_permit(self.write_permits(cost))
             .await;
         self.held.lock().write_permit = Some(permit);
     }
@@ -254,6 +264,10 @@ impl Call {
         self.held.lock().read_permit = None;
     }
 
+    fn write_permits(&self, cost: usize) -> u32 {
+        self.connection.write_window.permits(cost.max(FREE_BYTES))
+    }
+
     fn shares(&self) -> &Resources<Share> {
         self.connection.shares(self.pool())
     }
@@ -263,6 +277,9 @@ impl Drop for Call {
     fn drop(&mut self) {
         let shares = self.connection.shares(self.pool());
         let held = self.held.get_mut();
+        if let (Some(began), Some(permit)) = (held.write_began, &held.write_permit) {
+            self.connection.end_write(permit, began.elapsed());
+        }
         count(shares, self.kind).release(1 + held.extra_streams);
         shares.request_bytes.release(held.request_bytes);
         shares.response_bytes.release(held.response_bytes);
@@ -352,11 +369,6 @@ impl Drop for Unsent {
         held.is_producing &= !self.is_reservation;
         self.call.shares().response_bytes.release(self.bytes);
     }
-}
-
-fn permit_bytes(cost: usize) -> u32 {
-    u32::try_from(cost.max(FREE_BYTES))
-        .map_or(WRITE_PERMITS_BYTES, |it| it.min(WRITE_PERMITS_BYTES))
 }
 
 /// Long calls are counted apart, so that watches and waiting locks take no places from puts and gets.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -13,13 +14,9 @@ use super::budget::{Budgets, LoadLimits, Overloaded, Pool, Resources, Share};
 use super::login_queue::LoginSource;
 use super::time_slice::TimeSlice;
 use super::write_queue::WriteQueue;
+use super::write_window::{PERMITS, WriteWindow};
 use crate::logging::rate_limit::LogRateLimit;
 use crate::transport::shutdown::GracefulShutdown;
-
-/// The total cost of the write permits of one connection, in bytes. A write holds its permit until its response is
-/// sent. So one connection never has a long queue of proposals, and nothing is executed for a client that does not
-/// read.
-pub(super) const WRITE_PERMITS_BYTES: u32 = 1 << 20;
 
 /// The work limit of each class of expensive reads, in key reads. A read waits only for reads of its own class.
 pub(crate) const READ_CLASSES: [u64; 4] = [1 << 15, 1 << 18, 1 << 21, u64::MAX];
@@ -47,6 +44,7 @@ pub(crate) struct ConnectionLoad {
     /// In the order of [`Pool`].
     shares: [Resources<Share>; 2],
     pub(super) write_permits: Arc<Semaphore>,
+    pub(super) write_window: WriteWindow,
     write_queue: Mutex<WriteQueue>,
     /// The read permits of each class. A read holds one while it runs and until its response is sent.
     pub(super) read_permits: [Arc<Semaphore>; READ_CLASSES.len()],
@@ -68,7 +66,8 @@ impl ConnectionLoad {
             login_source: LoginSource::new(address),
             limits: budgets.limits,
             shares: budgets.pools.each_ref().map(Resources::shares),
-            write_permits: Arc::new(Semaphore::new(WRITE_PERMITS_BYTES as usize)),
+            write_permits: Arc::new(Semaphore::new(PERMITS as usize)),
+            write_window: WriteWindow::new(budgets.distance.clone()),
             write_queue: Mutex::default(),
             read_permits: READ_CLASSES.map(|_| Arc::new(Semaphore::new(parallel_reads()))),
             unsent: Default::default(),
@@ -97,7 +96,18 @@ impl ConnectionLoad {
         Err(Overloaded)
     }
 
-    /// Waits for a write permit of `cost` bytes.
+    /// Records that a write between distant members has held its permit for `latency`.
+    pub(super) fn end_write(&self, permit: &OwnedSemaphorePermit, latency: Duration) {
+        if self.write_window.release(
+            permit.num_permits(),
+            self.write_permits.available_permits(),
+            latency,
+        ) {
+            self.write_queue.lock().forget_rate();
+        }
+    }
+
+    /// Waits for `cost` write permits.
     pub(super) async fn wait_for_write_permit(&self, cost: u32) -> OwnedSemaphorePermit {
         struct Waiting<'a>(&'a ConnectionLoad);
         impl Drop for Waiting<'_> {
@@ -111,6 +121,14 @@ impl ConnectionLoad {
         let permit = permit.await.expect("it is never closed");
         self.write_queue.lock().count_permit(Instant::now());
         permit
+    }
+
+    /// Returns when no unary call is in flight, or after the request timeout.
+    pub(crate) async fn calls_ended(&self) {
+        let deadline = Instant::now() + self.limits.request_timeout;
+        while self.shares.iter().any(|it| it.calls.held() > 0) && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     /// How many pieces of responses were written since the last call.

@@ -38,6 +38,11 @@ impl WriteQueue {
         self.served.iter().all(|it| it.is_some_and(is_beyond))
     }
 
+    /// Forgets the service rate, which says nothing about overload while the window still grows.
+    pub(super) fn forget_rate(&mut self) {
+        self.served = [None; 2];
+    }
+
     pub(super) fn enter(&mut self) {
         self.waiting += 1;
     }

@@ -17,13 +17,16 @@ use tonic::Status;
 
 use super::Dialer;
 use super::unary::frame_status;
-use super::{LocalMember, unary};
+use super::{LocalMember, PeerConnectivity, unary};
 use crate::config::Url;
 
 pub(super) const PATH: &str = "/metastore.peer.v1.Peer/Admin";
 
 /// A request has a key or the ids of leases.
 const REQUEST_BYTES_MAX: usize = 256 << 10;
+
+/// The round trips of a query through a tunnel, with TLS.
+const ROUND_TRIPS_MAX: u32 = 8;
 
 /// Questions of other members that may wait.
 const QUEUED_MAX: usize = 16;
@@ -106,6 +109,7 @@ pub(super) async fn serve(
 pub(crate) async fn ask_all(
     members: Vec<(Vec<String>, AdminRequest)>,
     dialer: Dialer,
+    connectivity: PeerConnectivity,
     timeout: Duration,
 ) -> Result<Vec<AdminResult>, Status> {
     if members.is_empty() {
@@ -120,7 +124,7 @@ pub(crate) async fn ask_all(
             .build()?;
         let all = members
             .iter()
-            .map(|(urls, request)| ask(urls, request, &dialer, timeout));
+            .map(|(urls, request)| ask(urls, request, &dialer, &connectivity, timeout));
         let results = LocalSet::new().block_on(&runtime, join_all(all));
         // A DNS lookup may hang; nothing waits for its end.
         runtime.shutdown_background();
@@ -136,11 +140,19 @@ async fn ask(
     urls: &[String],
     request: &AdminRequest,
     dialer: &Dialer,
+    connectivity: &PeerConnectivity,
     timeout: Duration,
 ) -> AdminResult {
     let mut result = Err(Status::unavailable("it has no peer URL"));
+    let timeout = timeout + ROUND_TRIPS_MAX * connectivity.distance.get();
+    let mut tunnels = connectivity.tunnels(request.member_id);
     for url in urls.iter().filter_map(|it| it.parse::<Url>().ok()) {
-        let called = tokio::time::timeout(timeout, unary::call(&url, dialer, PATH, request));
+        let called = tokio::time::timeout(timeout, async {
+            match tunnels.take() {
+                Some(it) => unary::call_on(it.next().await, &url, dialer, PATH, request).await,
+                None => unary::call(&url, dialer, PATH, request).await,
+            }
+        });
         let silent = |_| Err(Status::unavailable(format!("no answer within {timeout:?}")));
         result = called.await.unwrap_or_else(silent);
         if !result

@@ -6,6 +6,8 @@
 //!
 //! A message that has no connection for half an election timeout is returned to the member thread as undelivered.
 
+mod attempts;
+
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -14,29 +16,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use hyper::body::{Body, Incoming};
 use metastore_core::api::response::MemberInfo;
+use metastore_core::member::Input;
 use metastore_core::peers::frame::FrameDecoder;
 use metastore_core::peers::send_queue::Health;
 use metastore_core::raft::PeerMessage;
 use metastore_proto::peer::Receipt;
 use prost::Message;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::connectivity::PeerConnectivity;
-use super::dial::{self, AcceptedStream, DialError, SharedSendQueue};
-use super::handshake::Handshake;
+use super::dial::{self, AcceptedStream, SharedSendQueue};
 use super::local_task::LocalTask;
+use super::tunnel::{OpenedTunnel, WantedTunnels};
 use super::{LocalMember, SharedDirectories};
 use crate::config::Url;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::handle::MemberCall;
 use crate::member::queue::CallQueue;
 use crate::metrics;
-use crate::transport::socket::Stream;
 
 /// The connections to one member. Dropping it closes them.
 pub(super) struct PeerConnections {
@@ -61,6 +62,12 @@ struct SharedPeer {
     losses: Cell<u64>,
     /// Tells the bulk connection of a loss, so that it does not wait for its next check.
     lost: Notify,
+    /// Notified when a connection from the member is accepted, which suggests that it can be dialled again.
+    heard: Notify,
+    /// Whether the urgent connection is making attempts. The bulk one then waits for their result.
+    is_probing: Cell<bool>,
+    wanted_tunnels: WantedTunnels,
+    opened_tunnels: UnboundedSender<OpenedTunnel>,
     log_limit: RefCell<LogRateLimit>,
 }
 
@@ -79,35 +86,12 @@ enum ConnectionEnd {
     Lost(String),
 }
 
-/// The pause between two attempts to connect. Earlier attempts go on meanwhile.
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(80);
-
-/// Added to the pause at most, so that members do not try in lockstep.
-const JITTER_MILLIS: u64 = 40;
-
-/// Attempts in progress at once.
-const ATTEMPTS_MAX: usize = 12;
-
-/// How long a receiver may take to accept before another attempt begins beside the first: something between the two may
-/// have answered for the receiver.
-const ACCEPT_GRACE: Duration = Duration::from_millis(150);
-
-/// How long an attempt waits for its acceptance. It is longer than an overloaded receiver takes: with a shorter one,
-/// the attempts alone would keep such a receiver busy.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The pause after a rejected handshake: an operator has to change something first.
-const REJECTED_PAUSE: Duration = Duration::from_secs(1);
-
 /// A connection that ends sooner counts as failed, and the next one is not opened at once.
 const FAILED_MAX: Duration = Duration::from_millis(200);
 
 /// The pause after a failed connection. It doubles with each further one.
 const FAILED_PAUSE: Duration = Duration::from_millis(20);
 const FAILED_PAUSE_MAX: Duration = Duration::from_millis(100);
-
-/// How long attempts fail before that is logged: members do not start at the same moment.
-const UNLOGGED_FAILURE_MAX: Duration = Duration::from_secs(2);
 
 impl PeerConnections {
     /// Starts connecting.
@@ -117,6 +101,7 @@ impl PeerConnections {
         calls: &CallQueue,
         connectivity: &PeerConnectivity,
         directories: &SharedDirectories,
+        opened_tunnels: UnboundedSender<OpenedTunnel>,
         permits: Arc<Semaphore>,
     ) -> Self {
         let shared = Rc::new(SharedPeer {
@@ -129,6 +114,10 @@ impl PeerConnections {
             permits: RefCell::new(permits),
             losses: Cell::new(0),
             lost: Notify::new(),
+            heard: Notify::new(),
+            is_probing: Cell::new(false),
+            wanted_tunnels: WantedTunnels::default(),
+            opened_tunnels,
             log_limit: RefCell::default(),
         });
         let [urgent, bulk] = [(); 2].map(|()| dial::send_queue());
@@ -147,6 +136,15 @@ impl PeerConnections {
             shared,
             _tasks: tasks,
         }
+    }
+
+    pub(super) fn wanted_tunnels(&self) -> &WantedTunnels {
+        &self.shared.wanted_tunnels
+    }
+
+    /// Brings the next attempts to connect forward.
+    pub(super) fn end_backoff(&self) {
+        self.shared.heard.notify_waiters();
     }
 
     /// Sets the semaphore from which new connections take their permits.
@@ -226,9 +224,11 @@ impl PeerConnection {
             };
             let began = Instant::now();
             let number = self.queue.borrow_mut().connect(began);
+            self.add_round_trip(stream.round_trip);
             stream.gate.open(number);
             if !self.bulk {
                 self.peer.connectivity.connected(self.peer.id);
+                self.report_route(&stream);
             }
             match self.supervise(stream, losses).await {
                 ConnectionEnd::Replaced(stream) => {
@@ -301,98 +301,6 @@ impl PeerConnection {
         }
     }
 
-    /// Tries until the receiver accepts a connection.
-    ///
-    /// An attempt into a network that drops packets costs one packet, so it is repeated at short intervals. Where
-    /// something listens the intervals are longer, and the earlier connections stay open: the first one that is
-    /// accepted is used.
-    async fn dial(&self) -> AcceptedStream {
-        let began = Instant::now();
-        let mut connecting = FuturesUnordered::new();
-        let mut handshakes = FuturesUnordered::new();
-        let mut next = Instant::now();
-        let mut number = 0_usize;
-        loop {
-            tokio::select! {
-                Some(connected) = connecting.next() => match connected {
-                    Ok((permit, stream, url)) => {
-                        next = next.max(Instant::now() + ACCEPT_GRACE + jitter());
-                        handshakes.push(self.shake_hands(permit, stream, url));
-                    }
-                    Err(error) => self.log_long_failure(began, error),
-                },
-                Some(accepted) = handshakes.next() => match accepted {
-                    Ok(stream) => return stream,
-                    Err(DialError::Rejected(status)) => {
-                        self.log_failure(status.message(), "a member refuses the connection");
-                        next = Instant::now() + REJECTED_PAUSE;
-                    }
-                    Err(DialError::Unreachable(reason)) => {
-                        self.log_long_failure(began, reason);
-                        if handshakes.is_empty() {
-                            next = next.min(Instant::now() + ATTEMPT_PAUSE);
-                        }
-                    }
-                },
-                () = sleep_until(next) => {
-                    next = Instant::now() + ATTEMPT_PAUSE + jitter();
-                    let urls = self.peer.urls.borrow();
-                    if connecting.len() < ATTEMPTS_MAX && !urls.is_empty() {
-                        connecting.push(self.open_stream(urls[number % urls.len()].clone()));
-                        number += 1;
-                    }
-                }
-            }
-        }
-    }
-
-    /// A connection before its handshake, and its permit.
-    async fn open_stream(&self, url: Url) -> anyhow::Result<(OwnedSemaphorePermit, Stream, Url)> {
-        let connect_timeout = self.peer.local.election_timeout;
-        let permits = Arc::clone(&self.peer.permits.borrow());
-        let permit = permits.acquire_owned().await?;
-        match timeout(connect_timeout, self.peer.local.dialer.connect(&url)).await {
-            Ok(Ok(stream)) => Ok((permit, stream, url)),
-            Ok(Err(error)) => bail!("{url}: {error}"),
-            Err(_) => bail!("{url}: cannot connect within {connect_timeout:?}"),
-        }
-    }
-
-    async fn shake_hands(
-        &self,
-        permit: OwnedSemaphorePermit,
-        stream: Stream,
-        url: Url,
-    ) -> Result<AcceptedStream, DialError> {
-        let local = &self.peer.local;
-        let handshake = Handshake {
-            cluster_id: local.cluster_id,
-            from: local.member_id,
-            to: self.peer.id,
-            peer_urls: local.peer_urls.clone(),
-            directory: local.directory_id,
-            known: self.peer.directories.borrow().known.clone(),
-        };
-        let queue = Rc::clone(&self.queue);
-        let stream = local.dialer.secure(stream, &url).await;
-        let stream = stream.map_err(|error| DialError::Unreachable(format!("{url}: {error}")))?;
-        let connection = (stream, permit);
-        dial::shake_hands(connection, &url, &handshake, queue, HANDSHAKE_TIMEOUT).await
-    }
-
-    /// Members do not start at the same moment, so short failures are not logged.
-    fn log_long_failure(&self, began: Instant, reason: impl ToString) {
-        if began.elapsed() > UNLOGGED_FAILURE_MAX {
-            self.log_failure(&reason.to_string(), "cannot reach a member");
-        }
-    }
-
-    fn log_failure(&self, reason: &str, message: &'static str) {
-        if self.may_log(reason) {
-            tracing::warn!(remote_peer_id = self.id(), error = reason, "{message}");
-        }
-    }
-
     fn may_log(&self, what: &str) -> bool {
         let mut limit = self.peer.log_limit.borrow_mut();
         limit.allows(what, Instant::now())
@@ -404,16 +312,20 @@ impl PeerConnection {
         let tick = self.peer.local.election_timeout / 16;
         let mut ticks = interval(tick.max(Duration::from_millis(5)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut replacement = None;
+        let (mut replacement, mut tunnel) = (None, None);
         loop {
             tokio::select! {
                 ack = next_ack(&mut stream.acks, &mut frames) => match ack {
                     Ok(receipt) => {
+                        if receipt.wants_tunnel {
+                            tunnel.get_or_insert_with(|| Box::pin(self.open_tunnel(&stream.url)));
+                        }
                         self.acknowledge(receipt);
                         losses = self.peer.losses.get();
                     }
                     Err(error) => return ConnectionEnd::Lost(error.to_string()),
                 },
+                () = async { tunnel.as_mut().expect("checked").await }, if tunnel.is_some() => tunnel = None,
                 () = self.peer.lost.notified(), if self.bulk => ticks.reset_immediately(),
                 _ = ticks.tick() => match self.check_health(losses) {
                     Health::Good => replacement = None,
@@ -434,20 +346,37 @@ impl PeerConnection {
     fn acknowledge(&self, receipt: Receipt) {
         let (mut queue, id) = (self.queue.borrow_mut(), metrics::id(self.peer.id));
         let (sent_at, before) = queue.in_flight();
+        if self.bulk && queue.is_progress_due(Instant::now(), self.peer.local.election_timeout) {
+            self.peer.calls.report(Input::PeerProgress(self.peer.id));
+        }
         queue.acknowledge(Instant::now(), receipt.messages);
         metrics::PEER_SENT
             .with_label_values(&id)
             .inc_by((before - queue.in_flight().1) as u64);
+        drop(queue);
+        if let Some(sent_at) = sent_at {
+            self.add_round_trip(
+                sent_at
+                    .elapsed()
+                    .saturating_sub(Duration::from_micros(receipt.delay_micros)),
+            );
+        }
+    }
+
+    fn add_round_trip(&self, sample: Duration) {
+        let mut queue = self.queue.borrow_mut();
+        queue.round_trip().add(sample);
         // Entries take time of their own on the wire.
-        if let Some(sent_at) = sent_at
-            && !self.bulk
-        {
-            let round_trip = sent_at
-                .elapsed()
-                .saturating_sub(Duration::from_micros(receipt.delay_micros));
+        if !self.bulk {
+            if self.peer.is_probing.take() {
+                self.peer.heard.notify_waiters();
+            }
+            self.peer
+                .connectivity
+                .set_round_trip(self.peer.id, queue.round_trip().min());
             metrics::PEER_ROUND_TRIP
-                .with_label_values(&id)
-                .observe(round_trip.as_secs_f64());
+                .with_label_values(&metrics::id(self.peer.id))
+                .observe(sample.as_secs_f64());
         }
     }
 
@@ -479,9 +408,4 @@ async fn next_ack(acks: &mut Incoming, frames: &mut FrameDecoder) -> anyhow::Res
             }
         }
     }
-}
-
-fn jitter() -> Duration {
-    use std::hash::{BuildHasher, RandomState};
-    Duration::from_millis(RandomState::new().hash_one(0) % JITTER_MILLIS)
 }

@@ -36,8 +36,11 @@ pub(super) fn send_queue() -> SharedSendQueue {
 /// The path of the method that receives messages.
 pub(super) const DELIVER: &str = "/metastore.peer.v1.Peer/Deliver";
 
-/// The largest HTTP/2 frame that carries messages, in bytes.
-pub(super) const HTTP2_FRAME_BYTES_MAX: u32 = 1 << 20;
+/// The flow-control window of a connection, in bytes.
+pub(super) const WINDOW_BYTES: u32 = 8 << 20;
+
+/// The bytes that may wait for the socket.
+const SEND_BUFFER_BYTES: usize = 1 << 20;
 
 /// A connection whose receiver has accepted the handshake.
 pub(super) struct AcceptedStream {
@@ -45,6 +48,11 @@ pub(super) struct AcceptedStream {
     pub(super) acks: Incoming,
     /// Lets messages through once this connection is used.
     pub(super) gate: GateControl,
+    /// Where the receiver was reached.
+    pub(super) url: Url,
+    pub(super) is_tunnel: bool,
+    /// How long it took to accept the handshake.
+    pub(super) round_trip: Duration,
     _sender: SendRequest<OutgoingFrames>,
     _connection: LocalTask,
 }
@@ -169,7 +177,7 @@ async fn request_delivery<T: 'static>(
     let alert = stream.alert.clone();
     let unreachable = |error: String| DialError::Unreachable(format!("{url}: {}", alert.or(error)));
     let (mut sender, connection) = Builder::new(LocalExecutor)
-        .max_send_buf_size(HTTP2_FRAME_BYTES_MAX as usize)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .handshake::<_, OutgoingFrames>(TokioIo::new(stream))
         .await
         .map_err(|error| unreachable(error.to_string()))?;
@@ -191,6 +199,7 @@ async fn request_delivery<T: 'static>(
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert(TE, HeaderValue::from_static("trailers"));
     handshake.write(headers);
+    let began = Instant::now();
     let response = sender
         .send_request(request)
         .await
@@ -203,6 +212,9 @@ async fn request_delivery<T: 'static>(
         _ => Ok(AcceptedStream {
             acks: response.into_body(),
             gate,
+            url: url.clone(),
+            is_tunnel: false,
+            round_trip: began.elapsed(),
             _sender: sender,
             _connection: connection,
         }),

@@ -6,8 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio_util::either::Either;
@@ -16,6 +19,9 @@ use super::dns;
 use crate::config::{Endpoint, Url};
 use crate::tls::{self, Tls};
 use crate::transport::socket::{self, MaybeTlsStream, Stream};
+
+/// The head start of one address of a name over the next.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// How this member connects to others.
 #[derive(Debug, Clone, Default)]
@@ -55,15 +61,27 @@ impl Dialer {
         Ok(stream)
     }
 
+    /// Happy Eyeballs (RFC 8305): tries the address families in turn, and does not wait long for an address that is silent.
     async fn connect_to_any(&self, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
-        let mut result = Err(io::Error::other("the name has no address"));
-        for address in addresses {
-            result = self.connect_to(*address).await;
-            if result.is_ok() {
-                break;
+        // Each address is ranked within its own family, which interleaves the families.
+        let mut ordered = Vec::from_iter(addresses.iter().enumerate());
+        ordered.sort_by_key(|(at, address)| {
+            addresses[..*at]
+                .iter()
+                .filter(|it| it.is_ipv4() == address.is_ipv4())
+                .count()
+        });
+        let (mut rest, mut attempts) = (ordered.into_iter(), FuturesUnordered::new());
+        let mut error = io::Error::other("the name has no address");
+        loop {
+            attempts.extend(rest.next().map(|(_, it)| self.connect_to(*it)));
+            match tokio::time::timeout(ATTEMPT_DELAY, attempts.next()).await {
+                Ok(Some(Ok(stream))) => return Ok(stream),
+                Ok(Some(Err(failed))) => error = failed,
+                Ok(None) => return Err(error),
+                Err(_) => {}
             }
         }
-        result
     }
 
     async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
@@ -166,5 +184,30 @@ impl AsyncWrite for PeerStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_drops_packets_does_not_hide_the_next_one() -> Result<()> {
+        let listen = || {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind(([127, 0, 0, 1], 0).into())?;
+            socket.listen(0)
+        };
+        let (silent, working) = (listen()?, listen()?);
+        let addresses = [silent.local_addr()?, working.local_addr()?];
+        // Linux drops the packets for a listener whose backlog is full.
+        let _queued = TcpStream::connect(addresses[0]).await?;
+        let stream = tokio::time::timeout(
+            8 * ATTEMPT_DELAY,
+            Dialer::default().connect_to_any(&addresses),
+        )
+        .await??;
+        assert_eq!(stream.peer_addr()?, addresses[1]);
+        Ok(())
     }
 }

@@ -13,32 +13,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metastore_core::peers::frame::{self, FrameDecoder, NextFrame};
 use metastore_proto::peer::{ListMembersResponse, Member, Receipt};
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::either::Either;
 use tonic::Status;
 
-use super::dial::{DELIVER, HTTP2_FRAME_BYTES_MAX};
+use super::dial::{DELIVER, WINDOW_BYTES};
 use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
 use super::handshake::Handshake;
-use super::inbound_limit::{InboundConnections, InboundPermit};
+use super::inbound_limit::InboundConnections;
 use super::local_task::{LocalExecutor, LocalTask};
+use super::tunnel::OpenedTunnel;
 use super::unary::frame_status;
 use super::{LocalMember, PeerTransport};
 use super::{address_check, admin};
+use crate::config::Url;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::metrics;
 use crate::transport::listeners::{Encryption, Listener};
 use crate::transport::socket::{self, Stream};
 
-/// The flow-control window of a connection, in bytes.
-const WINDOW_BYTES: u32 = 8 << 20;
+/// The largest HTTP/2 frame, in bytes. Only a whole one shows that a slow link is still carrying bytes.
+const HTTP2_FRAME_BYTES_MAX: u32 = 32 << 10;
 
 /// Concurrent requests of one connection. Members need one.
 const STREAMS_MAX: u32 = 4;
@@ -80,7 +83,7 @@ pub(super) async fn accept(
                 let serving = serve(
                     socket,
                     encryption,
-                    permit,
+                    move || permit.identify(),
                     Rc::clone(&transport),
                     Rc::clone(&log_limit),
                 );
@@ -102,10 +105,40 @@ pub(super) async fn accept(
     }
 }
 
+/// Serves the tunnels that this member opens.
+pub(super) async fn serve_tunnels(
+    mut tunnels: UnboundedReceiver<OpenedTunnel>,
+    transport: Rc<RefCell<PeerTransport>>,
+) {
+    while let Some((socket, permit)) = tunnels.recv().await {
+        // The peer uses a tunnel in place of the first peer URL.
+        let first = transport
+            .borrow()
+            .local
+            .peer_urls
+            .first()
+            .and_then(|it| it.parse::<Url>().ok());
+        let encryption = if first.is_some_and(|it| it.scheme.is_tls()) {
+            Encryption::Tls
+        } else {
+            Encryption::None
+        };
+        let serving = serve(
+            socket,
+            encryption,
+            || (),
+            Rc::clone(&transport),
+            Rc::default(),
+        );
+        tokio::task::spawn_local(serving.map(|()| drop(permit)));
+    }
+}
+
+/// Serves one connection. `identify` is called when it turns out to come from a member.
 async fn serve(
     socket: Stream,
     encryption: Encryption,
-    permit: InboundPermit,
+    identify: impl Fn(),
     transport: Rc<RefCell<PeerTransport>>,
     log_limit: Rc<RefCell<LogRateLimit>>,
 ) {
@@ -128,11 +161,14 @@ async fn serve(
             return respond_to_admin(request, is_authenticated, transport.borrow().local.clone())
                 .left_future();
         }
-        let response = respond(request, &transport, &log_limit);
+        let response = match *request.method() {
+            Method::CONNECT => accept_tunnel(request, &transport.borrow(), &identify),
+            _ => respond(request, &transport, &log_limit),
+        };
         if let PeerResponse::Acks(acks) = response.body()
             && transport.borrow().may_be_member(acks.from)
         {
-            permit.identify();
+            identify();
         }
         async { Ok(response) }.right_future()
     });
@@ -149,6 +185,24 @@ async fn serve(
     if let Err(error) = served {
         tracing::debug!(error = %error, "a peer connection failed");
     }
+}
+
+fn accept_tunnel(
+    request: Request<Incoming>,
+    transport: &PeerTransport,
+    identify: &impl Fn(),
+) -> Response<PeerResponse> {
+    let from = transport
+        .check_handshake(request.headers())
+        .ok()
+        .map(|it| it.from)
+        .filter(|it| transport.may_be_member(*it));
+    let mut response = Response::new(PeerResponse::Error(None));
+    match from.and_then(|it| transport.peers.get(&it)) {
+        Some(peer) if peer.wanted_tunnels().accept(hyper::upgrade::on(request)) => identify(),
+        _ => *response.status_mut() = StatusCode::FORBIDDEN,
+    }
+    response
 }
 
 fn respond(
@@ -206,21 +260,14 @@ fn deliver(
     request: Request<Incoming>,
     shared: &Rc<RefCell<PeerTransport>>,
 ) -> Result<PeerResponse, Status> {
-    let handshake = Handshake::read(request.headers())?;
     let mut transport = shared.borrow_mut();
-    let LocalMember {
-        cluster_id,
-        member_id,
-        ..
-    } = transport.local;
-    handshake.check(cluster_id, member_id)?;
+    let handshake = transport.check_handshake(request.headers())?;
     let Handshake {
         from,
         directory,
         known,
         ..
     } = handshake;
-    transport.check_directory(from, directory)?;
     transport.note_sender(from, &handshake.peer_urls);
     let calls = &transport.calls;
     if calls.has_too_many_messages() || calls.send_handshake((from, directory), known).is_err() {
@@ -236,7 +283,7 @@ fn deliver(
     Ok(PeerResponse::Acks(AckStream {
         from,
         received,
-        acknowledged: 0,
+        transport: Rc::clone(shared),
         delay: None,
         _receiving: LocalTask::spawn(receiving),
     }))
@@ -335,11 +382,10 @@ async fn receive_messages(
         if bytes > 0 && transport.borrow().is_member(from) {
             received_bytes.inc_by(bytes as u64);
         }
-        if frames > 0 {
-            let mut progress = received.borrow_mut();
-            progress.frames += frames;
-            progress.wake();
-        }
+        let mut progress = received.borrow_mut();
+        progress.frames += frames;
+        progress.has_new_bytes = true;
+        progress.wake();
     }
     Ok(())
 }
@@ -348,6 +394,8 @@ async fn receive_messages(
 #[derive(Default)]
 struct Progress {
     frames: u64,
+    /// Whether anything has arrived since the last acknowledgement.
+    has_new_bytes: bool,
     ended: Option<Status>,
     waker: Option<Waker>,
 }
@@ -377,8 +425,7 @@ struct AckStream {
     /// The id that the sender gave.
     from: u64,
     received: SharedProgress,
-    /// The number of frames that are acknowledged.
-    acknowledged: u64,
+    transport: Rc<RefCell<PeerTransport>>,
     delay: Option<Pin<Box<Sleep>>>,
     _receiving: LocalTask,
 }
@@ -393,7 +440,7 @@ impl AckStream {
             return Poll::Ready(Some(Frame::trailers(trailers)));
         }
         progress.waker = Some(cx.waker().clone());
-        if progress.frames == self.acknowledged {
+        if !progress.has_new_bytes {
             return Poll::Pending;
         }
         let delay = self.delay.get_or_insert_with(|| Box::pin(sleep(ACK_DELAY)));
@@ -402,12 +449,19 @@ impl AckStream {
             return Poll::Pending;
         }
         self.delay = None;
-        self.acknowledged = progress.frames;
+        progress.has_new_bytes = false;
+        let wants_tunnel = self
+            .transport
+            .borrow()
+            .peers
+            .get(&self.from)
+            .is_some_and(|it| it.wanted_tunnels().is_any_wanted());
         let messages = progress.frames;
         let delay_micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
         Poll::Ready(Some(Frame::data(frame::encode(&Receipt {
             messages,
             delay_micros,
+            wants_tunnel,
         }))))
     }
 }

@@ -9,6 +9,8 @@ use std::time::Instant;
 use super::*;
 use crate::member::queue::{self, CallReceiver, ProposalMode};
 
+mod real_networks;
+
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
 const CLUSTER: u64 = 77;
 
@@ -98,7 +100,7 @@ impl TestMember {
                     MemberCall::Undelivered(messages) => {
                         self.undelivered.extend(messages.into_iter().map(|it| it.0))
                     }
-                    MemberCall::Handshake { .. } => {}
+                    MemberCall::Handshake { .. } | MemberCall::Disk(_) => {}
                     _ => panic!("there are no other calls"),
                 }
             }
@@ -211,10 +213,14 @@ fn pass(mut from: TcpStream, mut to: TcpStream, state: &ProxyState, period: u64)
 
 /// Member 1, which sends to member 2 through the proxy.
 fn pair() -> (TestMember, Proxy, TestMember) {
-    let (first, first_address) = listener();
-    let (second, second_address) = listener();
+    let ((first, _), (second, second_address)) = (listener(), listener());
     let proxy = Proxy::to(second_address);
-    let two = TestMember::start(CLUSTER, 2, second, &[member(1, first_address)]);
+    // Member 2 has no URL of member 1, because it would otherwise open tunnels past the proxy.
+    let undialled = MemberInfo {
+        peer_urls: Vec::new(),
+        ..member(1, second_address)
+    };
+    let two = TestMember::start(CLUSTER, 2, second, &[undialled]);
     let one = TestMember::start(CLUSTER, 1, first, &[member(2, proxy.address)]);
     (one, proxy, two)
 }

@@ -15,6 +15,7 @@ use super::dial::request_uri;
 use super::dialer::Dialer;
 use super::local_task::{LocalExecutor, LocalTask};
 use crate::config::Url;
+use crate::transport::socket::Stream;
 
 /// Makes the call, without a timeout. Must be called within a `LocalSet`.
 pub(super) async fn call<T: Message + Default>(
@@ -24,6 +25,17 @@ pub(super) async fn call<T: Message + Default>(
     message: &impl Message,
 ) -> Result<T, Status> {
     let stream = dialer.connect(url).await.map_err(failed)?;
+    call_on(stream, url, dialer, path, message).await
+}
+
+/// Like [`call`], on a connection that is open already.
+pub(super) async fn call_on<T: Message + Default>(
+    stream: Stream,
+    url: &Url,
+    dialer: &Dialer,
+    path: &str,
+    message: &impl Message,
+) -> Result<T, Status> {
     let stream = dialer.secure(stream, url).await.map_err(failed)?;
     let alert = stream.alert.clone();
     let broken = |error| failed(alert.or(error));

@@ -37,6 +37,9 @@ const HEALTH_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a draining member waits for the first request on a new connection of HTTP/2.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// How long streams may take to end when the server stops. Unary calls get a request timeout more, as in etcd.
+const STREAMS_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(super) async fn serve(
     accepted: AcceptedConnection,
     dispatcher: Arc<Dispatcher>,
@@ -49,7 +52,11 @@ pub(super) async fn serve(
     };
     let address = socket::remote_address(&socket);
     let established = establish(socket, accepted.encryption, protocols, dispatcher, &options);
-    let Some((socket, client)) = Box::pin(established).await else {
+    let established = tokio::select! {
+        established = Box::pin(established) => established,
+        () = stopped(&mut stopping) => None,
+    };
+    let Some((socket, client)) = established else {
         return;
     };
     let budgets = match protocols {
@@ -63,12 +70,19 @@ pub(super) async fn serve(
         load: Arc::clone(&load),
         resets: EarlyResets::default(),
     });
+    let mut cutting = stopping.clone();
+    let cut = async {
+        stopped(&mut cutting).await;
+        tokio::time::sleep(STREAMS_TIMEOUT).await;
+        load.calls_ended().await;
+    };
     let requests = serve_requests(socket.clone(), &router, &options, &mut stopping);
     let serving = async {
         tokio::select! {
             ended = requests => if let Err(error) = ended {
                 log_end(&error, address);
             },
+            () = cut => {}
             never = load.time_slice.renew() => match never {},
             () = load.stalled() => tracing::warn!("closing a connection whose client does not read its responses"),
             () = preface_timed_out(&socket) => tracing::debug!("closing a connection whose client sent nothing"),
@@ -78,6 +92,9 @@ pub(super) async fn serve(
         .clone()
         .drive(Box::pin(serving), || load.take_written())
         .await;
+    if load.shutdown.has_begun() {
+        Box::pin(socket.linger()).await;
+    }
     drop(accepted.permit);
 }
 

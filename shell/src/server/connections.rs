@@ -70,9 +70,6 @@ pub(super) struct Connections {
 /// Accepted connections that may wait for their thread.
 const ACCEPTED_MAX: usize = 1024;
 
-/// How long open requests may take to end when the server stops.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-
 impl Connections {
     /// Starts one thread for each of the queues. The first thread also accepts connections, for all threads.
     pub(super) fn start(
@@ -111,7 +108,7 @@ impl Connections {
         })
     }
 
-    /// Stops accepting, gives open requests a moment to end, and waits for the threads.
+    /// Stops accepting, lets the calls in flight end, and waits for the threads.
     pub(super) fn stop(self) {
         self.clients.stop();
         // An error means that the threads have ended already.
@@ -183,9 +180,7 @@ impl ConnectionThread {
                 }
             }
             watch_streams::stop();
-            // Connections that are still open after the timeout are cut.
-            let drained = async { while open.join_next().await.is_some() {} };
-            let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+            while open.join_next().await.is_some() {}
         });
     }
 }

@@ -19,7 +19,7 @@ use crate::config::{AutoCompaction, Config, Url};
 use crate::dispatch::MESSAGE_OVERHEAD_BYTES;
 use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
-use crate::overload::{Budgets, LoadLimits};
+use crate::overload::{Budgets, Distance, LoadLimits};
 use crate::peers::admin::AdminQueue;
 use crate::peers::{Dialer, LocalMember};
 use crate::tls::Tls;
@@ -151,11 +151,12 @@ pub(super) fn connection_options(
     config: &Config,
     memory: MemoryBudget,
     tls: Option<Tls>,
+    distance: Distance,
 ) -> ConnectionOptions {
     let limits = load_limits(config, memory);
     ConnectionOptions {
         tls,
-        budgets: Budgets::new(limits),
+        budgets: Budgets::new(limits).at_distance(distance),
         access: HttpAccess::new(config).into(),
         watch: watch_settings(config),
         health_budgets: Budgets::new(limits),
@@ -283,7 +284,12 @@ mod tests {
         assert_eq!(limits.election_timeout, time(250));
         assert!(settings.auto_promote_learners);
 
-        let connections = connection_options(&config, MemoryBudget::unlimited(), None);
+        let connections = connection_options(
+            &config,
+            MemoryBudget::unlimited(),
+            None,
+            Distance::default(),
+        );
         assert_eq!(connections.streams_max, 9);
         assert_eq!(connections.stall_timeout, time(5_000 + 2 * 250 + 1_000));
         assert_eq!(connections.keepalive_interval, Some(time(8_000)));
@@ -299,7 +305,12 @@ mod tests {
         let config = config_of(
             "--grpc-keepalive-interval=2562047h --grpc-keepalive-timeout=0 --auto-compaction-retention=5124095576030431",
         );
-        let connections = connection_options(&config, MemoryBudget::unlimited(), None);
+        let connections = connection_options(
+            &config,
+            MemoryBudget::unlimited(),
+            None,
+            Distance::default(),
+        );
         let AutoCompaction::Periodic(kept) = settings(&config, 1).auto_compaction else {
             panic!("the retention is a time");
         };

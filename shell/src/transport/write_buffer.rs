@@ -13,11 +13,11 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::frames::{FrameScanner, ResetFinder, Violation};
 use super::preface::{FRAME_HEADER_BYTES, HTTP2_PREFACE, PrefaceDetector};
@@ -29,6 +29,9 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 
 /// A buffer that outgrows so many bytes gets its full size at once. Doubling would copy each burst a second time.
 const SMALL_BUFFER_BYTES: usize = 32 << 10;
+
+/// How long a client may take to read its last responses.
+const LINGER_MAX: Duration = Duration::from_millis(500);
 
 /// A socket with a write buffer. Clones refer to the same socket.
 #[derive(Clone)]
@@ -156,6 +159,28 @@ impl BufferedSocket {
             }
         }
         Err(io::ErrorKind::UnexpectedEof.into())
+    }
+
+    /// Ends the output, and discards the input until the client closes the connection, or for [`LINGER_MAX`].
+    ///
+    /// Clients of HTTP/2 send window updates and pings while they read. A closed socket answers those with a reset, which
+    /// destroys the responses that are still on their way.
+    pub(crate) async fn linger(mut self) {
+        if !self.0.lock().preface.is_http2() {
+            return;
+        }
+        let closed = async {
+            self.shutdown().await?;
+            let mut bytes = [0; READ_BYTES];
+            loop {
+                let mut read = ReadBuf::new(&mut bytes);
+                poll_fn(|cx| Pin::new(&mut self.0.lock().io).poll_read(cx, &mut read)).await?;
+                if read.filled().is_empty() {
+                    return io::Result::Ok(());
+                }
+            }
+        };
+        let _ = tokio::time::timeout(LINGER_MAX, closed).await;
     }
 
     /// When the client last sent anything.

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use metastore_checkers::Failure;
+use metastore_links::Condition;
 use metastore_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberRemoveRequest, MoveLeaderRequest,
     StatusRequest,
@@ -15,7 +16,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use super::client::Client;
-use super::links::Condition;
 use super::plan::{Fault, Plan, Planned, Target};
 use super::run::Run;
 

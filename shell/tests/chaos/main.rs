@@ -8,12 +8,10 @@
 
 mod client;
 mod faults;
-mod links;
 mod members;
 mod phases;
 mod plan;
 mod run;
-mod sockets;
 mod watchers;
 mod workload;
 

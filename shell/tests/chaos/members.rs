@@ -6,11 +6,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use metastore_links::Links;
 use metastore_test_support::cluster::Cluster;
 use metastore_test_support::server_process::ServerProcess;
 use tokio::time::{Instant, sleep};
-
-use super::links::Links;
 
 /// The members by their index. Each may be running or not.
 pub(crate) struct Members {

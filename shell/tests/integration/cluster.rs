@@ -8,3 +8,4 @@ mod membership;
 mod no_leader;
 mod peer_port;
 mod three_members;
+mod tunnels;

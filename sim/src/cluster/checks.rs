@@ -184,7 +184,8 @@ impl Cluster {
         }
         let request = Unanswered {
             paused: self.was_paused_since(process, asked),
-            alive: process.alive.get(),
+            // A server closes its client connections before it waits for its disk.
+            alive: process.alive.get() && !process.stopping.get(),
         };
         let what = format!("client {client} on m{}: {op}", process.id);
         if let Err(failure) = deadlines::check(request, &what, now() - asked) {

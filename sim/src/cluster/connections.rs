@@ -15,6 +15,7 @@ use madsim::task::spawn_local;
 use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_checkers::connections::MessageOrder;
+use metastore_core::member::Input;
 use metastore_core::peers::frame::{self, FrameDecoder};
 use metastore_core::peers::send_queue::{Health, QueueLimits, SendQueue};
 use metastore_core::raft::PeerMessage;
@@ -29,6 +30,10 @@ use crate::runner::trace::now;
 
 /// The pause between two attempts to connect, as on a server.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(80);
+/// How long a server dials before it asks for a tunnel.
+const TUNNEL_AFTER: Duration = Duration::from_millis(200);
+/// The bytes that pass a bottleneck at a time.
+const PACKET_BYTES: usize = 2000;
 /// A task that was woken has run after this time.
 const SETTLED: Duration = Duration::from_millis(5);
 
@@ -59,9 +64,18 @@ struct Stream {
     frames: Channel<Option<(Duration, Vec<u8>)>>,
     sent: Cell<u64>,
     acknowledged: Cell<u64>,
+    suspect_since: Cell<Option<Duration>>,
 }
 
 impl Connections {
+    /// Whether a connection may have fewer bytes in flight than one of a server.
+    pub(crate) fn has_small_window(&self) -> bool {
+        self.0
+            .borrow()
+            .values()
+            .any(|it| it.limits.in_flight_bytes < QueueLimits::default().in_flight_bytes)
+    }
+
     /// Closes the connections when the process exits. Data that was already sent may still arrive.
     pub(super) fn close(&self) {
         for connection in self.0.take().into_values() {
@@ -72,6 +86,34 @@ impl Connections {
 }
 
 impl Cluster {
+    /// Replaces the streams of a process when a server would. Call it sixteen times in an election timeout.
+    pub(crate) fn supervise_connections(&self, process: &Process) {
+        let election_timeout = Duration::from_millis(self.world.election_ms);
+        for connection in process.connections.0.borrow().values() {
+            let Some(stream) = connection.stream.borrow().clone() else {
+                continue;
+            };
+            let health = connection.queue.borrow_mut().check_health(
+                now(),
+                election_timeout,
+                connection.is_bulk,
+                false,
+            );
+            let since = stream
+                .suspect_since
+                .get()
+                .or(Some(now()))
+                .filter(|_| health != Health::Good);
+            stream.suspect_since.set(since);
+            // A replacement takes two round trips.
+            if health == Health::Dead
+                || since.is_some_and(|at| at + 4 * self.network.borrow().distance <= now())
+            {
+                connection.disconnect();
+            }
+        }
+    }
+
     /// Queues a message for its connection.
     pub(super) fn send_on_connection(
         self: &Rc<Self>,
@@ -185,6 +227,7 @@ async fn keep(cluster: Rc<Cluster>, sender: Rc<Process>, connection: Rc<Connecti
             frames: Channel::new(),
             sent: Cell::new(0),
             acknowledged: Cell::new(0),
+            suspect_since: Cell::new(None),
         });
         connection.stream.replace(Some(Rc::clone(&stream)));
         connection.woken_at.set(now());
@@ -229,8 +272,21 @@ async fn keep(cluster: Rc<Cluster>, sender: Rc<Process>, connection: Rc<Connecti
 /// nothing when the sender has ended.
 async fn dial(cluster: &Cluster, sender: &Process, connection: &Connection) -> Option<Rc<Process>> {
     let timeout = Duration::from_millis(cluster.world.election_ms / 2);
+    let (began, (from, to)) = (now(), connection.route);
+    // The receiver learns that a tunnel is wanted from the receipts on a stream of its own.
+    let has_tunnel = |receiver: &Process| {
+        now() >= began + TUNNEL_AFTER
+            && receiver
+                .connections
+                .0
+                .borrow()
+                .get(&(from, false))
+                .is_some_and(|it| it.stream.borrow().is_some())
+    };
     while sender.alive.get() {
-        let receiver = cluster.process(connection.route.1);
+        let receiver = cluster
+            .process(to)
+            .filter(|it| cluster.network.borrow().undialled != Some(to) || has_tunnel(it));
         if receiver.is_some() && cluster.network.borrow().is_open(connection.route) {
             return receiver;
         }
@@ -277,6 +333,21 @@ async fn receive(cluster: Rc<Cluster>, connection: Rc<Connection>, stream: Rc<St
         if is_broken {
             return;
         }
+        if cluster.network.borrow().bandwidth(route).is_some() {
+            for packet in bytes.chunks(PACKET_BYTES) {
+                let takes = cluster.network.borrow_mut().transmit(route, packet.len());
+                sleep(takes).await;
+                if !connection.is_current(&stream) {
+                    return;
+                }
+                spawn_local(acknowledge(
+                    Rc::clone(&cluster),
+                    Rc::clone(&connection),
+                    Rc::clone(&stream),
+                    frames,
+                ));
+            }
+        }
         let cut = connection.rng.borrow_mut().index(2 * bytes.len());
         let (first, second) = bytes.split_at(cut.min(bytes.len()));
         for piece in [first, second] {
@@ -284,12 +355,11 @@ async fn receive(cluster: Rc<Cluster>, connection: Rc<Connection>, stream: Rc<St
             let delivered = deliver(&cluster, &connection, &stream, &mut decoder);
             connection.report(&cluster, delivered.map(|count| frames += count));
         }
-        let takes = cluster.network.borrow_mut().latency(route);
         spawn_local(acknowledge(
+            Rc::clone(&cluster),
             Rc::clone(&connection),
             Rc::clone(&stream),
             frames,
-            takes,
         ));
     }
 }
@@ -330,13 +400,29 @@ fn deliver(
     Ok(frames)
 }
 
-async fn acknowledge(connection: Rc<Connection>, stream: Rc<Stream>, frames: u64, takes: Duration) {
+async fn acknowledge(
+    cluster: Rc<Cluster>,
+    connection: Rc<Connection>,
+    stream: Rc<Stream>,
+    frames: u64,
+) {
+    let takes = cluster.network.borrow_mut().latency(connection.route);
     sleep(takes).await;
     // A later acknowledgement includes this one.
-    if connection.is_current(&stream) && frames > stream.acknowledged.get() {
+    if connection.is_current(&stream) && frames >= stream.acknowledged.get() {
         stream.acknowledged.set(frames);
         connection.woken_at.set(now());
-        connection.queue.borrow_mut().acknowledge(now(), frames);
+        let (mut queue, (from, to)) = (connection.queue.borrow_mut(), connection.route);
+        if connection.is_bulk
+            && queue.is_progress_due(now(), Duration::from_millis(cluster.world.election_ms))
+            && let Some(sender) = cluster.process(from)
+        {
+            sender.inbox.push(Call::Disk(Input::PeerProgress(to)));
+        }
+        if let (Some(sent_at), _) = queue.in_flight() {
+            queue.round_trip().add(now() - sent_at);
+        }
+        queue.acknowledge(now(), frames);
     }
 }
 
@@ -362,7 +448,16 @@ async fn notice_silence(cluster: &Cluster, connection: &Connection, stream: &Rc<
         }
         let timeout =
             election_timeout * if connection.is_bulk { 2 } else { 1 } / if is_open { 2 } else { 1 };
-        connection.report(cluster, ensure(now() <= acknowledged.0 + timeout, &details));
+        let round_trips = 4 * connection
+            .queue
+            .borrow_mut()
+            .round_trip()
+            .high()
+            .min(election_timeout);
+        connection.report(
+            cluster,
+            ensure(now() <= acknowledged.0 + timeout + round_trips, &details),
+        );
         sleep(election_timeout / 16).await;
     }
 }

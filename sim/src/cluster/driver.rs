@@ -55,7 +55,7 @@ pub(crate) enum Call {
     Written {
         up_to: u64,
     },
-    /// Any other result or report from the disk.
+    /// Any other result or report from the disk or the transport.
     Disk(Input),
     /// The process is about to stop, and transfers leadership first.
     StepDown(Channel<Ending>),

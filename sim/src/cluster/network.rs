@@ -22,12 +22,22 @@ pub(crate) struct Network {
     message_ms_max: u64,
     loss_permille: u64,
     duplicate_permille: u64,
+    /// The delay that is added to every link.
+    pub(crate) distance: Duration,
+    /// A member, and the bytes per second of the streams from and to it.
+    pub(crate) bottleneck: Option<(u64, u64)>,
+    /// A member that can open connections, but cannot be dialled.
+    pub(crate) undialled: Option<u64>,
+    /// The highest number of a snapshot chunk that each member was sent.
+    pub(crate) furthest_chunks: BTreeMap<u64, Option<u64>>,
 }
 
 /// The link from one member to another.
 #[derive(Default)]
 struct Link {
     way_ms_max: u64,
+    /// When the bytes that are queued at its bottleneck have passed.
+    busy_until: Duration,
     /// The messages so far.
     sent: u64,
     /// Faults that cut it. It is open if there is none.
@@ -63,6 +73,10 @@ impl Network {
             rng,
             links,
             splits: Vec::new(),
+            distance: Duration::ZERO,
+            bottleneck: None,
+            undialled: None,
+            furthest_chunks: BTreeMap::new(),
             message_ms_max: world.message_ms_max,
             loss_permille: world.loss_permille,
             duplicate_permille: world.duplicate_permille,
@@ -80,7 +94,8 @@ impl Network {
             link.recent.pop_front();
         }
         let most = link.way_ms_max;
-        let takes = |rng: &mut Rng| Duration::from_millis(rng.between(1, most));
+        let distance = self.distance;
+        let takes = |rng: &mut Rng| distance + Duration::from_millis(rng.between(1, most));
         let mut copies = vec![(takes(&mut self.rng), self.rng.permille(lost))];
         if self.rng.permille(twice) {
             copies.push((takes(&mut self.rng) * 3, false));
@@ -94,7 +109,24 @@ impl Network {
     /// How long the next bytes of a stream take.
     pub(crate) fn latency(&mut self, route: Route) -> Duration {
         let most = self.link(route).way_ms_max;
-        Duration::from_millis(self.rng.between(1, most))
+        self.distance + Duration::from_millis(self.rng.between(1, most))
+    }
+
+    /// The bytes per second of a link, if they are limited.
+    pub(crate) fn bandwidth(&self, route: Route) -> Option<u64> {
+        self.bottleneck
+            .filter(|(id, _)| [route.0, route.1].contains(id))
+            .map(|it| it.1)
+    }
+
+    /// Queues a packet at the bottleneck of a link, which its streams share. Returns how long it takes to pass.
+    pub(crate) fn transmit(&mut self, route: Route, bytes: usize) -> Duration {
+        let micros = self
+            .bandwidth(route)
+            .map_or(0, |rate| bytes as u64 * 1_000_000 / rate);
+        let link = self.link(route);
+        link.busy_until = link.busy_until.max(now()) + Duration::from_micros(micros);
+        link.busy_until - now()
     }
 
     /// Draws whether a stream breaks at its next frame, and whether its sender replaces it although it still works.

@@ -53,7 +53,7 @@ pub(crate) struct Process {
     pub(crate) clock: Clock,
     pub(crate) inbox: Channel<Call>,
     pub(crate) alive: Cell<bool>,
-    pub(super) connections: Connections,
+    pub(crate) connections: Connections,
     pub(crate) published: PublishedViews,
     pub(crate) last_published: RefCell<LastPublished>,
     pub(crate) observed: RefCell<Observed>,

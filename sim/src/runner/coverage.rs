@@ -299,6 +299,13 @@ pub(crate) fn sends(cluster: &Rc<Cluster>, route: Route, message: &PeerMessage) 
             let mut snapshots = cluster.coverage.snapshots.borrow_mut();
             snapshots.insert(route, now());
             drop(snapshots);
+            cluster
+                .network
+                .borrow_mut()
+                .furthest_chunks
+                .entry(route.1)
+                .and_modify(|it| *it = message.chunk_number().max(*it))
+                .or_default();
             targeted::chunk_sent(cluster, route);
             cluster
                 .sometimes

@@ -28,6 +28,7 @@ use crate::reference::describe_request;
 use crate::reference::difference::{brief, same};
 use crate::story::event::Kind;
 
+pub(super) mod network;
 mod store;
 pub(super) mod values;
 

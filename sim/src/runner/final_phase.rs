@@ -37,6 +37,9 @@ async fn steps(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     if cluster.world.values_seed > 0 && cluster.world.skips_reference == 0 {
         drills::values::succeed(cluster).await?;
     }
+    if cluster.world.network_seed > 0 && cluster.world.message_ms_max == 1 {
+        drills::network::succeed(cluster).await?;
+    }
     if has_quota && cluster.world.message_ms_max == 1 {
         full_store::stays_within_quotas(cluster).await?;
     }

@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 54] = [
+pub(crate) const ALL: [Parameter; 55] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -98,6 +98,7 @@ pub(crate) const ALL: [Parameter; 54] = [
     number!(catch_up_entries, None),
     number!(lease_storm_size, Some(0)),
     number!(values_seed, Some(0)),
+    number!(network_seed, Some(0)),
     number!(size_seed, Some(0)),
     number!(constants_seed, Some(0)),
     number!(election_ms, None),

@@ -469,7 +469,10 @@ async fn no_leases_listed(cluster: &Rc<Cluster>) -> Result<(), Failure> {
 /// Waits until all members have the same state and the same leader.
 pub(super) async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Failure> {
     let mut seen = Vec::new();
-    for _ in 0..AGREEMENT_TRIES {
+    let mut tries = 0;
+    cluster.network.borrow_mut().furthest_chunks.clear();
+    while tries < AGREEMENT_TRIES {
+        let chunks = cluster.network.borrow().furthest_chunks.clone();
         seen.clear();
         let members = members(cluster);
         for id in &members {
@@ -486,6 +489,12 @@ pub(super) async fn agreement(cluster: &Rc<Cluster>) -> Result<StateSummary, Fai
             return Ok(seen[0]);
         }
         sleep(Duration::from_millis(200)).await;
+        // A snapshot may take as long as it needs, but one that keeps starting over makes no progress.
+        if cluster.network.borrow().furthest_chunks == chunks {
+            tries += 1;
+        } else {
+            tries = 0;
+        }
     }
     let details = format!("the members do not agree: {seen:?}");
     Err(first_failure_or(cluster, Failure::new("liveness", details)))

@@ -113,6 +113,8 @@ pub(crate) struct World {
     pub(crate) constants_seed: u64,
     /// The seed for the budgets for values, which are down to zero. If it is odd, value files rot. 0 keeps all in memory.
     pub(crate) values_seed: u64,
+    /// The seed for the drills with distant links, narrow links and shared disks. They need fast links, and 0 omits them.
+    pub(crate) network_seed: u64,
     /// The election timeout. The heartbeat interval is a tenth of it.
     pub(crate) election_ms: u64,
     /// The scheduled faults.
@@ -337,6 +339,8 @@ impl World {
         self.measures_costs =
             (last.permille(700) && self.message_ms_max == 1 && self.retention_ms == 0).into();
         self.drills = (self.message_ms_max == 1).into();
+        self.network_seed =
+            last.between(1, 1_000_000) * u64::from(self.message_ms_max == 1 && last.permille(600));
         self.wiped_members = Rng::new(self.seed, "wipes").permille(200).into();
         let scheduled = self.schedule.last().map_or(0, |fault| fault.number);
         let scheduled = scheduled.max(SCHEDULED_MAX);
@@ -489,6 +493,7 @@ mod tests {
         let mut numbers = numbers!(world,
             members key_clients transfer_clients lease_clients membership_clients lock_clients watch_resume_clients sticky_read_clients general_clients skips_reference retention_ms watch_clients quota_bytes
             lease_storm_size mixed_txn_permille read_txn_permille compaction_back_max slow_permille keys fault_phase pause_ms_max
+            values_seed network_seed
             stall_permille sync_ms_max crash_permille start_crash_permille down_ms_max message_ms_max
             loss_permille duplicate_permille silent_loss connections disk_restarts segment_bytes checkpoint_wal_bytes snapshot_entries
             catch_up_entries clock_rate_ppm_max targeted_fault_permille fragment_bytes size_seed constants_seed election_ms hung_disk_ms coincidence_permille backup_clients flight_recorder

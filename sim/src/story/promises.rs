@@ -25,6 +25,8 @@ const PROMISES: &[(&str, &str)] = &[
     ("election-safety", "A term has at most one leader."),
     ("equal-states", "Members that have applied the same entries have the same state."),
     ("fairness", "Expiring leases and slow watchers do not make other clients wait."),
+    ("values", "Values stay within their memory budget, damaged ones are repaired, and no file leaks."),
+    ("network", "The leader stays and requests succeed on distant, narrow and one-way links, and when all disks stall."),
     ("hung-disk", "A leader whose disk hangs hands over, and no client waits for that disk."),
     ("invariant", "The assumptions of the core and of consensus hold. Nothing panics."),
     ("leases", "A lease lives as long as it was promised, and then ends with all its keys."),

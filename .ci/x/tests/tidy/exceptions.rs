@@ -67,6 +67,10 @@ pub(crate) const IMPORTS: &[Exception] = &[
 /// Roots of crates that cannot forbid unsafe code.
 pub(crate) const UNSAFE_CRATES: &[(&str, &str)] = &[
     (
+        ".ci/links/src/lib.rs",
+        "asks the kernel which process owns a socket",
+    ),
+    (
         "shell/x509/src/lib.rs",
         "calls AWS-LC's verifier of certificates, which has no safe bindings",
     ),

@@ -51,6 +51,16 @@ pub(crate) fn move_leader(
         .map(|MoveLeaderResponse { .. }| ())
 }
 
+/// The highest term of the members that answer.
+pub(crate) fn newest_term(endpoints: &[SocketAddr]) -> u64 {
+    endpoints
+        .iter()
+        .flat_map(|it| status(&mut open(*it)?))
+        .map(|it| it.raft_term)
+        .max()
+        .unwrap_or(0)
+}
+
 /// What a member has applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Progress {

@@ -65,6 +65,12 @@ fn a_leader_whose_followers_return_before_an_election_stays() {
     assert_eq!(cluster.members[&leader].published().leader, None);
     cluster.put(leader, 1, "asked of a leader that nobody follows");
     assert_eq!(cluster.answers.get(&1), None);
+    // The links return just before a heartbeat. Otherwise it would race with the followers' next campaigns.
+    let heartbeat = cluster.members[&leader]
+        .check_quorum
+        .deadline()
+        .expect("it leads");
+    cluster.pass(heartbeat - cluster.now - Duration::from_nanos(1));
     cluster.cut_off.clear();
     cluster.pass(Duration::from_millis(300));
     for member in cluster.members.values() {

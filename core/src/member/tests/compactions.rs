@@ -105,6 +105,39 @@ fn auto_compaction_removes_old_records_on_every_member() {
 }
 
 #[test]
+fn a_new_leader_does_not_repeat_an_auto_compaction_that_it_has_yet_to_apply() {
+    let mut cluster = Cluster::new(0);
+    let start = |cluster: &mut Cluster, id, incarnation| {
+        cluster.start_with(MemberConfig {
+            auto_compaction: AutoCompaction::Periodic(Duration::from_millis(100)),
+            ..settings(id, 3, incarnation)
+        });
+    };
+    (1..=3).for_each(|id| start(&mut cluster, id, 0));
+    cluster.pass(Duration::from_secs(5));
+    let leader = cluster.leader().expect("a leader");
+    cluster.put(leader, 1, "k");
+    cluster.latency = Duration::from_millis(50);
+    // The leader dies before the others hear that its compaction is committed.
+    while cluster.members[&leader].published().view.compact_revision() < 2 {
+        cluster.pass(Duration::from_millis(1));
+    }
+    cluster.members.remove(&leader);
+    cluster.in_flight.clear();
+    cluster.pass(Duration::from_secs(10));
+    let next = cluster.leader().expect("a new leader");
+    let entries = cluster
+        .disks
+        .get_mut(&next)
+        .expect("it ran")
+        .entries
+        .values_mut();
+    let commands = entries.filter_map(crate::raft::types::command_in);
+    let compactions = commands.filter(|it| matches!(it.request(), Request::Compact(_)));
+    assert_eq!(compactions.count(), 1);
+}
+
+#[test]
 fn a_physical_compaction_waits_for_the_background_compaction_before_it() {
     let mut cluster = Cluster::new(1);
     for token in 0..1000 {

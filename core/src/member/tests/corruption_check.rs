@@ -44,14 +44,16 @@ impl Cluster {
             "equal states have equal hashes"
         );
         let wrong = pick(&cluster, leader);
-        {
-            let mut machine_data = cluster.members[&wrong].cx.state_machine.borrow_mut();
-            let applied = machine_data.state.applied().expect("something was applied");
-            let mut state = State::from_view(&machine_data.state.view(), applied - 1);
-            state.apply(applied, &put_of(7)).expect("a put too many");
-            machine_data.state = state;
-        }
+        cluster.put_on_one_member(wrong);
         (cluster, leader, wrong)
+    }
+
+    fn put_on_one_member(&mut self, id: u64) {
+        let mut machine_data = self.members[&id].cx.state_machine.borrow_mut();
+        let applied = machine_data.state.applied().expect("something was applied");
+        let mut state = State::from_view(&machine_data.state.view(), applied - 1);
+        state.apply(applied, &put_of(7)).expect("a put too many");
+        machine_data.state = state;
     }
 
     fn assert_rejects_requests(&mut self, at: u64) {
@@ -395,4 +397,24 @@ fn a_snapshot_does_not_wait_for_a_voter_that_cannot_apply_without_the_receiver()
     cluster.pass(Duration::from_secs(1));
     assert!(matches!(cluster.answers.get(&9_000), Some(Ok(_))));
     assert!(!cluster.snapshots.is_empty());
+}
+
+#[test]
+fn two_of_four_voters_outvote_a_third_while_the_fourth_needs_a_snapshot() {
+    let mut cluster = Cluster::new(4);
+    cluster.pass(Duration::from_secs(5));
+    let leader = cluster.leader().expect("a leader");
+    let followers = Vec::from_iter((1..=4).filter(|id| *id != leader));
+    let (lagging, wrong) = (followers[0], followers[1]);
+    cluster.cut_off = vec![lagging];
+    cluster.write_in_batches(leader, 1_000..2_000);
+    cluster.pass(Duration::from_secs(3));
+    cluster.write_in_batches(leader, 2_000..3_000);
+    cluster.put_on_one_member(wrong);
+    cluster.reconnect_after_write(leader);
+    cluster.pass(Duration::from_secs(30));
+    assert!(!cluster.snapshots.is_empty());
+    let [one, other] = [leader, lagging].map(|id| cluster.members[&id].state_hash());
+    assert_eq!(one, other);
+    assert!(cluster.members[&wrong].corruption_check.is_confirmed());
 }

@@ -15,7 +15,7 @@ fn far_apart(latency: Duration) -> (Cluster, u64) {
 
 #[test]
 fn an_idle_leader_with_high_latency_stays_and_serves() {
-    for millis in [10, 49, 60, 100, 120] {
+    for millis in [10, 49, 60, 100, 120, 150, 300, 350] {
         let latency = Duration::from_millis(millis);
         let (mut cluster, leader) = far_apart(latency);
         let idle = cluster.now;

@@ -11,6 +11,7 @@ fn a_request_without_a_reply_times_out_and_is_removed() {
     let mut executor = Executor::new(0, Duration::ZERO);
     let outbox: SharedOutbox = Rc::new(RefCell::new(Outbox::new(0)));
     let link = PeerClient {
+        heartbeats: Heartbeats::new(Duration::ZERO, Duration::ZERO),
         target: 2,
         outbox: Rc::clone(&outbox),
         timeout: Duration::from_secs(1),

@@ -179,7 +179,10 @@ fn a_damaged_chunk_ends_the_transfer() {
 fn a_chunk_too_far_ahead_ends_the_transfer() {
     let state = state();
     let mut chunks = chunks(&state, 1, 1);
-    let far = chunks.remove(CHUNKS_MAX);
+    let far = Chunk {
+        number: DISTANT_CHUNKS_MAX as u64,
+        ..chunks.remove(1)
+    };
     let mut incoming =
         IncomingSnapshot::new(Duration::from_secs(1), ValueConfig::with_budget(1 << 30));
     let rejected = handle_all(&mut incoming, [far]);

@@ -151,3 +151,50 @@ fn a_single_member_whose_disk_hangs_answers_reads_and_completes_the_write_later(
         assert_eq!(written, Ok(()));
     });
 }
+
+#[tokio::test]
+async fn disks_that_all_stall_together_cost_neither_the_leader_nor_a_request() {
+    let mut cluster = Cluster::of(3, &[]);
+    let disks = Vec::from_iter(cluster.members.iter_mut().map(Disk::of));
+    cluster.start();
+    let leader = &cluster.members[cluster.leader().await];
+    put(leader, "k", "before").await.expect("a put");
+    let term = status(leader).await.expect("a status").raft_term;
+    disks.iter().for_each(Disk::hang);
+    let reads = async {
+        let began = Instant::now();
+        for member in cluster
+            .members
+            .iter()
+            .cycle()
+            .take_while(|_| began.elapsed().as_secs() < 4)
+        {
+            assert_eq!(
+                at_once(get(member, "k", false)).await,
+                Ok(Some("before".into()))
+            );
+            tokio::time::sleep(Duration::from_millis(30)).await;
+        }
+        disks.iter().for_each(Disk::resume);
+    };
+    assert_eq!(tokio::join!(put(leader, "k", "during"), reads).0, Ok(()));
+    assert_eq!(status(leader).await.expect("a status").raft_term, term);
+}
+
+#[tokio::test]
+async fn a_stop_waits_for_a_slow_call() {
+    let mut member = ServerProcess::metastore(&[]);
+    let disk = Disk::of(&mut member);
+    member.start();
+    disk.hang();
+    let stop = async {
+        while stall_seconds(&member).await == 0.0 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        member.signal(libc::SIGTERM);
+        tokio::time::sleep(Duration::from_millis(2500)).await;
+        disk.resume();
+    };
+    assert_eq!(tokio::join!(put(&member, "k", "v"), stop).0, Ok(()));
+    member.wait_for_exit();
+}

@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-use metastore_test_support::connection::single_threaded_runtime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,19 +18,24 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::sockets;
+mod sockets;
 
 /// The fault of a link in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Condition {
-    pub(crate) cut: bool,
-    pub(crate) delay: Duration,
-    pub(crate) bytes_per_second: Option<u64>,
+pub struct Condition {
+    /// No bytes pass.
+    pub cut: bool,
+    /// The sender cannot open connections, but can use those that the receiver opens.
+    pub refuses_dials: bool,
+    /// The time that each byte takes.
+    pub delay: Duration,
+    /// All links with such a limit share one bottleneck.
+    pub bytes_per_second: Option<u64>,
 }
 
 /// All links. Cloning shares them.
 #[derive(Clone)]
-pub(crate) struct Links(Arc<Shared>);
+pub struct Links(Arc<Shared>);
 
 struct Shared {
     /// The address of the proxy of each member.
@@ -43,6 +47,9 @@ struct Shared {
     /// By sender and receiver; no entry means no fault.
     conditions: Mutex<BTreeMap<(usize, usize), Condition>>,
     changed: Notify,
+    /// When the bytes that are queued at the bottleneck have passed.
+    busy_until: Mutex<Instant>,
+    dials: AtomicU32,
     /// The number of resets of each link. Connections from before a reset are closed.
     resets: Mutex<BTreeMap<(usize, usize), u64>>,
 }
@@ -59,7 +66,7 @@ struct Between {
 impl Links {
     /// Opens a proxy for each member. The proxies share a thread of their own, so that a caller that blocks does not
     /// stop the network.
-    pub(crate) fn open(members: &[SocketAddr]) -> Self {
+    pub fn open(members: &[SocketAddr]) -> Self {
         let listeners: Vec<std::net::TcpListener> = members
             .iter()
             .map(|_| {
@@ -79,6 +86,8 @@ impl Links {
             owners: Mutex::default(),
             conditions: Mutex::default(),
             changed: Notify::new(),
+            busy_until: Instant::now().into(),
+            dials: 0.into(),
             resets: Mutex::default(),
         }));
         let (shared, members) = (links.clone(), members.to_vec());
@@ -95,30 +104,35 @@ impl Links {
     }
 
     /// The address of a member's proxy.
-    pub(crate) fn address(&self, index: usize) -> SocketAddr {
+    pub fn address(&self, index: usize) -> SocketAddr {
         self.0.addresses[index]
     }
 
     /// Sets the process id of a member.
-    pub(crate) fn set_pid(&self, index: usize, pid: u32) {
+    pub fn set_pid(&self, index: usize, pid: u32) {
         self.0.pids[index].store(pid, Ordering::Relaxed);
     }
 
     /// Sets the fault of a link in one direction.
-    pub(crate) fn set(&self, from: usize, to: usize, condition: Condition) {
+    pub fn set(&self, from: usize, to: usize, condition: Condition) {
         locked(&self.0.conditions).insert((from, to), condition);
         self.0.changed.notify_waiters();
     }
 
     /// Closes all connections between two members.
-    pub(crate) fn reset(&self, one: usize, other: usize) {
+    pub fn reset(&self, one: usize, other: usize) {
         let link = (one.min(other), one.max(other));
         *locked(&self.0.resets).entry(link).or_default() += 1;
         self.0.changed.notify_waiters();
     }
 
+    /// The connections that members have tried to open so far.
+    pub fn dials(&self) -> u32 {
+        self.0.dials.load(Ordering::Relaxed)
+    }
+
     /// Ends all faults.
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         locked(&self.0.conditions).clear();
         self.0.changed.notify_waiters();
     }
@@ -143,7 +157,10 @@ impl Links {
                 // Its process has already exited.
                 continue;
             };
-            spawn_local(self.clone().join(caller, from, to, member));
+            self.0.dials.fetch_add(1, Ordering::Relaxed);
+            if !self.condition(from, to).refuses_dials {
+                spawn_local(self.clone().join(caller, from, to, member));
+            }
         }
     }
 
@@ -177,6 +194,7 @@ impl Links {
         // The handshake needs both directions.
         self.until_open(from, to, between).await;
         self.until_open(to, from, between).await;
+        sleep(self.condition(from, to).delay + self.condition(to, from).delay).await;
         let Ok(callee) = TcpStream::connect(member).await else {
             return;
         };
@@ -208,9 +226,16 @@ impl Links {
         let take = async {
             let mut buffer = vec![0; PIECE_BYTES];
             loop {
-                let Ok(length @ 1..) = reads.read(&mut buffer).await else {
+                let most = self
+                    .condition(from, to)
+                    .bytes_per_second
+                    .map_or(PIECE_BYTES, |_| THROTTLED_PIECE_BYTES);
+                let Ok(length @ 1..) = reads.read(&mut buffer[..most]).await else {
                     return;
                 };
+                if let Some(rate) = self.condition(from, to).bytes_per_second {
+                    sleep_until(self.queue_at_bottleneck(length, rate)).await;
+                }
                 let due = Instant::now() + self.condition(from, to).delay;
                 let piece = (due, buffer[..length].to_vec());
                 if under_way.send(piece).await.is_err() {
@@ -222,10 +247,7 @@ impl Links {
             while let Some((due, piece)) = arriving.recv().await {
                 sleep_until(due).await;
                 self.until_open(from, to, between).await;
-                if let Some(rate) = self.condition(from, to).bytes_per_second {
-                    let takes = Duration::from_secs_f64(piece.len() as f64 / rate as f64);
-                    sleep(takes.min(NARROWNESS_MAX)).await;
-                }
+
                 if writes.write_all(&piece).await.is_err() {
                     return;
                 }
@@ -235,6 +257,15 @@ impl Links {
             () = take => {}
             () = give => {}
         }
+    }
+
+    /// Returns when these bytes have passed.
+    fn queue_at_bottleneck(&self, bytes: usize, rate: u64) -> Instant {
+        let mut busy_until = locked(&self.0.busy_until);
+        // Timers fire late, which must not lower the rate.
+        let free_at = (*busy_until).max(Instant::now() - Duration::from_millis(2));
+        *busy_until = free_at + Duration::from_micros(bytes as u64 * 1_000_000 / rate);
+        *busy_until
     }
 
     async fn until_open(&self, from: usize, to: usize, between: Between) {
@@ -261,15 +292,22 @@ impl Links {
     }
 }
 
+fn single_threaded_runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
+}
+
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no thread panics while holding it")
 }
 
 /// The size of a chunk, and the number of chunks that a direction buffers.
-const PIECE_BYTES: usize = 16 << 10;
-const PIECES_MAX: usize = 64;
-/// Longest delay of a chunk, so that a link recovers soon after throttling ends.
-const NARROWNESS_MAX: Duration = Duration::from_secs(2);
+const PIECE_BYTES: usize = 64 << 10;
+const PIECES_MAX: usize = 2048;
+/// Connections take turns at the bottleneck with chunks of this size.
+const THROTTLED_PIECE_BYTES: usize = 1500;
 
 #[cfg(test)]
 mod tests {

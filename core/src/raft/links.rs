@@ -1,0 +1,20 @@
+//! What a member has observed of the link to each peer. Timeouts and windows follow it, but no decision about data does.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::flow_control::RoundTrip;
+
+/// The link to one peer.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Link {
+    /// The time from a small request to its reply.
+    pub(crate) round_trip: RoundTrip,
+    /// When the transport last reported that delayed bulk messages are still getting through.
+    pub(crate) progressed_at: Duration,
+    /// How often the peer has said that it follows this leader, and that its replies wait for its disk.
+    pub(crate) stall_notices: u64,
+}
+
+/// The links by member id.
+pub(crate) type Links = BTreeMap<u64, Link>;

@@ -1,0 +1,215 @@
+//! Makes attempts to connect until a member accepts one, with pauses that follow the round trip and the length of the outage.
+
+use std::hash::{BuildHasher, RandomState};
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::PeerConnection;
+use crate::config::Url;
+use crate::peers::dial::{self, AcceptedStream, DialError};
+use crate::peers::handshake::Handshake;
+use crate::peers::tunnel;
+use crate::transport::socket::Stream;
+
+/// The shortest pause between two attempts. Earlier attempts go on meanwhile.
+const PAUSE_MIN: Duration = Duration::from_millis(80);
+/// The shortest pause after something has accepted the TCP connection. It may have answered in place of the member.
+const ACCEPTED_PAUSE_MIN: Duration = Duration::from_millis(130);
+/// The longest pause, which is also the one after a rejected handshake.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Most outages are shorter than this. From then on, each pause is half as long again as the one before.
+const BACKOFF_AFTER: Duration = Duration::from_secs(5);
+
+/// The TCP connections that are being opened at once.
+const ATTEMPTS_MAX: usize = 12;
+
+/// The least time that an attempt waits for its acceptance. It is longer than an overloaded receiver takes: with a shorter one,
+/// the attempts alone would keep such a receiver busy.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeouts grow with the pauses, so that an attempt can succeed on any link.
+const TIMEOUT_PAUSES: u32 = 10;
+
+/// How long attempts fail before the member is asked for a tunnel, in addition to three round trips.
+const TUNNEL_AFTER: Duration = Duration::from_millis(200);
+
+/// How long attempts fail before that is logged: members do not start at the same moment.
+const UNLOGGED_FAILURE_MAX: Duration = Duration::from_secs(2);
+
+/// A connection before its handshake. A tunnel has no permit, because it counts as an incoming connection.
+type Opened = (Stream, Url, Option<OwnedSemaphorePermit>);
+
+impl PeerConnection {
+    /// Tries until the receiver accepts a connection. Earlier attempts stay open, and the first one that is accepted is used.
+    pub(super) async fn dial(&self) -> AcceptedStream {
+        let (began, mut round_trip) = (Instant::now(), self.queue.borrow_mut().round_trip().high());
+        let (mut connecting, mut handshakes) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut tunnel = pin!(self.wait_for_tunnel(TUNNEL_AFTER + 3 * round_trip.min(PAUSE_MAX)));
+        let (mut next, mut number) = (began, 0_usize);
+        loop {
+            let backoff = began.elapsed().saturating_sub(BACKOFF_AFTER) / 2;
+            let pause = (backoff + round_trip).clamp(PAUSE_MIN, PAUSE_MAX);
+            tokio::select! {
+                Some(connected) = connecting.next() => match connected {
+                    Ok((opened, took)) => {
+                        round_trip = round_trip.max(took);
+                        next = next.max(with_jitter(ACCEPTED_PAUSE_MIN + 3 * round_trip.min(PAUSE_MAX)));
+                        handshakes.push(self.shake_hands(opened, pause));
+                    }
+                    Err(error) => self.log_long_failure(began, error),
+                },
+                opened = tunnel.as_mut() => {
+                    handshakes.extend(opened.map(|it| self.shake_hands(it, pause)));
+                    tunnel.set(self.wait_for_tunnel(HANDSHAKE_TIMEOUT));
+                }
+                Some(accepted) = handshakes.next() => match accepted {
+                    Ok(stream) => return stream,
+                    Err(DialError::Rejected(status)) => {
+                        self.log_failure(status.message(), "a member refuses the connection");
+                        next = with_jitter(PAUSE_MAX);
+                    }
+                    Err(DialError::Unreachable(reason)) => {
+                        self.log_long_failure(began, reason);
+                        if handshakes.is_empty() {
+                            next = next.min(with_jitter(pause));
+                        }
+                    }
+                },
+                () = self.peer.heard.notified() => next = next.min(Instant::now() + round_trip),
+                () = sleep_until(next) => {
+                    next = with_jitter(pause);
+                    let urls = self.peer.urls.borrow();
+                    let is_redundant = self.bulk && self.peer.is_probing.get();
+                    if !self.bulk && number > 0 {
+                        self.peer.is_probing.set(true);
+                    }
+                    if connecting.len() < ATTEMPTS_MAX && !urls.is_empty() && !is_redundant {
+                        connecting.push(self.open_stream(urls[number % urls.len()].clone(), pause));
+                        number += 1;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Opens the tunnel that the member at `url` has asked for. It then pauses, because receipts in flight repeat the request.
+    pub(super) async fn open_tunnel(&self, url: &Url) {
+        let opening = async {
+            let permit = self.permit().await?;
+            let stream = tunnel::open(&self.peer.local.dialer, url, &self.handshake()).await?;
+            self.peer
+                .opened_tunnels
+                .send((stream, permit))
+                .ok()
+                .context("this member is stopping")
+        };
+        match timeout(TIMEOUT_PAUSES * PAUSE_MAX, opening)
+            .await
+            .unwrap_or_else(|it| Err(it.into()))
+        {
+            Ok(()) if self.may_log("tunnel") => tracing::info!(
+                remote_peer_id = self.id(),
+                "opened a tunnel for a member that cannot dial this one"
+            ),
+            Ok(()) => {}
+            Err(error) => {
+                tracing::debug!(remote_peer_id = self.id(), %error, "cannot open a tunnel")
+            }
+        }
+        let round_trip = self.queue.borrow_mut().round_trip().high();
+        sleep(PAUSE_MIN + round_trip).await;
+    }
+
+    /// Records whether the urgent connection is a tunnel. If it is, the queries of the Admin service need tunnels too.
+    pub(super) fn report_route(&self, stream: &AcceptedStream) {
+        let tunnels = stream.is_tunnel.then(|| self.peer.wanted_tunnels.clone());
+        self.peer.connectivity.set_tunnels(self.peer.id, tunnels);
+        if stream.is_tunnel {
+            self.log_failure(
+                &format!("{} could not be dialled", stream.url),
+                "a member is reached only through a tunnel; check its DNS record and the firewall",
+            );
+        }
+    }
+
+    async fn wait_for_tunnel(&self, delay: Duration) -> Option<Opened> {
+        sleep(delay).await;
+        let url = self.peer.urls.borrow().first()?.clone();
+        Some((self.peer.wanted_tunnels.next().await, url, None))
+    }
+
+    async fn permit(&self) -> Result<OwnedSemaphorePermit> {
+        let permits = Arc::clone(&self.peer.permits.borrow());
+        Ok(permits.acquire_owned().await?)
+    }
+
+    /// Also returns how long that took.
+    async fn open_stream(&self, url: Url, pause: Duration) -> Result<(Opened, Duration)> {
+        let limit = self.peer.local.election_timeout.max(TIMEOUT_PAUSES * pause);
+        let (permit, began) = (self.permit().await?, Instant::now());
+        match timeout(limit, self.peer.local.dialer.connect(&url)).await {
+            Ok(Ok(stream)) => Ok(((stream, url, Some(permit)), began.elapsed())),
+            Ok(Err(error)) => bail!("{url}: {error}"),
+            Err(_) => bail!("{url}: cannot connect within {limit:.0?}"),
+        }
+    }
+
+    fn handshake(&self) -> Handshake {
+        let local = &self.peer.local;
+        Handshake {
+            cluster_id: local.cluster_id,
+            from: local.member_id,
+            to: self.peer.id,
+            peer_urls: local.peer_urls.clone(),
+            directory: local.directory_id,
+            known: self.peer.directories.borrow().known.clone(),
+        }
+    }
+
+    async fn shake_hands(
+        &self,
+        (stream, url, permit): Opened,
+        pause: Duration,
+    ) -> Result<AcceptedStream, DialError> {
+        let stream = self.peer.local.dialer.secure(stream, &url).await;
+        let stream = stream.map_err(|error| DialError::Unreachable(format!("{url}: {error}")))?;
+        let limit = HANDSHAKE_TIMEOUT.max(TIMEOUT_PAUSES * pause);
+        let is_tunnel = permit.is_none();
+        let mut accepted = dial::shake_hands(
+            (stream, permit),
+            &url,
+            &self.handshake(),
+            Rc::clone(&self.queue),
+            limit,
+        )
+        .await?;
+        accepted.is_tunnel = is_tunnel;
+        Ok(accepted)
+    }
+
+    /// Members do not start at the same moment, so short failures are not logged.
+    fn log_long_failure(&self, began: Instant, reason: impl ToString) {
+        if began.elapsed() > UNLOGGED_FAILURE_MAX {
+            self.log_failure(&reason.to_string(), "cannot reach a member");
+        }
+    }
+
+    fn log_failure(&self, reason: &str, message: &'static str) {
+        if self.may_log(reason) {
+            tracing::warn!(remote_peer_id = self.id(), error = reason, "{message}");
+        }
+    }
+}
+
+/// The end of a pause that is up to half as long again, so that members do not try in lockstep.
+fn with_jitter(pause: Duration) -> Instant {
+    let [random, ..] = RandomState::new().hash_one(0).to_le_bytes();
+    Instant::now() + pause + pause * random.into() / 512
+}
