@@ -91,10 +91,10 @@ fn a_failing_seed_tells_its_story_and_its_replay_tells_the_same() {
 #[test]
 fn a_story_shows_the_cause_of_the_failure_that_the_run_has_without_it() {
     for (seed, fault, cause) in [
-        ("3", "renews-anywhere", "(renew lease "),
+        ("8", "renews-anywhere", "(renew lease "),
         ("2", "loses-watch-responses", "receives from m"),
         ("1", "vote-not-durable", " votes for m"),
-        ("8", "checkpoint-without-leases", "wrote a checkpoint"),
+        ("1", "checkpoint-without-leases", "wrote a checkpoint"),
         ("4", "drops-responses", " asks m"),
     ] {
         let run = |how| text(&sim(&[seed, "--inject", fault, how]));
