@@ -116,11 +116,17 @@ impl Monitor for Contact {
     }
 
     fn end_step(&mut self, step: &Step<'_>, member: &Member) -> Verdict {
-        let has_peers = step
-            .published
-            .members
-            .iter()
-            .any(|it| it.id != step.config.id);
+        // The last view may still list a member whose removal is in the log. That member is no longer asked.
+        let (applied_at, newest_at) = member.memberships_at();
+        let changing = (applied_at != newest_at).then(|| member.memberships());
+        let is_leaving = |id: &u64| {
+            changing.as_ref().is_some_and(|(applied, newest)| {
+                applied.membership().get_node(id).is_some()
+                    && newest.membership().get_node(id).is_none()
+            })
+        };
+        let mut listed = step.published.members.iter().map(|it| it.id);
+        let has_peers = listed.any(|id| id != step.config.id && !is_leaving(&id));
         // Without peers, its questions cannot be seen.
         self.has_doubts |= !has_peers;
         let is_known = |id: &u64| {
