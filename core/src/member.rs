@@ -552,21 +552,6 @@ impl Member {
         true
     }
 
-    /// A leader gives up leadership without a request if it is corrupt, if it lacks a value, or if its log is stalled.
-    fn poll_leader_transfer(&mut self) -> bool {
-        if self.cx.is_leader()
-            && self.wal_stall.should_hand_over(self.cx.now)
-            && self.leader_transfer.resign(&self.cx)
-        {
-            self.wal_stall.handle_handover(self.cx.now);
-            return true;
-        }
-        let is_corrupt = self.corruption_check.is_corrupt();
-        (is_corrupt || self.value_repair.is_stuck(&self.cx))
-            && self.leader_transfer.resign(&self.cx)
-            || self.leader_transfer.poll(&mut self.cx)
-    }
-
     fn compact_log(&mut self, status: &RaftStatus) {
         let status = {
             let state_machine = self.cx.state_machine.borrow();

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use super::Member;
 use super::context::Context;
 use super::kept::Kept;
 use crate::api::error::{RequestError, TransferError};
@@ -150,4 +151,21 @@ fn is_close(cx: &Context, id: u64) -> bool {
 
 fn respond(cx: &mut Context, token: u64, result: Result<(), RequestError>) {
     cx.respond(token, result.map(|()| ClientResponse::LeaderTransferred));
+}
+
+impl Member {
+    /// A leader gives up leadership without a request if it is corrupt, if it lacks a value, or if its log is stalled.
+    pub(super) fn poll_leader_transfer(&mut self) -> bool {
+        if self.cx.is_leader()
+            && self.wal_stall.should_hand_over(self.cx.now)
+            && self.leader_transfer.resign(&self.cx)
+        {
+            self.wal_stall.handle_handover(self.cx.now);
+            return true;
+        }
+        let is_corrupt = self.corruption_check.is_corrupt();
+        (is_corrupt || self.value_repair.is_stuck(&self.cx))
+            && self.leader_transfer.resign(&self.cx)
+            || self.leader_transfer.poll(&mut self.cx)
+    }
 }

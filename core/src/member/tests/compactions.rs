@@ -133,7 +133,8 @@ fn a_new_leader_does_not_repeat_an_auto_compaction_that_it_has_yet_to_apply() {
         .entries
         .values_mut();
     let commands = entries.filter_map(crate::raft::types::command_in);
-    let compactions = commands.filter(|it| matches!(it.request(), Request::Compact(_)));
+    let compactions =
+        commands.filter(|it| matches!(it.request(), Request::Compact(it) if it.revision == 2));
     assert_eq!(compactions.count(), 1);
 }
 

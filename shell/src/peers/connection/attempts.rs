@@ -49,7 +49,8 @@ type Opened = (Stream, Url, Option<OwnedSemaphorePermit>);
 impl PeerConnection {
     /// Tries until the receiver accepts a connection. Earlier attempts stay open, and the first one that is accepted is used.
     pub(super) async fn dial(&self) -> AcceptedStream {
-        let (began, mut round_trip) = (Instant::now(), self.queue.borrow_mut().round_trip().high());
+        let (began, known) = (Instant::now(), self.queue.borrow_mut().round_trip().high());
+        let mut round_trip = known;
         let (mut connecting, mut handshakes) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut tunnel = pin!(self.wait_for_tunnel(TUNNEL_AFTER + 3 * round_trip.min(PAUSE_MAX)));
         let (mut next, mut number) = (began, 0_usize);
@@ -59,7 +60,8 @@ impl PeerConnection {
             tokio::select! {
                 Some(connected) = connecting.next() => match connected {
                     Ok((opened, took)) => {
-                        round_trip = round_trip.max(took);
+                        // Only the latest attempt counts, so that one slow one does not delay all later ones.
+                        round_trip = known.max(took);
                         next = next.max(with_jitter(ACCEPTED_PAUSE_MIN + 3 * round_trip.min(PAUSE_MAX)));
                         handshakes.push(self.shake_hands(opened, pause));
                     }
