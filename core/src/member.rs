@@ -203,7 +203,7 @@ impl Member {
         log_compaction: LogCompaction,
         value_repair: ValueRepair,
     ) -> Self {
-        let removed = cx.state_machine.borrow().state.removed().clone();
+        let removed = Arc::clone(cx.state_machine.borrow().state.removed());
         let peer_directories = PeerDirectories::new(&mut cx, directories);
         let config = &cx.config;
         let mut member = Self {
