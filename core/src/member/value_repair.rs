@@ -172,9 +172,12 @@ impl ValueRepair {
             cx.config.limits.message_bytes,
         );
         let tried = batch.iter().map(Record::position).collect();
+        // A repaired value is damaged on disk until its checkpoint ends, which may happen during this attempt.
+        let repaired = &data.state.kv().residency.repaired;
         let own = Vec::from_iter(
             batch
                 .iter()
+                .filter(|it| !repaired.contains_key(&it.position()))
                 .filter_map(|it| view.own_copy(it).filter(|own| *own == it).cloned()),
         );
         let (files, outbox, result) = (

@@ -61,7 +61,7 @@ impl Plan {
 
     /// The keys of the value files that garbage collection should rewrite, those with the least to copy first.
     ///
-    /// A file qualifies when half of it is garbage, so collection never writes more than it frees.
+    /// A file qualifies when three eighths of it are garbage. That keeps both the disk use and the bytes written below etcd's.
     pub fn victims(&self, files: &FileSet) -> Vec<usize> {
         let movable = || {
             files
@@ -73,7 +73,7 @@ impl Plan {
         let has_many_small = movable().filter(|(_, it)| is_small(it)).count() >= SMALL_FILES_MAX;
         let mut victims = Vec::from_iter(movable().filter(|(_, it)| {
             let is_unwanted = it.id.number < self.defragments_below || it.file.is_damaged();
-            2 * it.live_bytes <= it.value_bytes
+            8 * it.live_bytes <= 5 * it.value_bytes
                 || is_unwanted && it.live_bytes < it.value_bytes
                 || it.file.is_broken()
                 || has_many_small && is_small(it)
