@@ -166,6 +166,12 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         self.wake();
     }
 
+    /// Asks for an acknowledgement, with an empty frame if no message is waiting.
+    pub fn ping(&mut self) {
+        self.ping = true;
+        self.wake();
+    }
+
     /// The estimate that [`SendQueue::check_health`] follows. The caller adds its measurements.
     pub fn round_trip(&mut self) -> &mut RoundTrip {
         &mut self.round_trip
@@ -200,8 +206,7 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
     ) -> Health {
         let Some(first) = self.in_flight.front() else {
             if is_suspect || now - self.sent_at >= election_timeout / 4 {
-                self.ping = true;
-                self.wake();
+                self.ping();
             }
             return Health::Good;
         };

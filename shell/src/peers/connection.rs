@@ -64,6 +64,8 @@ struct SharedPeer {
     lost: Notify,
     /// Notified when a connection from the member is accepted, which suggests that it can be dialled again.
     heard: Notify,
+    /// Notified when the member cannot be dialled although it has just been heard.
+    undialable: Notify,
     /// Whether the urgent connection is making attempts. The bulk one then waits for their result.
     is_probing: Cell<bool>,
     wanted_tunnels: WantedTunnels,
@@ -115,6 +117,7 @@ impl PeerConnections {
             losses: Cell::new(0),
             lost: Notify::new(),
             heard: Notify::new(),
+            undialable: Notify::new(),
             is_probing: Cell::new(false),
             wanted_tunnels: WantedTunnels::default(),
             opened_tunnels,
@@ -226,6 +229,8 @@ impl PeerConnection {
             let number = self.queue.borrow_mut().connect(began);
             self.add_round_trip(stream.round_trip);
             stream.gate.open(number);
+            // Only a receipt can tell this member that the receiver needs a tunnel.
+            self.queue.borrow_mut().ping();
             if !self.bulk {
                 self.peer.connectivity.connected(self.peer.id);
                 self.report_route(&stream);

@@ -1,6 +1,7 @@
 //! Makes attempts to connect until a member accepts one, with pauses that follow the round trip and the length of the outage.
 
 use std::hash::{BuildHasher, RandomState};
+use std::mem::take;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -52,8 +53,10 @@ impl PeerConnection {
         let (began, known) = (Instant::now(), self.queue.borrow_mut().round_trip().high());
         let mut round_trip = known;
         let (mut connecting, mut handshakes) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let mut tunnel = pin!(self.wait_for_tunnel(TUNNEL_AFTER + 3 * round_trip.min(PAUSE_MAX)));
+        let head_start = TUNNEL_AFTER + 3 * round_trip.min(PAUSE_MAX);
+        let mut tunnel = pin!(self.wait_for_tunnel(head_start));
         let (mut next, mut number) = (began, 0_usize);
+        let (mut was_heard, mut is_back) = (false, false);
         loop {
             let backoff = began.elapsed().saturating_sub(BACKOFF_AFTER) / 2;
             let pause = (backoff + round_trip).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -65,7 +68,7 @@ impl PeerConnection {
                         next = next.max(with_jitter(ACCEPTED_PAUSE_MIN + 3 * round_trip.min(PAUSE_MAX)));
                         handshakes.push(self.shake_hands(opened, pause));
                     }
-                    Err(error) => self.log_long_failure(began, error),
+                    Err(error) => self.handle_failure(began, take(&mut is_back), error),
                 },
                 opened = tunnel.as_mut() => {
                     handshakes.extend(opened.map(|it| self.shake_hands(it, pause)));
@@ -78,13 +81,20 @@ impl PeerConnection {
                         next = with_jitter(PAUSE_MAX);
                     }
                     Err(DialError::Unreachable(reason)) => {
-                        self.log_long_failure(began, reason);
+                        self.handle_failure(began, take(&mut is_back), reason);
                         if handshakes.is_empty() {
                             next = next.min(with_jitter(pause));
                         }
                     }
                 },
-                () = self.peer.heard.notified() => next = next.min(Instant::now() + round_trip),
+                () = self.peer.heard.notified() => {
+                    next = next.min(Instant::now() + round_trip);
+                    // The earlier failures say nothing about a member that has only now come back.
+                    if !was_heard {
+                        (was_heard, is_back) = (true, true);
+                        tunnel.set(self.wait_for_tunnel(head_start));
+                    }
+                }
                 () = sleep_until(next) => {
                     next = with_jitter(pause);
                     let urls = self.peer.urls.borrow();
@@ -142,7 +152,7 @@ impl PeerConnection {
     }
 
     async fn wait_for_tunnel(&self, delay: Duration) -> Option<Opened> {
-        sleep(delay).await;
+        let _ = timeout(delay, self.peer.undialable.notified()).await;
         let url = self.peer.urls.borrow().first()?.clone();
         Some((self.peer.wanted_tunnels.next().await, url, None))
     }
@@ -196,8 +206,11 @@ impl PeerConnection {
         Ok(accepted)
     }
 
-    /// Members do not start at the same moment, so short failures are not logged.
-    fn log_long_failure(&self, began: Instant, reason: impl ToString) {
+    /// Asks for tunnels at once if the member has just come back and has no other URL. Short failures are not logged.
+    fn handle_failure(&self, began: Instant, is_back: bool, reason: impl ToString) {
+        if is_back && self.peer.urls.borrow().len() == 1 {
+            self.peer.undialable.notify_waiters();
+        }
         if began.elapsed() > UNLOGGED_FAILURE_MAX {
             self.log_failure(&reason.to_string(), "cannot reach a member");
         }
