@@ -11,6 +11,7 @@ use crate::config::MemberConfig;
 use crate::member::{Member, Recovered};
 use crate::mvcc::View;
 use crate::mvcc::file_set::take_batch;
+use crate::mvcc::history::History;
 use crate::mvcc::keyspace::KeyspaceBuilder;
 use crate::mvcc::{FileSet, Record};
 use crate::raft::RecoveredLog;
@@ -77,14 +78,16 @@ pub struct BaseDecoder {
 impl Base {
     /// Creates the first base of a process from the arguments of [`Member::new`].
     ///
-    /// It gives the keyspace the shape that it will have in a replay, because the steps of a large delete follow its leaves.
+    /// It gives the keyspace the shape that it will have in a replay, because the steps of a large delete follow its leaves,
+    /// and those of a compaction follow the chunks of its histories.
     pub fn at_start(config: &MemberConfig, recovered: &mut Recovered, now: Duration) -> Self {
         if let Some((store, _)) = &mut recovered.checkpoint {
             let mut keyspace = KeyspaceBuilder::default();
             store
                 .view
                 .histories(KeyRange::ALL)
-                .for_each(|it| keyspace.push(it.clone()));
+                .filter_map(|it| History::from_records(it.iter().cloned().collect()))
+                .for_each(|it| keyspace.push(it));
             store.view.keyspace = keyspace.finish();
         }
         let (log, checkpoint) = (&recovered.log, recovered.checkpoint.as_ref());

@@ -89,6 +89,11 @@ impl Member {
             {
                 self.election_timer.handle_leader_message(&self.cx);
                 self.report_stall(from, append);
+                // Otherwise the leader would wait for its timeout, even after this disk has recovered.
+                if !append.entries.is_empty() {
+                    let reply = Reply::Failed("the disk hangs".into());
+                    self.cx.outbox.borrow_mut().reply(from, message.call, reply);
+                }
             }
             return;
         }

@@ -158,7 +158,13 @@ impl ValueRepair {
 
     fn start(&mut self, cx: &Context) {
         let data = cx.state_machine.borrow();
-        let (view, urgent) = (&data.state.kv().view, data.waits.damaged.iter());
+        // A repaired value is damaged on disk until its checkpoint ends, which may happen during this attempt.
+        let repaired = &data.state.kv().residency.repaired;
+        let is_unrepaired = |it: &&Record| !repaired.contains_key(&it.position());
+        let (view, urgent) = (
+            &data.state.kv().view,
+            data.waits.damaged.iter().filter(is_unrepaired),
+        );
         // Damage often affects many values, and a list would find them only one at a time.
         let following = view
             .retained_after(self.damaged.values().last())
@@ -172,12 +178,10 @@ impl ValueRepair {
             cx.config.limits.message_bytes,
         );
         let tried = batch.iter().map(Record::position).collect();
-        // A repaired value is damaged on disk until its checkpoint ends, which may happen during this attempt.
-        let repaired = &data.state.kv().residency.repaired;
         let own = Vec::from_iter(
             batch
                 .iter()
-                .filter(|it| !repaired.contains_key(&it.position()))
+                .filter(is_unrepaired)
                 .filter_map(|it| view.own_copy(it).filter(|own| *own == it).cloned()),
         );
         let (files, outbox, result) = (
