@@ -4,6 +4,7 @@ pub mod alarm;
 pub mod auth;
 pub mod command;
 pub mod error;
+pub mod join;
 pub mod key;
 pub mod lease;
 pub mod lock;

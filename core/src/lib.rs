@@ -16,6 +16,7 @@
 //! | [`etcd_snapshot`] | etcd's snapshots as bytes |
 //! | [`backup`] | which backups a member writes and deletes, and which a restore reads |
 //! | [`watch`] | which watcher receives which event |
+//! | [`joiner`] | how a process without usable data bootstraps or joins a cluster |
 //! | [`member`] | one cluster member: the protocols of its clients and peers |
 //! | [`flight_recorder`] | a member's inputs as bytes, and their replay |
 //!
@@ -32,6 +33,7 @@ pub mod backup;
 pub mod config;
 pub mod etcd_snapshot;
 pub mod flight_recorder;
+pub mod joiner;
 pub mod member;
 pub mod mvcc;
 pub mod peers;

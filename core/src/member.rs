@@ -17,13 +17,11 @@ use crate::raft::log_compaction::{CompactionStatus, LogCompaction};
 use crate::raft::log_storage::LogStorage;
 use crate::raft::metrics::{self, RaftStatus};
 use crate::raft::network::Network;
-use crate::raft::openraft_config::openraft_config;
 use crate::raft::outbox::{Outbox, SharedOutbox};
 use crate::raft::proposer;
 use crate::raft::retention::SharedLogRetention;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::{StateMachine, StateMachineData};
-use crate::raft::types::{Peer, Raft};
 use crate::state::StateView;
 use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
@@ -33,6 +31,7 @@ pub mod admission;
 mod attributes;
 mod auto_compaction;
 mod background_compaction;
+mod bootstrap;
 mod check_quorum;
 mod checkpoints;
 mod context;
@@ -59,6 +58,7 @@ mod pending_proposals;
 mod proposals;
 mod publish;
 mod read_index;
+mod reconciler;
 mod request_numbers;
 mod requests;
 mod snapshot_check;
@@ -78,6 +78,7 @@ pub use timers::Timer;
 use attributes::AttributePublisher;
 use auto_compaction::AutoCompactor;
 use background_compaction::BackgroundCompaction;
+use bootstrap::start_raft;
 use check_quorum::CheckQuorum;
 use checkpoints::Checkpoints;
 use context::Context;
@@ -92,6 +93,7 @@ use peer_directories::PeerDirectories;
 use pending_proposals::Proposer;
 use proposals::{FinishedProposal, Proposals};
 use read_index::ReadIndex;
+use reconciler::Reconciler;
 use request_numbers::RequestNumbers;
 use snapshot_check::SnapshotCheck;
 use snapshot_install::SnapshotInstall;
@@ -122,6 +124,7 @@ pub struct Member {
     // The cluster.
     attributes: AttributePublisher,
     learner_promotion: LearnerPromotion,
+    reconciler: Reconciler,
     check_quorum: CheckQuorum,
     election_timer: ElectionTimer,
     member_discovery: MemberDiscovery,
@@ -216,6 +219,7 @@ impl Member {
             leader_transfer: LeaderTransfer::default(),
             attributes: AttributePublisher::default(),
             learner_promotion: LearnerPromotion::default(),
+            reconciler: Reconciler::default(),
             check_quorum: CheckQuorum::default(),
             election_timer: ElectionTimer::new(&cx),
             member_discovery: MemberDiscovery::new(&cx, &removed),
@@ -288,6 +292,12 @@ impl Member {
                 .attributes
                 .iter_mut()
                 .for_each(|it| it.backend_quota_bytes = bytes),
+            Input::MemberList(list) => cx
+                .config
+                .attributes
+                .iter_mut()
+                .for_each(|it| it.member_list.clone_from(&list)),
+            Input::Join(request) => self.handle_join(*request),
             Input::LogRoom(bytes) => self.log_compaction.set_room(bytes),
             Input::BrokenFile => self.checkpoints.handle_broken_file(),
             Input::LockCallEnded { call, end } => self.lock_keys.handle_end(cx, call, end),
@@ -329,32 +339,6 @@ impl Member {
         membership.get_node(&self.cx.id).is_some_and(|peer| {
             !peer.added_as_voter || configs.all(|voters| voters.contains(&self.cx.id))
         })
-    }
-
-    /// Creates the cluster if this is one of its first members. A single voter is elected at once.
-    fn bootstrap(&mut self) {
-        self.cx.outbox.borrow_mut().now = self.cx.now;
-        let is_new = self.cx.state_machine.borrow().last_applied.is_none()
-            && self.cx.log.last_id().is_none();
-        self.cx.executor.run_until_idle(self.cx.now);
-        let (cx, raft) = (&self.cx, self.cx.raft.clone());
-        if is_new && !cx.config.initial_members.is_empty() {
-            let peer = |urls: &Vec<String>| Peer {
-                urls: urls.clone(),
-                added_as_voter: true,
-            };
-            let initial = cx.config.initial_members.iter();
-            let members: BTreeMap<u64, Peer> =
-                initial.map(|(id, urls)| (*id, peer(urls))).collect();
-            assert!(
-                members.contains_key(&cx.id),
-                "a member starts only a cluster that it belongs to"
-            );
-            cx.spawn(async move { raft.initialize(members).await });
-        } else if metrics::is_only_voter(&cx.newest_membership(), cx.id) {
-            // No other member can lead, so there is no need to wait for an election timeout.
-            cx.spawn(async move { raft.trigger().elect(false).await });
-        }
     }
 
     /// Does everything that is due at this time.
@@ -483,6 +467,9 @@ impl Member {
         for id in self.learner_promotion.poll(&self.cx) {
             has_work |= self.membership_changes.promote_learner(&self.cx, id);
         }
+        if let Some(change) = self.reconciler.poll(&self.cx) {
+            has_work |= self.membership_changes.reconcile(&self.cx, change);
+        }
         match self.value_repair.poll(&mut self.cx) {
             Ok(has_more) => has_work |= has_more,
             Err(last) => self.stop(*last),
@@ -567,26 +554,6 @@ impl Member {
         self.log_compaction
             .poll(&self.cx.executor, &self.cx.raft, status);
     }
-}
-
-/// Starts openraft, which applies the entries that are known to be committed.
-fn start_raft(
-    executor: &mut Executor,
-    config: &MemberConfig,
-    network: Network,
-    log: LogStorage,
-    machine: StateMachine,
-) -> Raft {
-    let starting = Raft::new(
-        config.id,
-        Arc::new(openraft_config(config)),
-        network,
-        log,
-        machine,
-    );
-    executor
-        .block_on(starting)
-        .expect("the config is valid, the log has no gaps")
 }
 
 #[cfg(test)]

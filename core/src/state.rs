@@ -333,11 +333,16 @@ impl State {
         {
             attributes.directory_id = before.directory_id;
             attributes.backend_quota_bytes = before.backend_quota_bytes;
+            attributes.member_list.clone_from(&before.member_list);
         }
         if self.cluster.history_id == 0 {
             self.cluster.history_id = attributes.directory_id;
         }
-        self.members.insert(attributes.member_id, attributes);
+        let list = attributes.member_list.clone();
+        let before = self.members.insert(attributes.member_id, attributes);
+        let is_changed = before.is_none_or(|it| it.member_list != list);
+        self.cluster
+            .update_desired_list(list, is_changed, &self.members);
         self.cluster.raise_version(&self.members);
         self.update_limits();
         Ok(CommandResponse::MemberAnnounced)

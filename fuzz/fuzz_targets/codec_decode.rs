@@ -5,6 +5,7 @@
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
+use metastore_core::api::join::{JoinRequest, JoinResponse};
 use metastore_core::raft::position_of;
 use metastore_core::raft::types::{Entry, LogId, Peer, SnapshotMeta, StoredMembership, Vote};
 use metastore_core::storage::codec;
@@ -24,6 +25,8 @@ enum Kind {
     SnapshotMeta,
     Membership,
     SnapshotMetadata,
+    JoinRequest,
+    JoinResponse,
 }
 
 /// Checks that a decoded value round-trips.
@@ -47,5 +50,7 @@ fuzz_target!(|input: Input<'_>| {
         Kind::SnapshotMeta => stable!(SnapshotMeta, bytes),
         Kind::Membership => stable!(StoredMembership, bytes),
         Kind::SnapshotMetadata => drop(position_of(bytes)),
+        Kind::JoinRequest => stable!(JoinRequest, bytes),
+        Kind::JoinResponse => stable!(JoinResponse, bytes),
     }
 });

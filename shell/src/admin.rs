@@ -17,6 +17,7 @@ mod status;
 use std::sync::Arc;
 
 use metastore_core::api::command::Request as ReplicatedRequest;
+use metastore_core::api::join::MemberList;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::state::prefix_quota::QUOTAS_MAX;
 use metastore_core::state::published::Published;
@@ -82,6 +83,7 @@ impl Admin for AdminService {
                     == (it.member_id, it.alarm, None)
             }),
         });
+        let desired = MemberList(&published.cluster.desired_list);
         let mut overview = OverviewResponse {
             header: Some(context.current_header()),
             problems: Vec::new(),
@@ -91,6 +93,8 @@ impl Admin for AdminService {
             alarms: alarms.collect(),
             quotas: Some(quotas(&published)),
             is_writable: self.admin.console == Console::ReadWrite,
+            desired_members: desired.names().into_iter().map(Into::into).collect(),
+            membership_events: self.admin.membership_log.events(),
         };
         overview.problems = problems::find(&overview);
         Ok(Response::new(overview))

@@ -3,5 +3,6 @@
 pub(crate) mod bootstrap;
 pub(crate) mod discovery;
 pub(crate) mod ids;
+pub(crate) mod managed;
 pub(crate) mod peer_urls;
 mod srv;

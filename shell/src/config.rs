@@ -14,6 +14,7 @@ mod error;
 mod feature_gates;
 pub mod flag_table;
 mod help;
+mod member_list;
 mod security;
 mod support;
 mod urls;
@@ -96,6 +97,10 @@ pub struct Config {
     pub discovery: Option<Discovery>,
     /// Whether the cluster exists already. Ignored if the member has data.
     pub initial_cluster_state: ClusterState,
+    /// The file from which `initial_cluster` was read.
+    pub initial_cluster_file: Option<PathBuf>,
+    /// Whether [`ClusterState::Auto`] bootstraps a cluster without looking for backups.
+    pub bootstrap_despite_backups: bool,
     /// An input to the cluster and member ids.
     pub initial_cluster_token: String,
     /// Reject membership changes that would lose the quorum.
@@ -208,6 +213,8 @@ pub enum ClusterState {
     New,
     /// The member was added to a running cluster.
     Existing,
+    /// The member asks the others, and the cluster keeps its membership equal to `initial_cluster`.
+    Auto,
 }
 
 /// The limits on clients. For a limit that is `None`, the server picks a value based on its memory.

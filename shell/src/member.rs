@@ -6,6 +6,7 @@ pub(crate) mod driver;
 pub(crate) mod group_commit;
 pub(crate) mod handle;
 pub(crate) mod lock_call;
+pub(crate) mod membership_log;
 pub(crate) mod outbound_queue;
 pub(crate) mod pending_calls;
 pub(crate) mod queue;

@@ -60,10 +60,10 @@ const ADDRESS_SPACE_OVERHEAD_BYTES: u64 = 768 << 20;
 fn find_limit() -> Option<MemoryLimit> {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let limits = process_limits().into_iter().chain(system_limits(&read));
-    limits.min_by_key(MemoryLimit::usable)
+    let machine = cfg!(target_os = "macos").then(sysctl_limit).flatten();
+    limits.chain(machine).min_by_key(MemoryLimit::usable)
 }
 
-#[cfg(target_os = "linux")]
 fn process_limits() -> Vec<MemoryLimit> {
     use rustix::process::{Resource, getrlimit};
 
@@ -78,9 +78,14 @@ fn process_limits() -> Vec<MemoryLimit> {
     limits.into_iter().flatten().collect()
 }
 
-#[cfg(not(target_os = "linux"))]
-fn process_limits() -> Vec<MemoryLimit> {
-    Vec::new()
+/// The memory of a Mac, which has no `/proc`.
+fn sysctl_limit() -> Option<MemoryLimit> {
+    let mut sysctl = std::process::Command::new("/usr/sbin/sysctl");
+    let output = sysctl.args(["-n", "hw.memsize"]).output().ok()?;
+    Some(MemoryLimit {
+        bytes: str::from_utf8(&output.stdout).ok()?.trim().parse().ok()?,
+        source: LimitSource::Machine,
+    })
 }
 
 /// The limits in the files of a Linux system.

@@ -20,6 +20,7 @@ pub(crate) mod discovery;
 mod dns;
 mod handshake;
 mod inbound_limit;
+pub(crate) mod join;
 mod local_task;
 mod server;
 mod tunnel;
@@ -64,6 +65,8 @@ pub(crate) struct LocalMember {
     /// How long a leader may be silent before an election starts.
     pub(crate) election_timeout: Duration,
     pub(crate) dialer: Dialer,
+    /// See [`join::requires_certificate`].
+    pub(crate) requires_certificate: bool,
     /// Receives the peers' queries for the Admin service.
     pub(crate) admin: admin::AdminQueue,
 }

@@ -12,6 +12,7 @@
 //! | `checkpoint` | writes checkpoints, see `disk/checkpoint_thread.rs` |
 //! | `read-small`, `read-large` | read values and old entries for the member, see `disk/read_threads.rs` |
 //! | `disk-monitor` | scrubs the value files and watches the free space, see `server/disk_monitor.rs` |
+//! | `membership` | reloads the list of members in the state `auto`, see `server/membership_monitor.rs` |
 //! | `backup` | writes and checks backups, see `backup.rs` |
 //! | `snapshot` | encodes one snapshot, see `snapshot/stream.rs` |
 //! | `drop` | frees replaced views |
@@ -29,10 +30,12 @@
 
 mod client_connection;
 mod connections;
+mod data;
 mod disk_monitor;
 mod early_resets;
 mod http2;
 mod http2_response;
+mod membership_monitor;
 mod options;
 mod router;
 mod tasks;
@@ -44,15 +47,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use metastore_core::api::response::MemberInfo;
+use metastore_core::joiner::Owner;
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::state::published::Published;
 use metastore_disk::data_dir::MemberIdentity;
 use metastore_disk::data_dir::{DataDir, DataDirError};
 use metastore_disk::files::RealFiles;
-use metastore_disk::recovery::{self, Loading, OpenedData, RecoveryError};
+use metastore_disk::recovery::{OpenedData, RecoveryError};
 use metastore_disk::store::StoreFiles;
-use metastore_disk::store::StoreOptions;
 use tokio::sync::watch;
 
 use self::connections::{Connections, ThreadQueues};
@@ -63,10 +66,9 @@ use crate::admission::{Context, HeaderIds};
 use crate::auth::Authenticator;
 use crate::backup::location::Location;
 use crate::backup::{Backups, PendingReadiness};
-use crate::cluster::bootstrap::{Bootstrap, bootstrap};
-use crate::cluster::discovery;
+use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::peer_urls::check_advertised;
-use crate::config::{ClusterState, Config, Side, Url};
+use crate::config::{ClusterState, Config, Side};
 use crate::disk::checkpoint_thread::Job;
 use crate::disk::wal_thread::WalThread;
 use crate::dispatch::Dispatcher;
@@ -76,11 +78,12 @@ use crate::member::compacted_views::CompactedViews;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::driver::Readiness;
 use crate::member::handle::{MemberCall, MemberHandle};
+use crate::member::membership_log::MembershipLog;
 use crate::member::queue::{self, CallQueue};
 use crate::memory::MemoryBudget;
 use crate::metrics;
 use crate::peers::admin::AdminQueue;
-use crate::peers::{Dialer, PeerConnectivity, PeerThread};
+use crate::peers::{Dialer, LocalMember, PeerConnectivity, PeerThread};
 use crate::sync::Instant;
 use crate::sync::mpsc::Sender;
 use crate::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
@@ -88,7 +91,7 @@ use crate::sync::thread::JoinHandle;
 use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::connection_limits::{self, TooFewFiles};
-use crate::transport::listeners::{self, ListenError};
+use crate::transport::listeners::{ListenError, Listeners};
 
 /// Why a server cannot start. Each text is one line that says what to change.
 #[derive(Debug, thiserror::Error)]
@@ -120,6 +123,9 @@ pub enum StartError {
     /// The system allows too few open files.
     #[error(transparent)]
     FileLimit(#[from] TooFewFiles),
+    /// See [`Stopped::Rejoins`].
+    #[error("member {0:x} has to rejoin its cluster")]
+    Rejoins(u64),
     /// The system refused a thread or a runtime.
     #[error("cannot start a thread: {0}; raise the limit on processes or memory")]
     Thread(#[from] io::Error),
@@ -146,6 +152,9 @@ pub enum Stopped {
     DiskFailed(String),
     /// The member was removed from its cluster.
     Removed,
+    /// The member with this id is in the state `auto`, and was removed or has confirmed damage. Start a new process, and
+    /// pass the id to [`Server::start`].
+    Rejoins(u64),
     /// The member's data do not fit its cluster: it has lost data, its leader lacks data, or the data are from a newer
     /// release. The text says what to do.
     Diverged(String),
@@ -201,36 +210,32 @@ impl Server {
             return Ok(());
         }
         let checked = match config.initial_cluster_state {
-            ClusterState::New => check_advertised(&config, Duration::ZERO),
+            ClusterState::New | ClusterState::Auto => check_advertised(&config, Duration::ZERO),
             ClusterState::Existing => config.listed_peer_urls().map(drop),
         };
         checked.map_err(|error| StartError::Bootstrap(error.to_string()))
     }
 
-    /// Starts a member and returns when it serves.
+    /// Starts a member and returns when it serves. Each port 0 in `config` is replaced with the port that was chosen.
+    /// `retired` is the id with which an earlier process has stopped to rejoin.
     ///
     /// # Errors
     /// The listeners are opened first, so a port in use leaves the data untouched.
-    pub fn start(config: &Config) -> Result<Self, StartError> {
+    pub fn start(config: &mut Config, retired: Option<u64>) -> Result<Self, StartError> {
         metrics::start(config);
         let (stop, stopped) = channel();
         let signals_end_at_once = threads::spawn_signals(stop.clone())?;
-        let client_listeners = listeners::client_listeners(config)?;
-        let peer_listeners = listeners::peer_listeners(config)?;
+        let mut listeners = Listeners::open(config)?;
         let limits = connection_limits::raise_file_limit()?;
         let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
-        let disk_bytes =
-            disk_monitor::space(&config.data_dir).map_or(u64::MAX, |it| it.total_bytes);
-        let memory = MemoryBudget::find(config.value_memory_bytes).on_disk(disk_bytes);
-        let (auth, client_tls, dialer) = load_keys(config).map_err(StartError::Security)?;
-        let (bootstrap, opened) = open_data(config, &mut data, memory, limits, &dialer)?;
+        let (mut shared, bootstrap, opened) = prepare(config, &mut data, retired, limits)?;
+        let (memory, client_tls) = (shared.memory, shared.client_tls.take());
         let identity = &bootstrap.identity;
         let backups = open_backups(config, identity, &data)?;
-        let shared = Shared::new(config, identity.member_id, auth, dialer.clone())?;
         let (calls, receiver) = queue::new();
         let peers = PeerThread::start(
-            options::local_member(config, identity, dialer, shared.queries.clone()),
-            peer_listeners,
+            shared.local_member(config, identity),
+            listeners.take_peers(config)?,
             limits.peers,
             calls.clone(),
             Arc::clone(&bootstrap.known_members),
@@ -254,17 +259,20 @@ impl Server {
             queues: queues.clone(),
             outbound: peers.outbound(),
             tokens: Arc::clone(&shared.auth.tokens),
+            membership_log: shared.membership_log.clone(),
             ready,
         }
-        .spawn(stop)?;
-        let (published, unready) = wait_until_ready(config, readiness, &stopped)?;
+        .spawn(stop.clone())?;
+        let published = readiness.recv().map_err(|_| first_failure(&stopped))??;
         let handle = MemberHandle::new(calls.clone(), published);
         let _disk_monitor = disk_monitor::spawn(handle.clone(), data.snap_dir(), config, memory)?;
+        wait_until_voting(config, identity, &handle, &shared, (stop, &stopped))?;
+        let unready = wait_until_ready(config, &handle, readiness, &stopped)?;
         let dispatcher = shared.into_dispatcher(config, &bootstrap, handle, peers.connectivity());
         let distance = peers.connectivity().distance;
         let options = options::connection_options(config, memory, client_tls, distance);
-        let connections =
-            Connections::start(client_listeners, limits, queues, &dispatcher, &options)?;
+        let clients = listeners.take_clients(config)?;
+        let connections = Connections::start(clients, limits, queues, &dispatcher, &options)?;
         let context = &dispatcher.context;
         backups.map_or(Ok(()), |it| it.spawn(context.member.clone(), unready))?;
         signals_end_at_once.store(false, Ordering::Relaxed);
@@ -305,7 +313,15 @@ impl Server {
         metrics::log_wal_summary();
         self.access_log.flush();
         tracing::info!("closed etcd server");
-        stopped
+        let signal = || {
+            self.stopped
+                .try_iter()
+                .find(|it| matches!(it, Stopped::Signal(_)))
+        };
+        match stopped {
+            Stopped::Rejoins(_) => signal().unwrap_or(stopped),
+            other => other,
+        }
     }
 
     /// Transfers leadership if this member has it, so that the others need not wait for an election.
@@ -322,6 +338,9 @@ impl Server {
 
 /// The parts of the context that are there before the member runs.
 struct Shared {
+    memory: MemoryBudget,
+    client_tls: Option<Tls>,
+    membership_log: MembershipLog,
     auth: Authenticator,
     dialer: Dialer,
     queries: AdminQueue,
@@ -331,26 +350,41 @@ struct Shared {
     access_log: AccessLog,
 }
 
+/// Loads the keys, joins the cluster if necessary, and opens the data.
+fn prepare(
+    config: &mut Config,
+    dir: &mut DataDir,
+    retired: Option<u64>,
+    limits: ConnectionLimits,
+) -> Result<(Shared, Bootstrap, OpenedData<RealFiles>), StartError> {
+    let disk_bytes = disk_monitor::space(&config.data_dir).map_or(u64::MAX, |it| it.total_bytes);
+    let memory = MemoryBudget::find(config.value_memory_bytes).on_disk(disk_bytes);
+    let (auth, client_tls, dialer) = load_keys(config).map_err(StartError::Security)?;
+    let identity = data::join_if_needed(config, dir, retired, &dialer)?;
+    let (bootstrap, opened) = data::open(config, (dir, identity), memory, limits, &dialer)?;
+    let member_id = bootstrap.identity.member_id;
+    let access_log = AccessLog::start(config, member_id).map_err(|error| {
+        let dir = config.access_log.as_ref().map(|it| it.dir.clone());
+        StartError::AccessLog(dir.unwrap_or_default(), error)
+    })?;
+    let shared = Shared {
+        memory,
+        client_tls,
+        membership_log: MembershipLog::default(),
+        auth,
+        dialer,
+        queries: AdminQueue::default(),
+        compaction_hashes: CompactionHashes::default(),
+        has_obsolete_files: watch::Sender::default(),
+        compacted_views: config.pages.retention.map(CompactedViews::new),
+        access_log,
+    };
+    Ok((shared, bootstrap, opened))
+}
+
 impl Shared {
-    fn new(
-        config: &Config,
-        member_id: u64,
-        auth: Authenticator,
-        dialer: Dialer,
-    ) -> Result<Self, StartError> {
-        let access_log = AccessLog::start(config, member_id).map_err(|error| {
-            let dir = config.access_log.as_ref().map(|it| it.dir.clone());
-            StartError::AccessLog(dir.unwrap_or_default(), error)
-        })?;
-        Ok(Self {
-            auth,
-            dialer,
-            queries: AdminQueue::default(),
-            compaction_hashes: CompactionHashes::default(),
-            has_obsolete_files: watch::Sender::default(),
-            compacted_views: config.pages.retention.map(CompactedViews::new),
-            access_log,
-        })
+    fn local_member(&self, config: &Config, identity: &MemberIdentity) -> LocalMember {
+        options::local_member(config, identity, self.dialer.clone(), self.queries.clone())
     }
 
     fn spawn_checkpoints(
@@ -381,6 +415,7 @@ impl Shared {
                 self.dialer,
                 connectivity.clone(),
                 self.queries,
+                self.membership_log,
             )),
             context: Arc::new(context),
             connectivity,
@@ -391,14 +426,67 @@ impl Shared {
     }
 }
 
-/// Waits until the member runs, and then for a while until it is ready. Gives `readiness` back if it is not.
+/// In the state `auto`, starts the monitor and waits until the member votes. A learner would answer clients with errors,
+/// whereas a closed port sends them to another member.
+fn wait_until_voting(
+    config: &Config,
+    identity: &MemberIdentity,
+    member: &MemberHandle,
+    shared: &Shared,
+    (stop, stopped): (Sender<Stopped>, &Receiver<Stopped>),
+) -> Result<(), StartError> {
+    if !config.is_managed() {
+        return Ok(());
+    }
+    let MemberIdentity {
+        cluster_id,
+        member_id,
+        ..
+    } = *identity;
+    let own = Owner {
+        cluster_id,
+        member_id,
+    };
+    membership_monitor::spawn(
+        config.clone(),
+        own,
+        member.clone(),
+        shared.dialer.clone(),
+        shared.membership_log.clone(),
+        stop,
+    )?;
+    let lists = |members: &[MemberInfo]| {
+        members
+            .iter()
+            .any(|it| it.id == member_id && !it.is_learner)
+    };
+    let votes = |it: &Published| {
+        lists(&it.members) && (it.leader.is_none() || lists(&it.committed_members))
+    };
+    let mut next_report = Instant::now() + READY_TIMEOUT;
+    while !votes(&member.published()) {
+        if let Ok(stopped) = stopped.recv_timeout(config.heartbeat_interval) {
+            return Err(stopped.into());
+        }
+        if Instant::now() >= next_report {
+            next_report = Instant::now() + READY_TIMEOUT;
+            let has_leader = member.published().leader.is_some();
+            tracing::info!(
+                has_leader,
+                "this member is catching up, and serves clients once it votes"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Waits for a while until the member is ready. Gives `readiness` back if it is not.
 fn wait_until_ready(
     config: &Config,
+    member: &MemberHandle,
     readiness: Receiver<Readiness>,
     stopped: &Receiver<Stopped>,
-) -> Result<(Arc<ArcSwap<Published>>, PendingReadiness), StartError> {
-    let failed = || StartError::Data(first_failure(stopped));
-    let published = readiness.recv().map_err(|_| failed())??;
+) -> Result<PendingReadiness, StartError> {
     let unready = match readiness.recv_timeout(READY_TIMEOUT) {
         Ok(_) => None,
         Err(RecvTimeoutError::Timeout) => {
@@ -408,20 +496,30 @@ fn wait_until_ready(
             );
             Some(readiness)
         }
-        Err(RecvTimeoutError::Disconnected) => return Err(failed()),
+        Err(RecvTimeoutError::Disconnected) => return Err(first_failure(stopped)),
     };
-    if let Some(warning) = config.exposure(published.load().auth.is_enabled()) {
+    if let Some(warning) = config.exposure(member.published().auth.is_enabled()) {
         tracing::warn!("{warning}");
     }
-    Ok((published, unready))
+    Ok(unready)
 }
 
-fn first_failure(stopped: &Receiver<Stopped>) -> String {
-    match stopped.recv().expect("the signals thread has a sender") {
-        Stopped::DiskFailed(reason) | Stopped::Diverged(reason) => reason,
-        Stopped::Removed => threads::REMOVED.into(),
-        Stopped::Panicked => "the member thread panicked before it was ready".into(),
-        Stopped::Signal(_) => unreachable!("a signal ends the process until the member serves"),
+fn first_failure(stopped: &Receiver<Stopped>) -> StartError {
+    stopped
+        .recv()
+        .expect("the signals thread has a sender")
+        .into()
+}
+
+impl From<Stopped> for StartError {
+    fn from(stopped: Stopped) -> Self {
+        Self::Data(match stopped {
+            Stopped::Rejoins(id) => return Self::Rejoins(id),
+            Stopped::DiskFailed(reason) | Stopped::Diverged(reason) => reason,
+            Stopped::Removed => threads::REMOVED.into(),
+            Stopped::Panicked => "the member thread panicked before it was ready".into(),
+            Stopped::Signal(_) => unreachable!("a signal ends the process until the member serves"),
+        })
     }
 }
 
@@ -460,53 +558,4 @@ fn load_keys(config: &Config) -> anyhow::Result<(Authenticator, Option<Tls>, Dia
             local_address: config.peer_local_address,
         },
     ))
-}
-
-/// Opens the data. A new directory gets the identity of this member last, when the log is there.
-fn open_data(
-    config: &Config,
-    data: &mut DataDir,
-    memory: MemoryBudget,
-    limits: ConnectionLimits,
-    dialer: &Dialer,
-) -> Result<(Bootstrap, OpenedData<RealFiles>), StartError> {
-    let fresh = data.identity().is_none();
-    let discover =
-        || discovery::resolve(config).map_err(|it| StartError::Bootstrap(format!("{it:#}")));
-    let config = if fresh { &discover()? } else { config };
-    let mut bootstrap = bootstrap(config, data.identity(), dialer)
-        .map_err(|error| StartError::Bootstrap(error.to_string()))?;
-    let identity = bootstrap.identity.clone();
-    if let Some(path) = &config.wal_dir {
-        data.set_wal_dir(path)?;
-    }
-    let mut opened = recovery::open(
-        data,
-        &identity,
-        (
-            options::wal_options(config, memory),
-            StoreOptions {
-                values: memory.values,
-                index_bytes_max: memory.index_bytes_max,
-                open_files_max: limits.value_files,
-                ..StoreOptions::default()
-            },
-        ),
-        Loading::Parallel,
-    )?;
-    if fresh {
-        return Ok((bootstrap, opened));
-    }
-    if config.force_new_cluster {
-        let urls = config.initial_advertise_peer_urls.iter();
-        let urls = urls.map(Url::to_string).collect();
-        opened.force_new_cluster(identity.member_id, urls)?;
-    } else if opened.has_empty_log() {
-        bootstrap.repeat_first_start(&discover()?, dialer);
-    } else if let Some(members) = opened.restored_members() {
-        bootstrap
-            .check_restored(members, dialer)
-            .map_err(|error| StartError::Bootstrap(error.to_string()))?;
-    }
-    Ok((bootstrap, opened))
 }

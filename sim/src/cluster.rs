@@ -54,7 +54,9 @@ pub(crate) mod storage;
 pub(crate) mod values;
 pub(crate) mod watch_streams;
 
-pub(crate) use process::{COMPARISON_INTERVAL, LEASE_RECORD_INTERVAL, PendingRequest, Process};
+pub(crate) use process::{
+    COMPARISON_INTERVAL, LEASE_RECORD_INTERVAL, ManagedStart, PendingRequest, Process,
+};
 
 /// The complete state of one run. All tasks of a run share one thread.
 pub(crate) struct Cluster {
@@ -91,6 +93,8 @@ pub(crate) struct Cluster {
     pub(crate) coincidences: Coincidences,
     pub(crate) divergence: Divergence,
     pub(crate) handshakes: Handshakes,
+    /// How the members in the state `auto` start, by id.
+    pub(crate) managed: RefCell<BTreeMap<u64, ManagedStart>>,
     /// The members that stopped because their leader lacks entries that they hold.
     pub(crate) diverged: RefCell<BTreeSet<u64>>,
     /// Failed checks. The first one ends the run.
@@ -186,6 +190,7 @@ impl Cluster {
             coincidences: Coincidences::new(seed),
             divergence: Divergence::default(),
             handshakes: Handshakes::default(),
+            managed: RefCell::default(),
             diverged: RefCell::default(),
             failures: Channel::new(),
             scheduled: RefCell::default(),

@@ -12,6 +12,7 @@ mod final_phase;
 mod full_store;
 pub(crate) mod hung_disk;
 pub(crate) mod majority;
+mod managed;
 pub(crate) mod overload;
 pub(crate) mod panics;
 pub(crate) mod parameters;

@@ -72,7 +72,7 @@ pub(crate) fn etcd() -> Result<Etcd, Failure> {
     };
     let modules = at_root(ETCD_MODULES);
     let wanted = read(&modules.join("go.mod"))? + &read(&modules.join("go.sum"))?;
-    let receipt = folder.join("built-from");
+    let receipt = folder.join("built-statically-from");
     let built = std::fs::read_to_string(&receipt).unwrap_or_default();
     let packages = [
         (&programs.etcd, "go.etcd.io/etcd/server/v3"),
@@ -85,6 +85,8 @@ pub(crate) fn etcd() -> Result<Etcd, Failure> {
     check_go(&modules, &wanted)?;
     for (program, package) in packages {
         Child::new("go", "build -mod=readonly -o")
+            // As in etcd's releases. The container image has no C library for them.
+            .variable("CGO_ENABLED", "0")
             .argument(program.display().to_string())
             .argument(package)
             .inside(modules.clone())

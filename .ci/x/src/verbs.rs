@@ -226,6 +226,9 @@ pub(crate) fn package(arguments: &[String]) -> Outcome {
     {
         return Err(misuse("the kinds are archive, deb, image and wheel"));
     }
+    if kinds.is_empty() || kinds.iter().any(|it| it == "image") {
+        tools::etcd()?;
+    }
     Child::cargo(
         "rustc --locked --target-dir target --package metastore --bin metastore --profile",
     )

@@ -110,20 +110,24 @@ pub struct MemberAttributes {
     /// The member's `--quota-backend-bytes`. 0 if it has no such limit, and below cluster version 3.
     #[prost(uint64, tag = "7")]
     pub backend_quota_bytes: u64,
+    /// The member's [`MemberList`](super::join::MemberList). It is empty without `--initial-cluster-state auto`, and below
+    /// cluster version 5.
+    #[prost(string, tag = "8")]
+    pub member_list: String,
 }
 
 impl MemberAttributes {
     /// Clears the fields that `cluster_version` does not have. An older member would drop them from its log and state,
     /// and would then differ from the others after its upgrade.
     pub(crate) fn at_version(&self, cluster_version: u32) -> Self {
-        match cluster_version >= 3 {
-            true => self.clone(),
-            false => Self {
-                directory_id: 0,
-                backend_quota_bytes: 0,
-                ..self.clone()
-            },
+        let mut known = self.clone();
+        if cluster_version < 5 {
+            known.member_list.clear();
         }
+        if cluster_version < 3 {
+            (known.directory_id, known.backend_quota_bytes) = (0, 0);
+        }
+        known
     }
 }
 

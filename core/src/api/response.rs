@@ -44,6 +44,19 @@ pub struct MemberInfo {
     pub is_learner: bool,
 }
 
+impl MemberInfo {
+    /// A voter that has not published its attributes.
+    pub fn unstarted(id: u64, peer_urls: Vec<String>) -> Self {
+        Self {
+            id,
+            name: String::new(),
+            peer_urls,
+            client_urls: Vec::new(),
+            is_learner: false,
+        }
+    }
+}
+
 /// The response to a committed command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum CommandResponse {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::join::JoinRequest;
 use crate::api::lock::LockCallEnd;
 use crate::api::request::ClientRequest;
 use crate::mvcc::Store;
@@ -84,6 +85,10 @@ pub enum Input {
     /// Bulk messages to this peer are delayed, but their bytes keep arriving. See
     /// [`SendQueue::is_progress_due`](crate::peers::send_queue::SendQueue::is_progress_due).
     PeerProgress(u64),
+    /// A process asks to join. [`Member::answer_join`](super::Member::answer_join) has the response.
+    Join(Box<JoinRequest>),
+    /// The [`MemberList`](crate::api::join::MemberList) that this member publishes from now on.
+    MemberList(String),
 }
 
 /// The contents of the disk at the start of a member.

@@ -149,7 +149,7 @@ impl MembershipChanges {
     /// Starts to promote a learner without a client, if the rules allow that and no other change runs or waits. Returns
     /// whether it has started.
     pub(super) fn promote_learner(&mut self, cx: &Context, id: u64) -> bool {
-        if self.running.is_some() || !self.queue.is_empty() || !self.may_start(cx) {
+        if !self.is_idle(cx) {
             return false;
         }
         // `poll` has run before this, and would have started to leave a joint membership.
@@ -162,6 +162,27 @@ impl MembershipChanges {
             self.start(cx, step, Running { client, learner });
         }
         is_allowed
+    }
+
+    /// Starts a change that the reconciler has checked, unless another one runs or waits. Returns whether it has started.
+    pub(super) fn reconcile(&mut self, cx: &Context, change: MembershipChange) -> bool {
+        if let MembershipChange::Promote { id } = change {
+            return self.promote_learner(cx, id);
+        }
+        let membership = cx.state_machine.borrow().membership.membership().clone();
+        let starts = self.is_idle(cx) && MembershipStep::unfinished(&membership).is_none();
+        if starts {
+            self.start(
+                cx,
+                MembershipStep::of(change, &membership),
+                Running::default(),
+            );
+        }
+        starts
+    }
+
+    fn is_idle(&self, cx: &Context) -> bool {
+        self.running.is_none() && self.queue.is_empty() && self.may_start(cx)
     }
 
     /// Answers all waiting clients with an error.

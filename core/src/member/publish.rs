@@ -117,13 +117,7 @@ impl Member {
         for (id, urls) in self.member_discovery.discovered() {
             // The discovery forgets a removed member only later in this step.
             if !removed.contains(id) && members.iter().all(|member| member.id != *id) {
-                members.push(MemberInfo {
-                    id: *id,
-                    name: String::new(),
-                    peer_urls: urls.clone(),
-                    client_urls: Vec::new(),
-                    is_learner: false,
-                });
+                members.push(MemberInfo::unstarted(*id, urls.clone()));
             }
         }
         let has_added = members.len() > listed;

@@ -53,6 +53,8 @@ pub enum Timer {
     Checkpoint,
     /// A failed repair of values may be tried again.
     ValueRepair,
+    /// The leader compares the membership with the desired list.
+    Reconciler,
 }
 
 impl Member {
@@ -66,7 +68,7 @@ impl Member {
         set.min_by_key(|(at, _)| *at)
     }
 
-    fn timers(&self) -> [(Timer, Option<Duration>); 23] {
+    fn timers(&self) -> [(Timer, Option<Duration>); 24] {
         let cx = &self.cx;
         let raft = cx.executor.next_deadline().map(|at| at.to_epoch());
         let raft_tasks = (!cx.executor.is_idle()).then_some(cx.now);
@@ -100,6 +102,7 @@ impl Member {
             (Timer::Eviction, self.eviction.deadline()),
             (Timer::Checkpoint, self.checkpoints.deadline()),
             (Timer::ValueRepair, self.value_repair.deadline()),
+            (Timer::Reconciler, self.reconciler.deadline()),
         ]
     }
 }

@@ -26,7 +26,8 @@ use crate::api::command::{MemberAttributes, Request};
 /// | 2 | after 0.1 | quotas of prefixes, rate limits |
 /// | 3 | after 0.1 | ids of data directories and of the history, space is checked at apply |
 /// | 4 | after 0.1 | large values do not count against the memory quota; value files and their repair |
-pub const VERSION: u32 = 4;
+/// | 5 | after 0.1 | the desired list of members |
+pub const VERSION: u32 = 5;
 
 /// The first cluster version in which members write value files and evict values.
 pub const VALUE_FILES_SINCE: u32 = 4;
@@ -45,6 +46,10 @@ pub struct ClusterState {
     /// number.
     #[prost(uint64, tag = "3")]
     pub history_id: u64,
+    /// The [`MemberList`](crate::api::join::MemberList) that a majority of the members last had. If it is empty, only
+    /// operators change the membership.
+    #[prost(string, tag = "4")]
+    pub desired_list: String,
 }
 
 impl ClusterState {
@@ -87,6 +92,20 @@ impl ClusterState {
     pub(super) fn raise_version(&mut self, members: &BTreeMap<u64, MemberAttributes>) {
         let common = members.values().map(|it| it.version).min();
         self.version = self.version.max(common.unwrap_or(0));
+    }
+
+    /// Adopts the list that a member has just published, if a majority of the members have it. An unchanged list needs all
+    /// of them, because stale lists can be a majority while another member is being replaced.
+    pub(super) fn update_desired_list(
+        &mut self,
+        list: String,
+        is_changed: bool,
+        members: &BTreeMap<u64, MemberAttributes>,
+    ) {
+        let agreeing = members.values().filter(|it| it.member_list == list).count();
+        if agreeing == members.len() || is_changed && 2 * agreeing > members.len() {
+            self.desired_list = list;
+        }
     }
 
     /// Raises or disarms an alarm. Returns whether it was active before.
@@ -140,6 +159,29 @@ mod tests {
         }
         state.remove_members(8, &[2]);
         assert_eq!(state.cluster.version, 2);
+    }
+
+    #[test]
+    fn stale_lists_undo_nothing_while_a_member_is_replaced() {
+        let mut state = State::new();
+        let publish = |state: &mut State, member_id, list: &str| {
+            let attributes = MemberAttributes {
+                member_id,
+                directory_id: member_id,
+                member_list: list.into(),
+                ..MemberAttributes::default()
+            };
+            state.publish(&attributes).unwrap();
+            state.cluster.desired_list.clone()
+        };
+        (1..=5).for_each(|id| assert_eq!(publish(&mut state, id, "old"), "old"));
+        assert_eq!(
+            [5, 4, 3].map(|id| publish(&mut state, id, "new")),
+            ["old", "old", "new"]
+        );
+        state.remove_members(0, &[5, 3]);
+        assert_eq!(publish(&mut state, 1, "old"), "new");
+        assert_eq!(publish(&mut state, 6, "new"), "new");
     }
 
     #[test]

@@ -41,10 +41,10 @@ impl Member {
         ];
         let flags = flags.into_iter().map(Into::into);
         let startup = config::parse(flags, iter::empty(), None, |it| std::fs::read_to_string(it));
-        let Action::Run(config) = startup.expect("valid flags").action else {
+        let Action::Run(mut config) = startup.expect("valid flags").action else {
             panic!("the flags start a member");
         };
-        let server = Server::start(&config).expect("a member");
+        let server = Server::start(&mut config, None).expect("a member");
         // The member has taken over SIGINT and SIGTERM from libFuzzer.
         thread::spawn(move || {
             if let Stopped::Signal(signal) = server.run() {

@@ -7,6 +7,8 @@ mod backups;
 mod check;
 mod connection;
 mod drain;
+mod enable_auth;
+mod health;
 mod migrate;
 mod quota;
 mod replay;
@@ -39,10 +41,12 @@ enum Command {
     Migrate(migrate::Migrate),
     Check(check::Check),
     Replay(replay::Replay),
+    Status(health::Health),
     Top(top::Top),
     Who(who::Who),
     Quota(quota::Quota),
     Drain(drain::Drain),
+    EnableAuth(enable_auth::EnableAuth),
     /// Print the version of MetaStore, and that of the etcd API it serves
     Version,
 }
@@ -91,6 +95,8 @@ pub(crate) fn run() -> Result<()> {
             Command::Migrate(it) => it.run().await,
             Command::Check(it) => it.run(),
             Command::Replay(it) => it.run().await,
+            Command::Status(it) => it.run().await,
+            Command::EnableAuth(it) => it.run().await,
             Command::Top(it) => it.run().await,
             Command::Who(it) => it.run().await,
             Command::Quota(it) => it.run().await,

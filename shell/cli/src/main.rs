@@ -16,6 +16,7 @@ mod snapshot;
 use std::env;
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -24,11 +25,14 @@ use anyhow::{Context, Result, bail};
 use metastore_server::config::{
     self, Action, Config, ConfigError, LogConfig, LogFormat, LogLevel, LogOutput, Startup,
 };
-use metastore_server::server::{Server, Stopped};
+use metastore_server::server::{Server, StartError, Stopped};
 use metastore_server::{logging, notify, signals};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The variable in which a process tells its successor the member id that it has given up.
+const RETIRED: &str = "_METASTORE_RETIRED_MEMBER";
 
 fn main() -> ExitCode {
     let Err(error) = run() else {
@@ -54,7 +58,7 @@ fn run() -> Result<()> {
         process::exit(error.exit_code().into())
     });
     let text = match action {
-        Action::Run(config) => return serve(&config, &warnings),
+        Action::Run(config) => return serve(*config, &warnings),
         Action::Check(config) => return check(&config, &warnings),
         Action::Help(group) => help::usage(group.as_deref()),
         Action::Generate(kind) => help::generate(&kind),
@@ -101,6 +105,9 @@ fn start_log(config: &Config) -> Result<()> {
             match read_config().map(|it| it.action) {
                 Ok(Action::Run(new)) => {
                     running.log.level = new.log.level;
+                    if running.initial_cluster_file.is_some() {
+                        running.initial_cluster.clone_from(&new.initial_cluster);
+                    }
                     set_level(new.log.level);
                     tracing::info!("reloaded the log level");
                     if *new != running {
@@ -115,15 +122,20 @@ fn start_log(config: &Config) -> Result<()> {
     Ok(())
 }
 
-fn serve(config: &Config, warnings: &[String]) -> Result<()> {
-    start_log(config)?;
+fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
+    start_log(&config)?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
     tracing::info!(name = config.name, data_dir = %config.data_dir.display(), "starting an etcd server");
-    let server = Server::start(config).map_err(without_sources)?;
-    report_ready(config);
+    let retired = env::var(RETIRED).ok().and_then(|it| it.parse().ok());
+    let server = match Server::start(&mut config, retired) {
+        Err(StartError::Rejoins(id)) => return rejoin(id),
+        started => started.map_err(without_sources)?,
+    };
+    report_ready(&config);
     match server.run() {
+        Stopped::Rejoins(id) => rejoin(id),
         Stopped::Signal(signal) => {
             if let Err(error) = signals::end_by(signal) {
                 print_error(&format!("cannot re-raise signal {signal}: {error}"));
@@ -138,6 +150,29 @@ fn serve(config: &Config, warnings: &[String]) -> Result<()> {
             bail!("the member thread panicked, for the reason above; please report it")
         }
     }
+}
+
+/// Replaces this process with a new one, which frees all threads, files and memory of the member.
+fn rejoin(id: u64) -> Result<()> {
+    tracing::warn!(
+        member_id = format!("{id:x}"),
+        "giving up this member id; restarting to rejoin under a new one once this member is listed"
+    );
+    let mut arguments = env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    // An upgrade may have replaced the file.
+    let program = env::current_exe()
+        .ok()
+        .filter(|it| it.exists())
+        .unwrap_or_else(|| name.clone().into());
+    let error = process::Command::new(program)
+        .arg0(name)
+        .args(arguments)
+        .env(RETIRED, id.to_string())
+        .exec();
+    Err(error).context(
+        "cannot restart this binary; move the data directory aside and start the member again",
+    )
 }
 
 /// The messages of the server's errors include their causes, which anyhow would print a second time.
@@ -158,6 +193,12 @@ fn report_ready(config: &Config) {
             false => "insecurely; this is strongly discouraged!",
         };
         tracing::info!(traffic, address = %url, "serving client traffic {how}");
+    }
+    for url in &config.listen_peer_urls {
+        tracing::info!(address = %url, "serving peer traffic");
+    }
+    for url in &config.listen_metrics_urls {
+        tracing::info!(address = %url, "serving metrics");
     }
     match notify::ready() {
         None => {}

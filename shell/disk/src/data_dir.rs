@@ -6,12 +6,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use metastore_core::api::join::ClusterDescription;
 use metastore_core::storage::wal::WalIdentity;
 use serde::{Deserialize, Serialize};
 
 use crate::directories;
 use crate::files::{Files, Lock, RealFiles, read_whole, write_atomically};
 
+mod replacement;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +26,8 @@ mod tests;
 ///                           durable, so data without this file belongs to no member
 ///            member/wal/    the WAL, and the file `peers` with the ids of the other members' data directories
 ///            member/snap/   checkpoints
+///            joining        the id under which a process is asking to join
+///            replaced-*/    the files of a former member, which are never read or deleted
 /// ```
 #[derive(Debug)]
 pub struct DataDir<F = RealFiles> {
@@ -56,6 +60,9 @@ pub struct MemberIdentity {
     pub name: String,
     /// The id of the member's WAL; see [`WalIdentity::wal_id`].
     pub log_id: u32,
+    /// The cluster as the member found it with `--initial-cluster-state auto`. It is needed until the raft log has entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joined: Option<ClusterDescription>,
 }
 
 impl MemberIdentity {
@@ -67,6 +74,7 @@ impl MemberIdentity {
             member_id,
             name,
             log_id: u32::from_le_bytes([random[0], random[1], random[2], random[3]]),
+            joined: None,
         }
     }
 
@@ -169,7 +177,7 @@ pub enum DataDirError {
     /// The identity cannot be read.
     #[error(
         "data directory {path}: the file `identity` is damaged ({reason}); restore the file; if you cannot, and the \
-         cluster has other members, remove this member and add it again"
+         cluster has other members, move the directory aside, remove this member and add it again"
     )]
     IdentityDamaged {
         /// The path.
@@ -187,7 +195,7 @@ pub enum DataDirError {
     },
     /// The directory of the WAL cannot be used.
     #[error(
-        "WAL directory {path}: cannot {action} it: {source}; change --wal-dir, or the permissions of that path"
+        "WAL directory {path}: cannot {action} it: {source}; change --wal-dir, or the permissions of that path; if the WAL is lost, move the data directory aside and replace this member"
     )]
     WalUnusable {
         /// The operation.
@@ -488,6 +496,8 @@ mod hex_id {
 
 /// The WAL directory, relative to the data directory.
 pub const WAL_DIR: &str = "member/wal";
+/// The file in the WAL directory in which a member records its newest backup.
+pub const BACKUP_BOOKMARK: &str = "last-backup";
 /// The checkpoint directory, relative to the data directory.
 pub const SNAP_DIR: &str = "member/snap";
 

@@ -9,7 +9,7 @@ use metastore_core::storage::directories::{self, Directories};
 use crate::files::{Files, read_whole, write_atomically};
 use crate::wal_error::WalError;
 
-const FILE_NAME: &str = "peers";
+pub(crate) const FILE_NAME: &str = "peers";
 
 /// Reads the file from the WAL directory. `owner` is the id of this member's data directory.
 ///

@@ -10,7 +10,7 @@ use metastore_core::raft::{self, RecoveredLog, force_new_cluster};
 use metastore_core::state::checkpoint::BadMetadata;
 use metastore_core::storage::checkpoint::{self};
 use metastore_core::storage::codec::{self, DecodeError};
-use metastore_core::storage::wal::Replayed;
+use metastore_core::storage::wal::{CorruptionKind, Replayed};
 
 use crate::checkpoint_file::{CheckpointError, CheckpointFile, Checkpoints};
 use crate::data_dir::{DataDir, DataDirError, MemberIdentity};
@@ -18,7 +18,7 @@ use crate::files::Files;
 use crate::peer_directories;
 use crate::store::{StoreFiles, StoreOptions};
 use crate::wal_error::{REPLACE, WalError};
-use crate::wal_file::{TornSegment, Wal, WalOptions};
+use crate::wal_file::{TornSegment, Wal, WalOptions, interrupted_segment};
 
 /// The recovered state, together with the open WAL.
 pub struct OpenedData<F: Files> {
@@ -59,7 +59,7 @@ impl<F: Files> OpenedData<F> {
         self.wal.commit()?;
         tracing::warn!(
             member_id = format!("{id:x}"),
-            "forced a new cluster with this member as its only member; do not restart any other member of the old cluster"
+            "forced a new cluster with this member as its only member; do not restart any other member of the old cluster on its old data"
         );
         Ok(())
     }
@@ -128,6 +128,28 @@ pub enum RecoveryError {
     },
 }
 
+impl RecoveryError {
+    /// Whether a checksum or a recorded length proves that a file is damaged. An I/O error or a missing file may be a
+    /// volume that is not mounted, and an unknown format may be that of a newer release.
+    pub fn is_confirmed_damage(&self) -> bool {
+        use CorruptionKind::{BatchDamaged, HeaderDamaged, Shortened};
+        use checkpoint::DecodeError::{Damaged, NotACheckpoint, Truncated};
+        match self {
+            Self::Wal(WalError::Corrupt { corruption, .. }) => matches!(
+                corruption.kind,
+                HeaderDamaged | BatchDamaged { .. } | Shortened { .. }
+            ),
+            Self::Wal(WalError::PeersDamaged { .. }) => true,
+            Self::Damaged { source, .. } => {
+                matches!(source, Damaged { .. } | Truncated { .. } | NotACheckpoint)
+            }
+            // The operating system never reports this kind.
+            Self::Unreadable { source, .. } => source.kind() == io::ErrorKind::InvalidData,
+            _ => false,
+        }
+    }
+}
+
 /// Why records with valid checksums do not form a raft log.
 #[derive(Debug, thiserror::Error)]
 pub enum MalformedLog {
@@ -152,6 +174,16 @@ pub enum Loading {
     Parallel,
     /// After the WAL has been read.
     Sequential,
+}
+
+/// Checks that a directory without an owner has no data either, and changes nothing.
+pub fn check_empty<F: Files>(data: &DataDir<F>) -> Result<(), RecoveryError> {
+    let checkpoints = Checkpoints::at(data.files(), &data.snap_dir()).list()?;
+    if let Some(CheckpointFile { path, .. }) = checkpoints.into_iter().next() {
+        return Err(RecoveryError::NoIdentity { path });
+    }
+    let anybody = MemberIdentity::new(0, 0, String::new()).log();
+    Ok(interrupted_segment(&*data.files(), &data.wal_dir(), anybody).map(drop)?)
 }
 
 /// Opens the data of a member. A directory without an owner must not contain data; it is given an empty WAL and then

@@ -58,7 +58,7 @@ pub enum WalError {
     /// A new WAL cannot be created, because there is one with contents.
     #[error(
         "{dir}: there is already a WAL although the data directory names no member; restore the `identity` file, or \
-         empty the data directory to start from scratch"
+         move this directory aside to start from scratch"
     )]
     AlreadyThere {
         /// The WAL's directory.

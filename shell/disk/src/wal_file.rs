@@ -109,6 +109,24 @@ struct CurrentSegment<F: Files> {
     last_index: Option<u64>,
 }
 
+/// The empty segment that an interrupted creation has left, if any. Any other WAL is an error.
+pub(crate) fn interrupted_segment(
+    files: &impl Files,
+    dir: &Path,
+    identity: WalIdentity,
+) -> Result<Option<PathBuf>, WalError> {
+    match read_chain(files, dir, interrupted_identity(files, dir, identity), None) {
+        Ok(None) => Ok(None),
+        Ok(Some(chain)) if chain.replayed == Replayed::default() && chain.sealed.is_empty() => {
+            Ok(Some(chain.last.path))
+        }
+        Err(error @ WalError::Io { .. }) => Err(error),
+        Ok(Some(_)) | Err(_) => Err(WalError::AlreadyThere {
+            dir: dir.to_owned(),
+        }),
+    }
+}
+
 impl<F: Files> Wal<F> {
     /// Creates the WAL of a new member in an empty directory. An empty WAL left by an interrupted creation is replaced.
     pub fn create(
@@ -117,24 +135,8 @@ impl<F: Files> Wal<F> {
         identity: WalIdentity,
         options: WalOptions,
     ) -> Result<Wal<F>, WalError> {
-        match read_chain(
-            &*files,
-            dir,
-            interrupted_identity(&*files, dir, identity),
-            None,
-        ) {
-            Ok(None) => {}
-            Ok(Some(chain)) if chain.replayed == Replayed::default() && chain.sealed.is_empty() => {
-                files
-                    .remove(&chain.last.path)
-                    .map_err(WalError::io("remove", &chain.last.path))?;
-            }
-            Err(error @ WalError::Io { .. }) => return Err(error),
-            Ok(Some(_)) | Err(_) => {
-                return Err(WalError::AlreadyThere {
-                    dir: dir.to_owned(),
-                });
-            }
+        if let Some(path) = interrupted_segment(&*files, dir, identity)? {
+            files.remove(&path).map_err(WalError::io("remove", &path))?;
         }
         remove_spare(&*files, dir).map_err(WalError::io("clear", dir))?;
         let segments = SegmentFiles::new(

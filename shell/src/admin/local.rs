@@ -75,6 +75,7 @@ fn status(admin: &AdminState) -> MemberStatus {
         watchers: metrics::WATCHERS.get().unsigned_abs(),
         slow_watchers: metrics::SLOW_WATCHERS.get().unsigned_abs(),
         is_draining: admin.clients.drain().is_some(),
+        list_problem: admin.membership_log.list_problem(),
         has_damaged_values: published.view.files().has_known_damage(),
         is_disk_stalled: published.wal_stalled_for.is_some(),
         is_corrupt: admin.context.alarms().iter().any(|it| {

@@ -25,7 +25,8 @@ pub(super) fn find(overview: &OverviewResponse) -> Vec<Problem> {
     let members = &overview.members;
     let mut all = Vec::from_iter(of_quorum(members));
     all.extend(overview.alarms.iter().map(|it| of_alarm(it, overview)));
-    all.extend(members.iter().filter_map(|it| of_member(it, members)));
+    all.extend(members.iter().filter_map(|it| of_member(it, overview)));
+    all.extend(of_desired_members(overview));
     if overview.alarms.is_empty() {
         all.extend(of_space(overview));
     }
@@ -68,7 +69,7 @@ fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
             format!(
                 "This member reaches {reached} of {count} voters, and a quorum needs {needed}. Its writes and linearizable reads fail."
             ),
-            "Start the other members, or check the network between the members. If they are lost permanently, restart one survivor with `--force-new-cluster`.",
+            "Start the other members, or check the network between the members. If they are lost permanently, restart the survivor with the highest revision with `--force-new-cluster`.",
         ));
     }
     members.iter().all(|it| it.leader == 0).then(|| {
@@ -112,20 +113,32 @@ fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
 }
 
 /// The worst that can be said of one member now.
-fn of_member(member: &MemberStatus, all: &[MemberStatus]) -> Option<Problem> {
-    let name = &member.name;
-    Some(if !is_reached(member) {
+fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Problem> {
+    let (name, all) = (&member.name, &overview.members);
+    let is_managed = !overview.desired_members.is_empty();
+    Some(if is_managed && member.is_learner {
+        warning(
+            format!("{name} is joining as a learner."),
+            "It is promoted when it has caught up. If this persists, read its log.",
+        )
+    } else if !is_reached(member) {
         let is_last = all.iter().filter(|it| is_working_voter(it)).count() == quorum(all);
         let risk = if is_last && !member.is_learner {
             " If one more fails, the cluster stops."
         } else {
             ""
         };
+        let replacement = match is_managed {
+            true => "start it on an empty disk, or take it off the list of members".into(),
+            false => format!(
+                "run `etcdctl member remove {:x}` and add a new member",
+                member.id
+            ),
+        };
         warning(
             format!("{name} does not answer: {}.{risk}", member.error),
             format!(
-                "Start it, or check the network between the members. If it is lost permanently, run `etcdctl member remove {:x}` and add a new member.",
-                member.id
+                "Start it, or check the network between the members. If it is lost permanently, {replacement}."
             ),
         )
     } else if !member.error.is_empty() {
@@ -155,6 +168,11 @@ fn of_member(member: &MemberStatus, all: &[MemberStatus]) -> Option<Problem> {
             ),
             "After a restart it catches up by itself. Otherwise check its disk, its CPU usage and its network.",
         )
+    } else if !member.list_problem.is_empty() {
+        warning(
+            format!("The list of members on {name} {}.", member.list_problem),
+            "Give all members the same, correct `--initial-cluster` or `--initial-cluster-file`.",
+        )
     } else if member.is_draining {
         warning(
             format!("{name} is draining, and takes no clients."),
@@ -163,6 +181,30 @@ fn of_member(member: &MemberStatus, all: &[MemberStatus]) -> Option<Problem> {
     } else {
         return None;
     })
+}
+
+/// The differences between the members and the desired list.
+fn of_desired_members(overview: &OverviewResponse) -> Vec<Problem> {
+    let (desired, members) = (&overview.desired_members, &overview.members);
+    let missing = desired
+        .iter()
+        .filter(|name| members.iter().all(|it| it.name != **name));
+    let missing = missing.map(|name| {
+        warning(
+            format!("{name} is listed, but has not joined."),
+            "Start it. If it is running, its log says what it is waiting for.",
+        )
+    });
+    let unlisted = members
+        .iter()
+        .filter(|it| !desired.is_empty() && !it.is_learner && !desired.contains(&it.name));
+    let unlisted = unlisted.map(|it| {
+        warning(
+            format!("{} is no longer listed.", it.name),
+            "It is removed once most voters have the new list and all listed members vote.",
+        )
+    });
+    missing.chain(unlisted).collect()
 }
 
 fn is_nearly_full(used: u64, allowed: u64) -> bool {

@@ -10,6 +10,7 @@ use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
 use crate::config::Console;
+use crate::member::membership_log::MembershipLog;
 use crate::peers::admin::AdminQueue;
 use crate::peers::{Dialer, PeerConnectivity};
 use crate::services::renewals::Renewals;
@@ -25,6 +26,7 @@ pub(crate) struct AdminState {
     pub(super) connectivity: PeerConnectivity,
     /// The queries that other members have sent.
     pub(super) queries: AdminQueue,
+    pub(super) membership_log: MembershipLog,
     /// The runtimes of the connection threads, which own the watchers.
     pub(super) threads: Mutex<Vec<Handle>>,
     /// The sizes of the largest prefixes, oldest sample first.
@@ -38,6 +40,7 @@ impl AdminState {
         dialer: Dialer,
         connectivity: PeerConnectivity,
         queries: AdminQueue,
+        membership_log: MembershipLog,
     ) -> Self {
         Self {
             context,
@@ -48,6 +51,7 @@ impl AdminState {
             dialer,
             connectivity,
             queries,
+            membership_log,
             threads: Mutex::default(),
             space: Mutex::default(),
         }

@@ -8,16 +8,15 @@ use std::{fs, io};
 
 use anyhow::{Context, Result};
 use metastore_core::backup::Bookmark;
+use metastore_disk::data_dir::BACKUP_BOOKMARK;
 use metastore_disk::files::{Files, RealFiles, write_atomically};
 use prost::Message;
-
-const NAME: &str = "last-backup";
 
 pub(super) struct BookmarkFile(PathBuf);
 
 impl BookmarkFile {
     pub(super) fn in_dir(wal_dir: &Path) -> Self {
-        Self(wal_dir.join(NAME))
+        Self(wal_dir.join(BACKUP_BOOKMARK))
     }
 
     /// Reads the bookmark. A damaged file is treated as missing, so the member starts a new series, which is always

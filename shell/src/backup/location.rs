@@ -63,7 +63,7 @@ impl Location {
     }
 
     /// Opens a location for writing, and creates a local directory if it is missing.
-    pub(super) fn create(url: &str) -> Result<Self> {
+    pub(crate) fn create(url: &str) -> Result<Self> {
         if !url.contains("://") {
             prepare_folder(url.as_ref()).with_context(|| format!("cannot use {url}"))?;
         }

@@ -104,13 +104,15 @@ const MEMBERS_TIMEOUT: DiscoveryTimeout = DiscoveryTimeout {
     after_first: Duration::from_millis(500),
 };
 
-/// Determines the member's identity. `stored` is the identity in its data directory, if it has one.
+/// Determines the member's identity. `stored` is the identity in its data directory, if it has one. In the state `auto`
+/// it may also be the one with which the member has just joined.
 pub(crate) fn bootstrap(
     config: &Config,
     stored: Option<&MemberIdentity>,
     dialer: &Dialer,
 ) -> Result<Bootstrap, BootstrapError> {
     match (stored, config.initial_cluster_state) {
+        (stored, ClusterState::Auto) => from_managed(config, stored.expect("it has joined")),
         (Some(stored), _) => from_data(config, stored),
         (None, ClusterState::New) => bootstrap_new_cluster(config, dialer),
         (None, ClusterState::Existing) => join_cluster(config, dialer),
@@ -138,6 +140,21 @@ fn from_data(config: &Config, stored: &MemberIdentity) -> Result<Bootstrap, Boot
     );
     Ok(Bootstrap {
         identity: stored.clone(),
+        initial_members: BTreeMap::new(),
+        known_members: Arc::new([]),
+    })
+}
+
+/// The ids of such a member are random, so only the name shows whose data these are.
+fn from_managed(config: &Config, identity: &MemberIdentity) -> Result<Bootstrap, BootstrapError> {
+    if identity.name != config.name && config.initial_cluster.contains_key(&identity.name) {
+        return Err(BootstrapError::DataOfOtherMember {
+            owner: identity.name.clone(),
+            name: config.name.clone(),
+        });
+    }
+    Ok(Bootstrap {
+        identity: identity.clone(),
         initial_members: BTreeMap::new(),
         known_members: Arc::new([]),
     })
@@ -175,6 +192,16 @@ impl Bootstrap {
     /// between, so the member has never voted or acknowledged anything. A joining member asks for the member list again
     /// and keeps waiting for its leader.
     pub(crate) fn repeat_first_start(&mut self, config: &Config, dialer: &Dialer) {
+        if let Some(cluster) = &self.identity.joined {
+            let members = cluster.members.iter();
+            self.known_members = members
+                .map(|(id, urls)| MemberInfo::unstarted(*id, urls.clone()))
+                .collect();
+            if cluster.is_initial {
+                self.initial_members.clone_from(&cluster.members);
+            }
+            return;
+        }
         if config.initial_cluster_state != ClusterState::New {
             let others = other_peer_urls(config);
             let results = discovery::discover(&others, dialer, MEMBERS_TIMEOUT).unwrap_or_default();
@@ -244,16 +271,9 @@ fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {
         .iter()
         .filter_map(|(name, urls)| Some((*ids.members.get(name)?, to_strings(urls))))
         .collect();
-    let known_members = config.initial_cluster.iter().filter_map(|(name, urls)| {
-        Some(MemberInfo {
-            id: *ids.members.get(name)?,
-            // A member has a name once it has started.
-            name: String::new(),
-            peer_urls: to_strings(urls),
-            client_urls: Vec::new(),
-            is_learner: false,
-        })
-    });
+    let known_members = initial_members
+        .iter()
+        .map(|(id, urls)| MemberInfo::unstarted(*id, urls.clone()));
     Ok(Bootstrap {
         identity: MemberIdentity::new(ids.cluster_id, member_id, config.name.clone()),
         known_members: known_members.collect(),

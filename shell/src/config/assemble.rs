@@ -23,7 +23,7 @@ pub(super) fn assemble(
     let name = settings.text("name");
     let initial_advertise_peer_urls = urls::advertised_to_peers(settings, default_host)?;
     let (heartbeat_interval, election_timeout) = election_timing(settings)?;
-    let config = Config {
+    let mut config = Config {
         data_dir: data_dir(settings, &name),
         wal_dir: settings.path("wal-dir"),
         listen_peer_urls: urls::at_least_one(settings, "listen-peer-urls")?,
@@ -35,10 +35,9 @@ pub(super) fn assemble(
         initial_advertise_peer_urls,
         advertise_client_urls: urls::advertised_to_clients(settings, default_host)?,
         name,
-        initial_cluster_state: match settings.text("initial-cluster-state").as_str() {
-            "existing" => ClusterState::Existing,
-            _ => ClusterState::New,
-        },
+        initial_cluster_state: cluster_state(settings),
+        initial_cluster_file: settings.path("initial-cluster-file"),
+        bootstrap_despite_backups: settings.bool("bootstrap-despite-backups"),
         discovery: discovery::read(settings)?,
         initial_cluster_token: settings.text("initial-cluster-token"),
         strict_reconfig_check: settings.bool("strict-reconfig-check"),
@@ -71,6 +70,7 @@ pub(super) fn assemble(
         watch_progress_notify_interval: progress_interval(settings, warnings),
         enable_grpc_gateway: settings.bool("enable-grpc-gateway"),
     };
+    super::member_list::complete(&mut config, settings)?;
     check_listeners(&config, warnings)?;
     warn(&config, warnings);
     if !settings.is_given("advertise-client-urls")
@@ -80,6 +80,14 @@ pub(super) fn assemble(
         warnings.push(format!("advertise-client-urls is not set, so clients that ask for the members are sent to {url}"));
     }
     Ok(config)
+}
+
+fn cluster_state(settings: &FlagValues) -> ClusterState {
+    match settings.text("initial-cluster-state").as_str() {
+        "existing" => ClusterState::Existing,
+        "auto" => ClusterState::Auto,
+        _ => ClusterState::New,
+    }
 }
 
 fn flight_recorder(settings: &FlagValues) -> Option<super::FlightRecorderConfig> {

@@ -207,7 +207,9 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
     ("Cluster", &[
         flag("initial-advertise-peer-urls", AdvertiseUrls, "http://localhost:2380", Supported, "URLs at which other members reach this one."),
         flag("initial-cluster", Cluster, "", Supported, "The initial members as name=url,... Defaults to this member alone."),
-        flag("initial-cluster-state", Choice(&["new", "existing"]), "new", Supported, "Whether to bootstrap a cluster (new) or join one (existing)."),
+        flag("initial-cluster-state", Choice(&["new", "existing", "auto"]), "new", Supported, "Whether to bootstrap a cluster (new) or join one (existing). With auto, which etcd lacks, the listed members bootstrap, join and replace themselves."),
+        flag("initial-cluster-file", Text, "", Supported, "A file to use in place of --initial-cluster. With the state auto, changes take effect without a restart. Not in etcd."),
+        flag("bootstrap-despite-backups", Bool, "false", Supported, "With the state auto, bootstrap an empty cluster even if --backup-url has backups. Not in etcd."),
         flag("initial-cluster-token", Text, "etcd-cluster", Supported, "A token that distinguishes clusters with the same initial members."),
         flag("advertise-client-urls", AdvertiseUrls, "http://localhost:2379", Supported, "URLs at which clients reach this member."),
         flag("strict-reconfig-check", Bool, "true", Supported, "Reject membership changes that would cause a loss of quorum."),

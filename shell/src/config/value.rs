@@ -366,7 +366,7 @@ fn parse_retention(text: &str) -> Result<String> {
     })
 }
 
-fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>> {
+pub(super) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for item in split_list(text) {
         let (name, url) = item

@@ -21,6 +21,7 @@ use self::call_batch::CallBatch;
 use super::compacted_views::CompactedViews;
 use super::compaction_hashes::CompactionHasher;
 use super::group_commit::GroupCommit;
+use super::membership_log::MembershipLog;
 use super::outbound_queue::{OutboundMessage, OutboundQueue};
 use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
@@ -62,6 +63,7 @@ pub(crate) struct Driver {
     /// If set, the loop exits with this reason before it waits again.
     pub(crate) exit: Option<DriverExit>,
     pub(crate) tokens: Arc<Tokens>,
+    pub(crate) membership_log: MembershipLog,
     pub(crate) group_commit: GroupCommit,
     pub(crate) compaction_hasher: CompactionHasher,
     pub(crate) compacted_views: Option<CompactedViews>,
@@ -147,6 +149,10 @@ impl Driver {
             for reader in batch.state_readers {
                 // Its client may have left.
                 let _ = reader.send(self.member.state_view());
+            }
+            for (cluster_id, request, sender) in batch.joiners {
+                self.membership_log.note_request(&request);
+                let _ = sender.send(self.member.answer_join(cluster_id, &request));
             }
             let (began, applied) = (Instant::now(), self.member.published().applied);
             for inputs in batch.inputs.into_inputs() {
@@ -286,6 +292,11 @@ impl Driver {
             return;
         }
         self.log_leader_change(&published);
+        // Earlier views repeat old changes.
+        if self.has_published_attributes {
+            self.membership_log
+                .note_changes(&self.published.load(), &published);
+        }
         wal_stall::report(&self.published.load(), &published);
         space_alarm::report(&self.published.load(), &published);
         self.compaction_hasher
@@ -427,7 +438,7 @@ fn log_corruption(index: u64, by_majority: bool) {
         true => tracing::error!(
             index,
             "this member's data differs from that of the other members, so it has stopped serving data. Remove it \
-             from the cluster, delete its data directory, and add it again"
+             from the cluster, delete its data directory, and add it again, unless --initial-cluster-state auto does that"
         ),
         false => tracing::error!(
             index,

@@ -6,17 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use metastore_core::peers::frame::{self, FrameDecoder};
+use metastore_core::peers::frame;
 use metastore_proto::peer::{AdminRequest, AdminResponse};
-use prost::Message;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::Status;
 
 use super::Dialer;
-use super::unary::frame_status;
 use super::{LocalMember, PeerConnectivity, unary};
 use crate::config::Url;
 
@@ -73,20 +70,7 @@ pub(super) async fn serve(
     is_authenticated: bool,
     local: &LocalMember,
 ) -> Result<Bytes, Status> {
-    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
-    let mut frames = FrameDecoder::default();
-    frames.push(
-        &body
-            .map_err(|it| Status::invalid_argument(it.to_string()))?
-            .to_bytes(),
-    );
-    let request = AdminRequest::decode(
-        frames
-            .next_frame()
-            .map_err(frame_status)?
-            .unwrap_or_default(),
-    );
-    let request = request.map_err(|it| Status::invalid_argument(it.to_string()))?;
+    let request: AdminRequest = unary::read_request(body, REQUEST_BYTES_MAX).await?;
     if (request.cluster_id, request.member_id) != (local.cluster_id, local.member_id) {
         return Err(Status::failed_precondition(
             "another member listens at its peer URL",

@@ -16,8 +16,9 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http2;
-use hyper::service::service_fn;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use metastore_core::api::response::MemberInfo;
 use metastore_core::peers::frame::{self, FrameDecoder, NextFrame};
 use metastore_proto::peer::{ListMembersResponse, Member, Receipt};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -28,17 +29,19 @@ use tonic::Status;
 use super::dial::{DELIVER, WINDOW_BYTES};
 use super::discovery::{LIST_MEMBERS, MEMBERS_UNKNOWN};
 use super::handshake::Handshake;
-use super::inbound_limit::InboundConnections;
+use super::inbound_limit::{InboundConnections, InboundPermit};
 use super::local_task::{LocalExecutor, LocalTask};
 use super::tunnel::OpenedTunnel;
 use super::unary::frame_status;
 use super::{LocalMember, PeerTransport};
-use super::{address_check, admin};
+use super::{address_check, admin, join};
 use crate::config::Url;
 use crate::logging::rate_limit::LogRateLimit;
+use crate::member::queue::CallQueue;
 use crate::metrics;
+use crate::tls::{Names, Tls};
 use crate::transport::listeners::{Encryption, Listener};
-use crate::transport::socket::{self, Stream};
+use crate::transport::socket::{self, MaybeTlsStream, Stream};
 
 /// The largest HTTP/2 frame, in bytes. Only a whole one shows that a slow link is still carrying bytes.
 const HTTP2_FRAME_BYTES_MAX: u32 = 32 << 10;
@@ -61,6 +64,25 @@ pub(super) async fn accept(
     inbound_max: usize,
     transport: Rc<RefCell<PeerTransport>>,
 ) {
+    let log_limit = Rc::<RefCell<LogRateLimit>>::default();
+    let serve_one = |socket, permit: InboundPermit| {
+        serve(
+            socket,
+            encryption,
+            move || permit.identify(),
+            Rc::clone(&transport),
+            Rc::clone(&log_limit),
+        )
+    };
+    accept_each(listener, inbound_max, serve_one).await;
+}
+
+/// Runs `serve_one` for each connection, in a task of its own.
+pub(super) async fn accept_each<F: Future<Output = ()> + 'static>(
+    listener: Listener,
+    inbound_max: usize,
+    serve_one: impl Fn(Stream, InboundPermit) -> F,
+) {
     let listener = match listener.start() {
         Ok(listener) => listener,
         Err(error) => {
@@ -68,25 +90,19 @@ pub(super) async fn accept(
         }
     };
     let connections = InboundConnections::new(inbound_max);
-    let log_limit = Rc::<RefCell<LogRateLimit>>::default();
+    let mut log_limit = LogRateLimit::default();
     loop {
         match listener.accept().await {
             Ok(socket) => {
                 let Some((permit, must_close)) = connections.admit().await else {
-                    if log_limit.borrow_mut().allows("full", Instant::now()) {
+                    if log_limit.allows("full", Instant::now()) {
                         tracing::warn!(
                             "refused a connection on a peer URL: the limit on peer connections is reached"
                         );
                     }
                     continue;
                 };
-                let serving = serve(
-                    socket,
-                    encryption,
-                    move || permit.identify(),
-                    Rc::clone(&transport),
-                    Rc::clone(&log_limit),
-                );
+                let serving = serve_one(socket, permit);
                 tokio::task::spawn_local(async move {
                     tokio::select! {
                         () = serving => {}
@@ -142,24 +158,21 @@ async fn serve(
     transport: Rc<RefCell<PeerTransport>>,
     log_limit: Rc<RefCell<LogRateLimit>>,
 ) {
-    if let Err(error) = socket::set_options(&socket) {
-        return tracing::debug!(error = %error, "a peer connection closed while it was being set up");
-    }
     let members = std::sync::Arc::clone(&transport.borrow().members);
     let tls = transport.borrow().local.dialer.tls.clone();
-    let socket = match (encryption, tls) {
-        (Encryption::None, _) => Some(Either::Left(socket)),
-        (_, Some(tls)) => address_check::accept(&tls, socket, &members).await,
-        (_, None) => None,
+    let Some((socket, names)) = secure(socket, encryption, tls.as_ref(), &members).await else {
+        return;
     };
-    let Some(socket) = socket else { return };
-    // A certificate is asked for only if it is verified.
-    let is_authenticated =
-        matches!(&socket, Either::Right(tls) if tls.get_ref().1.peer_certificates().is_some());
     let service = service_fn(move |request: Request<Incoming>| {
-        if request.uri().path() == admin::PATH {
-            return respond_to_admin(request, is_authenticated, transport.borrow().local.clone())
-                .left_future();
+        if [admin::PATH, join::PATH].contains(&request.uri().path()) {
+            let transport = transport.borrow();
+            return respond_later(
+                request,
+                names.clone(),
+                transport.local.clone(),
+                transport.calls.clone(),
+            )
+            .left_future();
         }
         let response = match *request.method() {
             Method::CONNECT => accept_tunnel(request, &transport.borrow(), &identify),
@@ -172,6 +185,41 @@ async fn serve(
         }
         async { Ok(response) }.right_future()
     });
+    serve_http2(socket, service).await;
+}
+
+/// Sets up an incoming connection. Also returns the names in the client's certificate, which is asked for only if it is verified.
+pub(super) async fn secure(
+    socket: Stream,
+    encryption: Encryption,
+    tls: Option<&Tls>,
+    members: &[MemberInfo],
+) -> Option<(MaybeTlsStream, Option<Rc<Names>>)> {
+    if let Err(error) = socket::set_options(&socket) {
+        tracing::debug!(error = %error, "a peer connection closed while it was being set up");
+        return None;
+    }
+    let socket = match encryption {
+        Encryption::None => Either::Left(socket),
+        _ => address_check::accept(tls?, socket, members).await?,
+    };
+    let leaf = match &socket {
+        Either::Left(_) => None,
+        Either::Right(tls) => tls.get_ref().1.peer_certificates().and_then(<[_]>::first),
+    };
+    let names = leaf.map(|it| Rc::new(Names::of(it)));
+    Some((socket, names))
+}
+
+pub(super) async fn serve_http2(
+    socket: MaybeTlsStream,
+    service: impl Service<
+        Request<Incoming>,
+        Response = Response<PeerResponse>,
+        Error = Infallible,
+        Future: 'static,
+    >,
+) {
     let served = http2::Builder::new(LocalExecutor)
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEPALIVE)
@@ -228,17 +276,26 @@ fn respond(
     with_headers(body)
 }
 
-async fn respond_to_admin(
+/// Serves the calls that another thread answers.
+async fn respond_later(
     request: Request<Incoming>,
-    is_authenticated: bool,
+    names: Option<Rc<Names>>,
     local: LocalMember,
+    calls: CallQueue,
 ) -> Result<Response<PeerResponse>, Infallible> {
-    Ok(with_headers(
-        match admin::serve(request.into_body(), is_authenticated, &local).await {
-            Ok(frame) => PeerResponse::Single(Some(frame)),
-            Err(status) => PeerResponse::Error(Some(status)),
-        },
-    ))
+    let certificate = (names.as_deref(), local.requires_certificate);
+    let ask = async |request| join::ask_member(&calls, local.cluster_id, request).await;
+    Ok(unary_response(match request.uri().path() {
+        join::PATH => join::serve(request.into_body(), certificate, ask).await,
+        _ => admin::serve(request.into_body(), names.is_some(), &local).await,
+    }))
+}
+
+pub(super) fn unary_response(result: Result<Bytes, Status>) -> Response<PeerResponse> {
+    with_headers(match result {
+        Ok(frame) => PeerResponse::Single(Some(frame)),
+        Err(status) => PeerResponse::Error(Some(status)),
+    })
 }
 
 fn with_headers(body: PeerResponse) -> Response<PeerResponse> {
@@ -411,7 +468,7 @@ impl Progress {
 }
 
 /// The body of a response.
-enum PeerResponse {
+pub(super) enum PeerResponse {
     /// An error, whose status goes into the headers.
     Error(Option<Status>),
     /// One message.
@@ -421,7 +478,7 @@ enum PeerResponse {
 }
 
 /// Acknowledges received frames to their sender.
-struct AckStream {
+pub(super) struct AckStream {
     /// The id that the sender gave.
     from: u64,
     received: SharedProgress,

@@ -49,6 +49,7 @@ fn listener() -> (TcpListener, SocketAddr) {
 impl TestMember {
     fn start(cluster_id: u64, id: u64, listener: TcpListener, others: &[MemberInfo]) -> Self {
         let local = LocalMember {
+            requires_certificate: false,
             admin: Default::default(),
             dialer: Dialer::default(),
             cluster_id,

@@ -4,7 +4,8 @@ use std::fmt::Display;
 
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, Request};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
 use hyper::client::conn::http2::Builder;
 use hyper_util::rt::TokioIo;
 use metastore_core::peers::frame::{self, FrameDecoder, FrameError};
@@ -62,6 +63,19 @@ pub(super) async fn call_on<T: Message + Default>(
         }
     }
     Err(failed("no answer"))
+}
+
+/// Reads the message of an incoming call.
+pub(super) async fn read_request<T: Message + Default>(
+    body: Incoming,
+    bytes_max: usize,
+) -> Result<T, Status> {
+    let body = Limited::new(body, bytes_max).collect().await;
+    let body = body.map_err(|it| Status::invalid_argument(it.to_string()))?;
+    let mut frames = FrameDecoder::default();
+    frames.push(&body.to_bytes());
+    let contents = frames.next_frame().map_err(frame_status)?;
+    T::decode(contents.unwrap_or_default()).map_err(|it| Status::invalid_argument(it.to_string()))
 }
 
 /// The error in these headers or trailers, if there is one.

@@ -21,7 +21,7 @@ use crate::http::HttpAccess;
 use crate::memory::MemoryBudget;
 use crate::overload::{Budgets, Distance, LoadLimits};
 use crate::peers::admin::AdminQueue;
-use crate::peers::{Dialer, LocalMember};
+use crate::peers::{Dialer, LocalMember, join};
 use crate::tls::Tls;
 
 /// Bytes of new log after which a checkpoint is written, so that a restart has little to replay.
@@ -91,6 +91,7 @@ fn member_attributes(config: &Config, identity: &MemberIdentity) -> MemberAttrib
         name: config.name.clone(),
         client_urls: client_urls.map(Url::to_string).collect(),
         memory_quota_bytes: 0,
+        member_list: config.member_list(),
         directory_id: identity.directory_id(),
         backend_quota_bytes: config.quota_backend_bytes.unwrap_or_default(),
     }
@@ -106,6 +107,7 @@ pub(super) fn local_member(
     LocalMember {
         dialer,
         admin,
+        requires_certificate: join::requires_certificate(config),
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
         directory_id: identity.directory_id(),

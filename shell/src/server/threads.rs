@@ -33,6 +33,7 @@ use crate::member::compaction_hashes::CompactionHasher;
 use crate::member::driver::{Driver, DriverExit, Readiness};
 use crate::member::group_commit::GroupCommit;
 use crate::member::handle::MemberCall;
+use crate::member::membership_log::MembershipLog;
 use crate::member::outbound_queue::OutboundQueue;
 use crate::member::queue::{CallQueue, CallReceiver};
 use crate::member::wal_queue::WalQueue;
@@ -117,6 +118,7 @@ pub(super) struct MemberThread {
     pub(super) queues: Vec<ThreadQueues>,
     pub(super) outbound: OutboundQueue,
     pub(super) tokens: Arc<Tokens>,
+    pub(super) membership_log: MembershipLog,
     pub(super) ready: SyncSender<Readiness>,
 }
 
@@ -126,6 +128,11 @@ impl MemberThread {
             let guard = PanicGuard(stopped);
             let stopped = &guard.0;
             let (id, queues) = (self.settings.id, self.queues.clone());
+            let is_managed = self
+                .settings
+                .attributes
+                .iter()
+                .any(|it| !it.member_list.is_empty());
             let exit = self.run();
             // The queue of calls is closed by now, so no call begins to wait after this.
             queues.iter().for_each(|it| it.responses.close());
@@ -141,6 +148,10 @@ impl MemberThread {
                          upgrade this member"
                     );
                     let _ = stopped.send(Stopped::Diverged(reason));
+                }
+                Some(DriverExit::Removed) if is_managed => {
+                    tracing::info!("this member was removed from the cluster");
+                    let _ = stopped.send(Stopped::Rejoins(id));
                 }
                 Some(DriverExit::Removed) => {
                     tracing::warn!("{REMOVED}");
@@ -208,6 +219,7 @@ impl MemberThread {
             stepping_down: None,
             exit: None,
             tokens: self.tokens,
+            membership_log: self.membership_log,
             group_commit: GroupCommit::new(self.origin),
             compaction_hasher: self.compaction_hasher,
             compacted_views: self.compacted_views,

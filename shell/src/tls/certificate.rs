@@ -35,7 +35,7 @@ pub(super) enum Purpose {
 }
 
 impl Names {
-    pub(super) fn of(der: &[u8]) -> Self {
+    pub(crate) fn of(der: &[u8]) -> Self {
         let mut names = Self::default();
         let Ok(certificate) = parse(der) else {
             return names;

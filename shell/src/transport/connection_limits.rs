@@ -89,31 +89,30 @@ pub(crate) fn raise_file_limit() -> Result<ConnectionLimits, TooFewFiles> {
     ConnectionLimits::for_files(files).ok_or(TooFewFiles { limit })
 }
 
-#[cfg(target_os = "linux")]
 fn raise() -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: maximum,
-        maximum,
+    let Some(current) = current else {
+        return UNLIMITED;
     };
-    let limit = match current == maximum {
-        true => maximum,
-        false => match setrlimit(Resource::Nofile, raised) {
-            Ok(()) => maximum,
-            Err(error) => {
-                tracing::warn!(%error, limit = current, "cannot raise the limit on open files");
-                current
-            }
-        },
+    // macOS reports no maximum, but refuses more than `kern.maxfilesperproc`.
+    let halved = std::iter::successors(maximum.or(Some(UNLIMITED)), |it| Some(it / 2));
+    let is_accepted = |wanted: &u64| {
+        setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: Some(*wanted),
+                maximum,
+            },
+        )
+        .is_ok()
     };
-    limit.unwrap_or(UNLIMITED)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn raise() -> u64 {
-    UNLIMITED
+    let limit = halved.take_while(|it| *it > current).find(is_accepted);
+    if limit.is_none() && maximum.unwrap_or(UNLIMITED) > current {
+        tracing::warn!(limit = current, "cannot raise the limit on open files");
+    }
+    limit.unwrap_or(current)
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -99,6 +99,33 @@ impl From<TcpListener> for Listener {
 }
 
 impl Listener {
+    /// Puts this listener's port into the first URL with port 0 of each scheme that it serves, unless a URL has it already.
+    fn report_port(&self, urls: &mut [Url], encryption: Encryption) {
+        let Self::Tcp(listener) = self else { return };
+        let Ok(bound) = listener.local_addr() else {
+            return;
+        };
+        for served in [Encryption::None, Encryption::Tls] {
+            let is_served = |url: &&mut Url| {
+                Encryption::of(url) == served
+                    && [served, Encryption::Optional].contains(&encryption)
+            };
+            let ports =
+                urls.iter_mut()
+                    .filter(is_served)
+                    .filter_map(|url| match &mut url.endpoint {
+                        Endpoint::Tcp { port, .. } => Some(port),
+                        Endpoint::Unix(_) => None,
+                    });
+            if let Some(port) = ports
+                .filter(|it| [0, bound.port()].contains(it))
+                .min_by_key(|it| **it == 0)
+            {
+                *port = bound.port();
+            }
+        }
+    }
+
     /// Registers the listener with the current runtime.
     pub(crate) fn start(self) -> io::Result<Acceptor> {
         Ok(match self {
@@ -116,6 +143,70 @@ impl Acceptor {
             Self::Tcp(listener) => Either::Left(listener.accept().await?.0),
             Self::Unix(_file, listener) => Either::Right(listener.accept().await?.0),
         })
+    }
+}
+
+/// The listeners of a starting member.
+#[derive(Default)]
+pub(crate) struct Listeners {
+    clients: Option<Vec<ClientListener>>,
+    peers: Option<Vec<(Listener, Encryption)>>,
+}
+
+impl Listeners {
+    /// Opens all listeners, and replaces each port 0 in `config` with the port that the system has chosen.
+    ///
+    /// In the state `auto` they are closed again, so that nobody waits in the backlog of a member that has yet to join.
+    pub(crate) fn open(config: &mut Config) -> Result<Self, ListenError> {
+        let (clients, peers) = (client_listeners(config)?, peer_listeners(config)?);
+        for listener in &clients {
+            let urls = match listener.protocols {
+                Protocols::All | Protocols::GrpcOnly => {
+                    listener
+                        .socket
+                        .report_port(&mut config.advertise_client_urls, listener.encryption);
+                    &mut config.listen_client_urls
+                }
+                Protocols::HttpOnly => &mut config.listen_client_http_urls,
+                Protocols::HealthOnly => &mut config.listen_metrics_urls,
+            };
+            listener.socket.report_port(urls, listener.encryption);
+        }
+        for (listener, encryption) in &peers {
+            let own = [
+                &mut config.listen_peer_urls,
+                &mut config.initial_advertise_peer_urls,
+            ];
+            for urls in own
+                .into_iter()
+                .chain(config.initial_cluster.get_mut(&config.name))
+            {
+                listener.report_port(urls, *encryption);
+            }
+        }
+        Ok(match config.is_managed() {
+            true => Self::default(),
+            false => Self {
+                clients: Some(clients),
+                peers: Some(peers),
+            },
+        })
+    }
+
+    pub(crate) fn take_clients(
+        &mut self,
+        config: &Config,
+    ) -> Result<Vec<ClientListener>, ListenError> {
+        self.clients
+            .take()
+            .map_or_else(|| client_listeners(config), Ok)
+    }
+
+    pub(crate) fn take_peers(
+        &mut self,
+        config: &Config,
+    ) -> Result<Vec<(Listener, Encryption)>, ListenError> {
+        self.peers.take().map_or_else(|| peer_listeners(config), Ok)
     }
 }
 

@@ -4,6 +4,7 @@ mod bootstrap;
 mod full_disk;
 mod hung_disk;
 mod lost_disk;
+mod managed;
 mod membership;
 mod no_leader;
 mod peer_port;

@@ -103,6 +103,8 @@ pub(crate) struct Found {
     pub(crate) checkpoint_ahead: bool,
     /// Whether the recovery read damaged data without noticing.
     pub(crate) missed_damage: bool,
+    /// Whether it has failed in a way that lets a managed member replace itself.
+    pub(crate) has_confirmed_damage: bool,
 }
 
 impl Disk {
@@ -369,6 +371,7 @@ impl Disk {
             member_id: self.member_id,
             name: format!("m{}", self.member_id),
             log_id: (self.files.nonce() >> 32) as u32,
+            joined: None,
         };
         data.expect(&new).map_err(|it| it.to_string())?;
         let identity = data.identity().cloned().unwrap_or(new);
@@ -377,6 +380,7 @@ impl Disk {
         let opened = self
             .files
             .exposed(|| recovery::open(&mut data, &identity, options, Loading::Sequential));
+        self.found.has_confirmed_damage = opened.as_ref().is_err_and(|it| it.is_confirmed_damage());
         let opened = opened.map_err(|it| it.to_string())?;
         assert!(
             opened.torn.as_ref().is_none_or(|it| it.dropped_bytes > 0),
@@ -389,6 +393,7 @@ impl Disk {
             closed: opened.closed_cleanly,
             checkpoint_ahead: covered >= Some(opened.wal.next_index()),
             missed_damage: is_damaged,
+            has_confirmed_damage: false,
         };
         Ok(opened)
     }

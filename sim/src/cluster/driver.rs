@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use metastore_core::api::error::{RequestError, SpaceError};
+use metastore_core::api::join::{JoinRequest, JoinResponse};
 use metastore_core::api::lease::LeaseResponse;
 use metastore_core::api::lock::LockCallEnd;
 use metastore_core::api::request::ClientRequest;
@@ -45,6 +46,8 @@ pub(crate) enum Call {
     Request(ClientRequest, Channel<Result<ClientResponse, RequestError>>),
     /// The campaign with this id has ended.
     LockCallEnded(u64, LockCallEnd),
+    /// A process asks to join the cluster with this id.
+    Join(u64, Box<JoinRequest>, Channel<JoinResponse>),
     /// Requests the state, for a backup.
     State(Channel<StateView>),
     Peer {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use madsim::time::sleep;
 use metastore_checkers::Failure;
 use metastore_core::api::command::MemberAttributes;
-use metastore_core::state::cluster::VERSION;
+use metastore_core::state::cluster::{VALUE_FILES_SINCE, VERSION};
 use metastore_core::state::published::Published;
 
 use super::{Cluster, Process};
@@ -56,9 +56,8 @@ impl Cluster {
         let attributes = MemberAttributes {
             member_id: id,
             name: format!("m{id}"),
-            // The older release has either of the last two versions.
-            version: VERSION
-                - u32::from(is_older) * if world.seed.is_multiple_of(3) { 1 } else { 2 },
+            // The older release has version 2, 3 or 4.
+            version: VERSION - u32::from(is_older) * [2, 3, 3, 2, 3, 1][(world.seed % 6) as usize],
             directory_id: self.disk(id).borrow().directory_id(),
             backend_quota_bytes,
             memory_quota_bytes,
@@ -81,7 +80,7 @@ impl Cluster {
                 Some(_) => Some("cluster.alarms.until_bytes"),
                 None => (state.history_id != 0).then_some("cluster.history_id"),
             };
-            let has_files = published.view.files().bytes() > 0;
+            let has_files = state.version < VALUE_FILES_SINCE && published.view.files().bytes() > 0;
             let field = field
                 .filter(|_| state.version < 3)
                 .or(has_files.then_some("view.files"));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use madsim::task::spawn_local;
 use metastore_core::api::error::RequestError;
+use metastore_core::api::join::ClusterDescription;
 use metastore_core::api::response::ClientResponse;
 use metastore_core::config::AutoCompaction;
 use metastore_core::config::MemberConfig;
@@ -101,6 +102,30 @@ pub(crate) struct Process {
     pub(crate) recording: RefCell<Recording>,
     /// Wakes the task of the watch streams.
     pub(crate) views: Channel<()>,
+}
+
+/// The flags of a member in the state `auto`, and the cluster that its identity records.
+pub(crate) struct ManagedStart {
+    pub(crate) name: String,
+    pub(crate) list: String,
+    pub(crate) joined: ClusterDescription,
+}
+
+impl ManagedStart {
+    fn apply(&self, settings: &mut MemberConfig, has_empty_log: bool) {
+        let members_if = |is_used| {
+            if is_used {
+                self.joined.members.clone()
+            } else {
+                BTreeMap::new()
+            }
+        };
+        settings.known_members = members_if(has_empty_log);
+        settings.initial_members = members_if(has_empty_log && self.joined.is_initial);
+        if let Some(attributes) = &mut settings.attributes {
+            (attributes.name, attributes.member_list) = (self.name.clone(), self.list.clone());
+        }
+    }
 }
 
 /// A client's request without a response.
@@ -199,7 +224,7 @@ impl Cluster {
         // In quiescence a restart must not change the state.
         let publishes = !self.quiescent.get() || incarnation == 1;
         let attributes = publishes.then(|| self.draw_attributes(id, incarnation));
-        MemberConfig {
+        let mut settings = MemberConfig {
             version: attributes.as_ref().map_or(VERSION, |it| it.version),
             attributes,
             // As on a server, a member with a log has to find out by itself who has joined while it was down.
@@ -210,7 +235,11 @@ impl Cluster {
             directory_id: self.disk(id).borrow().directory_id(),
             values: self.disk(id).borrow().values,
             ..self.settings(id, incarnation, seed, bootstraps)
+        };
+        if let Some(start) = self.managed.borrow().get(&id) {
+            start.apply(&mut settings, self.disk(id).borrow().found().is_empty);
         }
+        settings
     }
 
     fn spawn_tasks(self: &Rc<Self>, process: Rc<Process>, member: Member, rng: Rng) {

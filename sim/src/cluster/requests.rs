@@ -75,6 +75,10 @@ pub(super) fn inputs(
                 result: Ok(()),
             }),
             Call::Disk(input) => batch.push(input),
+            Call::Join(cluster_id, request, answer) => {
+                answer.push(member.answer_join(cluster_id, &request));
+                batch.push(Input::Join(request));
+            }
             Call::Peer { from, message } => {
                 coverage::receives(cluster, &message);
                 cluster

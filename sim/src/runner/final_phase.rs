@@ -6,7 +6,7 @@ use std::rc::Rc;
 use metastore_checkers::Failure;
 
 use super::run::agreement;
-use super::{constants, corruption, costs, drills, full_store, wiped_member};
+use super::{constants, corruption, costs, drills, full_store, managed, wiped_member};
 use crate::cluster::Cluster;
 
 /// Runs the steps that are enabled in this world.
@@ -51,6 +51,9 @@ async fn steps(cluster: &Rc<Cluster>) -> Result<(), Failure> {
     if cluster.world.corrupt_members > 0 {
         agreement(cluster).await?;
         corruption::is_contained(cluster).await?;
+    }
+    if cluster.world.managed_changes > 0 {
+        managed::runs_itself(cluster).await?;
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ macro_rules! number {
 }
 
 /// All parameters. Those whose reduction simplifies a run most come first.
-pub(crate) const ALL: [Parameter; 55] = [
+pub(crate) const ALL: [Parameter; 56] = [
     Parameter {
         name: "fault_phase",
         min: Some(500),
@@ -75,6 +75,7 @@ pub(crate) const ALL: [Parameter; 55] = [
     number!(drills, Some(0)),
     number!(corrupt_members, Some(0)),
     number!(wiped_members, Some(0)),
+    number!(managed_changes, Some(0)),
     number!(clock_rate_ppm_max, Some(0)),
     Parameter {
         name: "quota_bytes",

@@ -36,6 +36,7 @@ const PROMISES: &[(&str, &str)] = &[
     ("locks", "A lock has one owner at a time, and its owners follow each other in order. The key of an abandoned call is deleted, and never that of an owner."),
     ("lost-disk", "A member that has lost its disk does not vote again, and no write that it acknowledged is dropped silently."),
     ("majority", "A majority whose members reach each other serves clients."),
+    ("managed", "Members in the state auto form one cluster, keep every acknowledged write, and reach their desired list."),
     ("membership", "Members agree on who belongs to the cluster, and only a quorum of those elects a leader."),
     ("monotonic", "What a running member has published never goes back."),
     ("monotonic-reads", "What a client reads from a running member never goes back."),

@@ -19,6 +19,7 @@ const LAYERS: &[&str] = &[
     "etcd_snapshot",
     "backup",
     "watch",
+    "joiner",
     "member",
     "flight_recorder",
 ];

@@ -78,22 +78,25 @@ impl Credentials {
         let urls = urls.collect::<Result<_>>()?;
         let options = Options {
             tls: client_config(tls, None, "--")?,
-            login: self.user.as_ref().map(|it| self.login(it)).transpose()?,
+            login: self.login()?,
             connect_timeout: CONNECT_TIMEOUT,
             flag_prefix: "--",
         };
         Ok(Rc::new(Client::new(urls, options)))
     }
 
-    fn login(&self, user: &str) -> Result<AuthenticateRequest> {
+    pub(super) fn login(&self) -> Result<Option<AuthenticateRequest>> {
+        let Some(user) = self.user.as_deref() else {
+            return Ok(None);
+        };
         let separate = self.password.as_deref().map(|password| (user, password));
         let (name, password) = separate
             .or(user.split_once(':'))
             .context("--user needs NAME:PASSWORD, or the password in ETCDCTL_PASSWORD")?;
-        Ok(AuthenticateRequest {
+        Ok(Some(AuthenticateRequest {
             name: name.into(),
             password: password.into(),
-        })
+        }))
     }
 }
 

@@ -253,6 +253,9 @@ impl Destination {
         let (data_dir, wal_dir) = (&self.config.data_dir, &self.config.wal_dir);
         check_empty(&self.config)?;
         let is_new = !data_dir.exists();
+        // The files of a replaced member must survive the cleanup below.
+        let mut earlier = contents(data_dir).unwrap_or_default();
+        earlier.retain(|it| !it.ends_with("member"));
         let mut data = DataDir::open(data_dir)?;
         let taken = |dir: &Path| format!("another process has just filled {}", dir.display());
         ensure!(data.identity().is_none(), taken(data_dir));
@@ -278,7 +281,8 @@ impl Destination {
         };
         fill().inspect_err(|_| {
             // Errors of the cleanup are ignored, so that the original error is reported.
-            for path in own_directories.iter().flat_map(|it| contents(it)).flatten() {
+            let paths = own_directories.iter().flat_map(|it| contents(it)).flatten();
+            for path in paths.filter(|it| !earlier.contains(it)) {
                 let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
             }
             let _ = is_new.then(|| fs::remove_dir(data_dir));
@@ -323,7 +327,7 @@ fn check_empty(config: &Config) -> Result<()> {
     for dir in config.wal_dir.iter().chain([&config.data_dir]) {
         match contents(dir) {
             Ok(paths) => ensure!(
-                paths.is_empty(),
+                paths.iter().all(|it| it.ends_with("wal.lock")) || DataDir::is_waiting(dir),
                 "{} is not empty; move it aside, or name another directory",
                 dir.display()
             ),

@@ -11,6 +11,7 @@ fn identity(member_id: u64, name: &str) -> MemberIdentity {
         member_id,
         name: name.to_owned(),
         log_id: 0x106,
+        joined: None,
     }
 }
 
@@ -186,4 +187,99 @@ fn missing_permission_names_the_nearest_path_that_exists() {
         io::ErrorKind::ReadOnlyFilesystem.into(),
     );
     assert!(error.to_string().contains("read-only"));
+}
+
+/// Real files whose renames and fsyncs of directories fail from some point on, as if the process had died there.
+struct Dying(std::sync::atomic::AtomicI32);
+
+impl Dying {
+    fn step(&self) -> io::Result<()> {
+        let left = self.0.fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
+        (left > 0).then_some(()).ok_or(io::Error::other("killed"))
+    }
+}
+
+impl Files for Dying {
+    type File = File;
+
+    fn open(&self, path: &Path, create: bool) -> io::Result<File> {
+        RealFiles.open(path, create)
+    }
+    fn write_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        RealFiles.write_at(file, bytes, offset)
+    }
+    fn sync(&self, _: &File) -> io::Result<()> {
+        self.step()
+    }
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.step().and_then(|()| RealFiles.rename(from, to))
+    }
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        RealFiles.remove(path)
+    }
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
+        self.step()
+    }
+}
+
+#[test]
+fn moving_files_aside_can_be_interrupted_anywhere_and_overwrites_nothing() {
+    let (root, names) = (
+        TempDir::new().unwrap(),
+        [
+            "member/wal/1.wal",
+            "member/wal/peers",
+            "member/wal/last-backup",
+            "member/snap/1.values",
+        ],
+    );
+    let (root, mut generations) = (root.path(), 0);
+    for steps in 1.. {
+        DataDir::open(root)
+            .unwrap()
+            .claim(identity(1, &steps.to_string()))
+            .unwrap();
+        names
+            .iter()
+            .for_each(|it| fs::write(root.join(it), steps.to_string()).unwrap());
+        let moved = DataDir::open_in(Arc::new(Dying(steps.into())), root)
+            .and_then(|mut it| it.move_aside());
+        let mut data = DataDir::open(root).unwrap();
+        assert!(data.identity().is_none() || names.iter().all(|it| root.join(it).exists()));
+        data.move_aside().unwrap();
+        assert!(names.iter().all(|it| !root.join(it).exists()));
+        generations = steps;
+        if moved.is_ok() {
+            break;
+        }
+    }
+    for number in (1..=generations).map(|it| it.to_string()) {
+        let aside = root.join(format!("replaced-{number}"));
+        assert_eq!(
+            DataDir::inspect(&aside).unwrap().0,
+            Some(identity(1, &number))
+        );
+        names
+            .iter()
+            .for_each(|it| assert_eq!(fs::read_to_string(aside.join(it)).unwrap(), number));
+    }
+}
+
+#[test]
+fn a_joining_id_lasts_until_it_is_used_and_is_not_shared_by_copies() {
+    let root = TempDir::new().unwrap();
+    let id = |name| {
+        DataDir::open(root.path())
+            .unwrap()
+            .joining_id(name)
+            .unwrap()
+    };
+    assert_eq!(id("a"), id("a"));
+    assert_ne!(id("a"), id("b"));
+    let used = id("a");
+    DataDir::open(root.path())
+        .unwrap()
+        .claim(identity(used, "a"))
+        .unwrap();
+    assert_ne!(id("a"), used);
 }

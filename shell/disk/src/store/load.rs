@@ -163,7 +163,8 @@ impl<F: Files> StoreFiles<F> {
                 add,
             )?;
             if checksum != id.checksum {
-                return Err(unreadable(&file.path)(io::Error::other(
+                return Err(unreadable(&file.path)(io::Error::new(
+                    io::ErrorKind::InvalidData,
                     "it is not the file that the checkpoint names",
                 )));
             }
@@ -191,10 +192,10 @@ impl<F: Files> StoreFiles<F> {
             .bytes
         {
             bytes if bytes == id.bytes => Ok(handle),
-            bytes => Err(unreadable(&handle.path)(io::Error::other(format!(
-                "it has {bytes} bytes instead of {}",
-                id.bytes
-            )))),
+            bytes => Err(unreadable(&handle.path)(io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("it has {bytes} bytes instead of {}", id.bytes),
+            ))),
         }
     }
 

@@ -11,7 +11,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         pre-vote quota-backend-bytes backend-bbolt-freelist-type backend-batch-interval backend-batch-limit max-txn-ops
         max-request-bytes max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval
         grpc-keepalive-timeout socket-reuse-port socket-reuse-address raft-read-timeout raft-write-timeout
-        memory-mlock max-learners auto-promote-learners
+        memory-mlock max-learners auto-promote-learners initial-cluster-file bootstrap-despite-backups
         backup-url backup-interval backup-retention backup-changes-interval flight-recorder flight-recorder-bytes
         access-log access-log-bytes console max-page-bytes page-retention
         max-inflight-calls max-open-streams max-inflight-request-bytes max-inflight-response-bytes
@@ -348,10 +348,13 @@ fn a_bad_variable_is_named_in_its_error() {
 #[test]
 fn every_flag_can_be_set_by_its_variable() {
     use flag_table::Kind;
+    let list = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&list, "m1=http://127.0.0.1:7\n").unwrap();
     for flag in flag_table::flags().filter(|flag| !["version", "config-file"].contains(&flag.name))
     {
         let example = match flag.kind {
             _ if !flag.default.is_empty() => flag.default,
+            _ if flag.name == "initial-cluster-file" => list.path().to_str().unwrap(),
             Kind::ListenUrls => "http://127.0.0.1:7",
             Kind::Cluster => "default=http://127.0.0.1:7",
             Kind::Choice(words) => words[0],

@@ -16,7 +16,7 @@ async function getOverview() {
 }
 
 async function overviewPage() {
-  const { header, problems = [], members = [], alarms = [], keys, compact_revision: compacted } = await getOverview();
+  const { header, problems = [], members = [], alarms = [], keys, compact_revision: compacted, desired_members: desired, membership_events: events } = await getOverview();
   const critical = problems.filter((it) => it.is_critical).length;
   const [kind, verdict] = critical ? ['critical', 'Clients are failing.']
     : problems.length ? ['warning', `The cluster works, but ${problems.length > 1 ? `${problems.length} problems need` : 'one problem needs'} attention.`]
@@ -46,6 +46,11 @@ async function overviewPage() {
       isWritable && own?.leader === header.member_id && ['Change', known((it) => mayLead(it)
         && action('Make leader', `Make ${it.name} the leader?`, 'maintenance/transfer-leadership', { targetID: it.id }))],
     ]),
+    desired && note(`The cluster manages its own membership. The desired members are ${desired.join(', ')}.`),
+    events && [h2('Membership changes'), table(events.reverse(), '', [
+      ['Time ', (it) => clock(Number(it.unix_millis))],
+      ['Step', (it) => withCommands(it.what)],
+    ])],
   ];
 }
 

@@ -97,6 +97,7 @@ impl Threads {
         let queues = ThreadQueues::for_threads(2);
         let ((ready, readiness), (stop, stopped)) = (sync_channel(2), channel());
         let member = MemberThread {
+            membership_log: Default::default(),
             settings: settings(),
             recovered: Recovered::default(),
             origin: Instant::now(),

@@ -26,7 +26,7 @@ impl Prometheus {
         let (folder, address) = (TempDir::new().unwrap(), free_addresses(1)[0]);
         let config = json!({
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": [at_root("contrib/alerts.yml")],
+            "rule_files": [at_root("contrib/chart/alerts.yml")],
             "scrape_configs": [{"job_name": "metastore", "static_configs": [{"targets": Vec::from_iter(cluster.endpoints().split(','))}]}],
         });
         fs::write(folder.path().join("prometheus.yml"), config.to_string()).unwrap();
@@ -145,7 +145,7 @@ async fn every_metric_of_dashboard_and_alerts_exists_and_moves() {
 }
 
 async fn check_contrib(prometheus: &Prometheus) {
-    let [alerts, dashboard] = ["contrib/alerts.yml", "contrib/dashboard.json"]
+    let [alerts, dashboard] = ["contrib/chart/alerts.yml", "contrib/dashboard.json"]
         .map(|it| fs::read_to_string(at_root(it)).unwrap());
     let words = alerts.split(|it: char| !it.is_ascii_lowercase() && it != '_');
     let is_metric = |it: &&str| {

@@ -1,0 +1,178 @@
+//! `metastore status`: prints the members and the console's diagnoses, with an exit code for health checks.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use indicatif::BinaryBytes;
+use metastore_proto::etcdserverpb::RangeRequest;
+use metastore_proto::metastorepb::{MemberStatus, OverviewRequest, OverviewResponse, Problem};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::connection::ClusterFlags;
+use super::{positive_duration, text};
+
+/// Print the health of the cluster and what is wrong with it
+///
+/// The exit code is 1 if no member answers, a linearizable read fails, or there is a critical problem.
+#[derive(clap::Args)]
+pub(super) struct Health {
+    /// The output format
+    #[arg(long, short = 'w', default_value = "simple", value_parser = ["simple", "json"])]
+    write_out: String,
+    /// Also exit with 1 if there is a warning, such as a member that is down
+    #[arg(long)]
+    strict: bool,
+    /// How long each endpoint may take to answer
+    #[arg(long, default_value = "5s", value_parser = positive_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+impl Health {
+    pub(super) async fn run(self) -> Result<()> {
+        let mut overview = OverviewResponse::default();
+        for endpoint in self.cluster.endpoints.split(',') {
+            match self.ask(endpoint).await {
+                Ok(answer) => {
+                    overview = answer;
+                    break;
+                }
+                Err(error) => overview.problems.push(critical(
+                    format!("Cannot get the status: {error:#}."),
+                    "Check the endpoint and the credentials. A member that has yet to join serves no clients, and its log says why.",
+                )),
+            }
+        }
+        let health = match overview.problems.iter().map(|it| it.is_critical).max() {
+            _ if overview.header.is_none() => "unknown",
+            None => "healthy",
+            Some(false) => "degraded",
+            Some(true) => "unhealthy",
+        };
+        match self.write_out.as_str() {
+            "json" => say!("{}", to_json(health, &overview)),
+            _ => print(health, &overview),
+        }
+        let fails = overview
+            .problems
+            .iter()
+            .any(|it| it.is_critical || self.strict);
+        ensure!(!fails, "the health check has failed");
+        Ok(())
+    }
+
+    async fn ask(&self, endpoint: &str) -> Result<OverviewResponse> {
+        let client = self.cluster.credentials.client(endpoint)?;
+        let read = RangeRequest {
+            key: b"health".into(),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let (overview, read) = tokio::join!(
+            timeout(self.timeout, client.call_once(&OverviewRequest {})),
+            client.call_within(self.timeout, &read)
+        );
+        let mut overview = overview
+            .ok()
+            .with_context(|| format!("{endpoint} does not answer"))??;
+        if let Err(error) = read
+            && !overview.problems.iter().any(|it| it.is_critical)
+        {
+            overview.problems.insert(
+                0,
+                critical(
+                    format!("A linearizable read has failed: {error}."),
+                    "Read the log of that member.",
+                ),
+            );
+        }
+        Ok(overview)
+    }
+}
+
+fn critical(what: String, remedy: &str) -> Problem {
+    Problem {
+        is_critical: true,
+        what,
+        remedy: remedy.into(),
+    }
+}
+
+fn role(member: &MemberStatus) -> &'static str {
+    match member.leader {
+        _ if member.is_learner => "learner",
+        _ if !member.error.is_empty() => "unreachable",
+        0 => "leaderless",
+        leader if leader == member.id => "leader",
+        _ => "follower",
+    }
+}
+
+fn severity(problem: &Problem) -> &'static str {
+    if problem.is_critical {
+        "critical"
+    } else {
+        "warning"
+    }
+}
+
+fn print(health: &str, overview: &OverviewResponse) {
+    say!("Health: {health}");
+    let rows = overview.members.iter().map(|it| {
+        let known = |text: String| {
+            if it.error.is_empty() {
+                text
+            } else {
+                "-".into()
+            }
+        };
+        [
+            text::name(&it.name),
+            format!("{:x}", it.id),
+            role(it).into(),
+            known(it.lag.to_string()),
+            known(BinaryBytes(it.bytes_in_use).to_string()),
+        ]
+    });
+    if !overview.members.is_empty() {
+        say!(
+            "{}",
+            text::table(["MEMBER", "ID", "ROLE", "LAG ", "SIZE "], rows).join("\n")
+        );
+    }
+    for problem in &overview.problems {
+        say!(
+            "{}: {}\n  {}",
+            severity(problem),
+            problem.what.replace(char::is_control, " "),
+            problem.remedy
+        );
+    }
+}
+
+/// Ids are hexadecimal strings, because many JSON parsers round numbers of 64 bits.
+fn to_json(health: &str, overview: &OverviewResponse) -> Value {
+    let members = overview.members.iter().map(|it| {
+        let known = |number: u64| it.error.is_empty().then_some(number);
+        json!({"name": it.name, "id": format!("{:x}", it.id), "role": role(it), "lag": known(it.lag), "bytes_in_use": known(it.bytes_in_use)})
+    });
+    let problems = overview
+        .problems
+        .iter()
+        .map(|it| json!({"severity": severity(it), "what": it.what, "remedy": it.remedy}));
+    let events = overview
+        .membership_events
+        .iter()
+        .map(|it| json!({"unix_millis": it.unix_millis, "what": it.what}));
+    json!({
+        "health": health,
+        "cluster_id": overview.header.map(|it| format!("{:x}", it.cluster_id)),
+        "revision": overview.header.map(|it| it.revision),
+        "members": Value::from_iter(members),
+        "problems": Value::from_iter(problems),
+        "desired_members": overview.desired_members,
+        "membership_events": Value::from_iter(events),
+    })
+}

@@ -1,0 +1,157 @@
+//! Lets a data directory change its owner: stores the id of the next one, and moves the files of the last one aside.
+
+use std::io;
+use std::path::Path;
+
+use super::{BACKUP_BOOKMARK, DataDir, DataDirError, SNAP_DIR, WAL_DIR, exists, failed, make_dir};
+use crate::files::{Files, read_whole, write_atomically};
+use crate::peer_directories;
+
+const JOINING: &str = "joining";
+/// The name of the identity while the other files are being moved.
+const RETIRED_IDENTITY: &str = "identity.replaced";
+
+impl DataDir {
+    /// Whether a directory holds only what a process leaves that has waited for its cluster in vain.
+    pub fn is_waiting(root: &Path) -> bool {
+        let is_empty = |dir| {
+            root.join(dir)
+                .read_dir()
+                .is_ok_and(|mut it| it.next().is_none())
+        };
+        let has = |name| root.join(name).exists();
+        has(JOINING)
+            && !has("identity")
+            && !has(RETIRED_IDENTITY)
+            && is_empty(WAL_DIR)
+            && is_empty(SNAP_DIR)
+    }
+}
+
+impl<F: Files> DataDir<F> {
+    /// The member id under which the process with this name asks to join. It is random, and survives a restart.
+    pub fn joining_id(&self, name: &str) -> Result<u64, DataDirError> {
+        let path = self.root.join(JOINING);
+        let stored = match read_whole(&*self.files, &path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| failed("read", &path, error))?,
+        };
+        // The name tells copies of one empty volume apart.
+        let parse =
+            |text: &str| u64::from_str_radix(text.strip_suffix(name)?.strip_suffix(' ')?, 16).ok();
+        let is_unused = |id: &u64| self.identity().is_none_or(|it| it.member_id != *id);
+        let id = parse(&String::from_utf8_lossy(&stored))
+            .filter(is_unused)
+            .unwrap_or_else(|| self.files.nonce());
+        write_atomically(&*self.files, &path, format!("{id:x} {name}").as_bytes())
+            .map_err(|error| failed("write", &path, error))?;
+        Ok(id)
+    }
+
+    /// Durably forgets that id. Call it before the member votes, so that the id is never used with other data.
+    pub fn forget_joining_id(&self) -> Result<(), DataDirError> {
+        let path = self.root.join(JOINING);
+        if exists(&*self.files, &path)? {
+            self.files
+                .remove(&path)
+                .map_err(|error| failed("remove", &path, error))?;
+        }
+        self.sync_dir(&self.root)
+    }
+
+    /// Moves the files of the owner into a folder `replaced-…`, and leaves a directory without an owner. A separate WAL
+    /// directory gets such a folder of its own. Call it only after the owner's removal has committed.
+    pub fn move_aside(&mut self) -> Result<(), DataDirError> {
+        if self.identity.take().is_some() {
+            self.rename(
+                &self.root.join("identity"),
+                &self.root.join(RETIRED_IDENTITY),
+            )?;
+        }
+        self.finish_moving_aside()
+    }
+
+    /// Completes a [`DataDir::move_aside`] that a crash has interrupted, if there is one.
+    pub fn finish_moving_aside(&self) -> Result<(), DataDirError> {
+        let (files, retired) = (&*self.files, self.root.join(RETIRED_IDENTITY));
+        if self.identity.is_some() || !exists(files, &retired)? {
+            return Ok(());
+        }
+        self.sync_dir(&self.root)?;
+        // A folder is complete when it has the identity.
+        let mut number = 1;
+        while exists(
+            files,
+            &self.root.join(format!("replaced-{number}/identity")),
+        )? {
+            number += 1;
+        }
+        let aside = self.root.join(format!("replaced-{number}"));
+        let wal_aside = match &self.wal {
+            Some(wal) => {
+                // This directory may outlive the other one, and with it the numbers.
+                let identity =
+                    read_whole(files, &retired).map_err(|error| failed("read", &retired, error))?;
+                wal.path.join(format!(
+                    "replaced-{number}-{:08x}",
+                    crc32c::crc32c(&identity)
+                ))
+            }
+            None => aside.join(WAL_DIR),
+        };
+        for dir in [
+            &aside,
+            &aside.join("member"),
+            &aside.join(SNAP_DIR),
+            &wal_aside,
+        ] {
+            make_dir(files, dir)?;
+            self.sync_dir(dir.parent().expect("it was joined to one"))?;
+        }
+        self.move_files(&self.snap_dir(), &aside.join(SNAP_DIR), |_| true)?;
+        self.move_files(&self.wal_dir(), &wal_aside, |it| {
+            it.ends_with(peer_directories::FILE_NAME)
+                || it.ends_with(BACKUP_BOOKMARK)
+                || it.extension() == Some("wal".as_ref())
+        })?;
+        let version = aside.join("version");
+        read_whole(files, &self.root.join("version"))
+            .and_then(|text| write_atomically(files, &version, &text))
+            .map_err(|error| failed("write", &version, error))?;
+        self.rename(&retired, &aside.join("identity"))?;
+        self.sync_dir(&aside)?;
+        tracing::warn!(folder = %aside.display(), wal = %wal_aside.display(), "moved the files of the former member aside; delete them when you no longer need them");
+        self.sync_dir(&self.root)
+    }
+
+    fn move_files(
+        &self,
+        from: &Path,
+        to: &Path,
+        is_moved: impl Fn(&Path) -> bool,
+    ) -> Result<(), DataDirError> {
+        for path in self
+            .files
+            .list(from)
+            .map_err(|error| failed("list", from, error))?
+        {
+            if let Some(name) = path.file_name().filter(|_| is_moved(&path)) {
+                self.rename(&path, &to.join(name))?;
+            }
+        }
+        self.sync_dir(to)?;
+        self.sync_dir(from)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> Result<(), DataDirError> {
+        self.files
+            .rename(from, to)
+            .map_err(|error| failed("move", from, error))
+    }
+
+    fn sync_dir(&self, dir: &Path) -> Result<(), DataDirError> {
+        self.files
+            .sync_dir(dir)
+            .map_err(|error| failed("fsync", dir, error))
+    }
+}

@@ -1,0 +1,178 @@
+//! Carries the Join call, with which a process in `--initial-cluster-state auto` finds its cluster.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http::Request;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use metastore_core::api::join::{JoinRequest, JoinResponse, Obstacle, Verdict};
+use metastore_core::api::response::MemberInfo;
+use metastore_core::joiner::Joiner;
+use metastore_core::peers::frame;
+use metastore_core::storage::codec;
+use metastore_proto::peer::JoinMessage;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{Dialer, server, unary};
+use crate::config::{Config, Endpoint, Url};
+use crate::member::handle::MemberCall;
+use crate::member::queue::CallQueue;
+use crate::tls::Names;
+use crate::transport::listeners::{Encryption, Listener};
+
+pub(super) const PATH: &str = "/metastore.peer.v1.Peer/Join";
+
+const REQUEST_BYTES_MAX: usize = 4 << 10;
+/// The connections that a process without a cluster serves at a time.
+const INBOUND_MAX: usize = 64;
+/// It covers a DNS server that must time out first, and a TLS handshake on a slow link.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The results of one request to several peers.
+#[derive(Default)]
+pub(crate) struct Round {
+    pub(crate) responses: Vec<JoinResponse>,
+    /// Each names its URL.
+    pub(crate) errors: Vec<String>,
+}
+
+/// Asks all URLs concurrently. Once a member has answered, those that stay silent for `patience` are given up.
+pub(crate) async fn ask_all(
+    urls: impl IntoIterator<Item = String>,
+    request: &JoinRequest,
+    dialer: &Dialer,
+    patience: Duration,
+) -> Round {
+    let message = &JoinMessage {
+        encoded: codec::encode(request),
+    };
+    let ask = async |url: &str| -> anyhow::Result<JoinResponse> {
+        let called = timeout(
+            CALL_TIMEOUT,
+            unary::call(&url.parse()?, dialer, PATH, message),
+        )
+        .await?;
+        let response: JoinMessage = called.map_err(|it| anyhow::anyhow!("{}", it.message()))?;
+        Ok(codec::decode(&response.encoded)?)
+    };
+    let calls = urls
+        .into_iter()
+        .map(async |url| ask(&url).await.map_err(|error| format!("{url}: {error}")));
+    let (mut calls, mut round, mut limit) = (
+        FuturesUnordered::from_iter(calls),
+        Round::default(),
+        2 * CALL_TIMEOUT,
+    );
+    while let Ok(Some(result)) = timeout(limit, calls.next()).await {
+        limit = match &result {
+            // Only the leader can admit the sender, however long its name takes to resolve.
+            Ok(JoinResponse::Member(_, Verdict::Wait(Obstacle::LeaderIsSilent))) => limit,
+            Ok(JoinResponse::Member(..)) => patience,
+            _ => limit,
+        };
+        match result {
+            Ok(response) => round.responses.push(response),
+            Err(error) => round.errors.push(error),
+        }
+    }
+    round
+}
+
+/// Whether a Join call needs a certificate, even on a listener without TLS.
+pub(crate) fn requires_certificate(config: &Config) -> bool {
+    let tls = &config.security.peer_tls;
+    (tls.client_cert_auth || tls.trusted_ca_file.is_some())
+        && config.listen_peer_urls.iter().any(|it| it.scheme.is_tls())
+}
+
+/// Answers a call, if the caller's verified `certificate` is that of the member which it claims to be.
+pub(super) async fn serve(
+    body: Incoming,
+    (certificate, is_required): (Option<&Names>, bool),
+    answer: impl AsyncFnOnce(JoinRequest) -> Result<JoinResponse, Status>,
+) -> Result<Bytes, Status> {
+    let message: JoinMessage = unary::read_request(body, REQUEST_BYTES_MAX).await?;
+    let request: JoinRequest =
+        codec::decode(&message.encoded).map_err(|it| Status::invalid_argument(it.to_string()))?;
+    if !certificate.map_or(!is_required, |it| is_valid_for(it, &request)) {
+        return Err(Status::permission_denied(format!(
+            "the peer certificate is not valid for the member {:?}; it must name the host of its peer URL, or have its name as the common name",
+            request.name
+        )));
+    }
+    let encoded = codec::encode(&answer(request).await?);
+    Ok(frame::encode(&JoinMessage { encoded }))
+}
+
+/// The leader checks that the name and the URLs belong together.
+fn is_valid_for(names: &Names, request: &JoinRequest) -> bool {
+    let mut urls = request.peer_urls.iter().flat_map(|it| it.parse::<Url>());
+    names.common_name == request.name
+        || urls
+            .any(|url| matches!(&url.endpoint, Endpoint::Tcp { host, .. } if names.include(host)))
+}
+
+/// Passes a request to the member thread.
+pub(super) async fn ask_member(
+    calls: &CallQueue,
+    cluster_id: u64,
+    request: JoinRequest,
+) -> Result<JoinResponse, Status> {
+    let (sender, response) = oneshot::channel();
+    // A call that is not queued drops its sender.
+    let _ = calls.try_send(MemberCall::Join(cluster_id, request.into(), sender));
+    response
+        .await
+        .map_err(|_| Status::unavailable("this member is busy or stopping"))
+}
+
+/// Serves a peer listener for a process that is not a member yet.
+pub(crate) async fn serve_joiner(
+    (listener, encryption): (Listener, Encryption),
+    config: Config,
+    dialer: Dialer,
+    joiner: Rc<RefCell<Joiner>>,
+) {
+    let is_required = requires_certificate(&config);
+    let listed = config
+        .initial_cluster
+        .into_values()
+        .map(|urls| MemberInfo::unstarted(0, urls.iter().map(Url::to_string).collect()));
+    let shared = Rc::new((Vec::from_iter(listed), dialer, joiner));
+    let serve_one = move |socket, permit| {
+        let shared = Rc::clone(&shared);
+        async move {
+            let _permit = permit;
+            let Some((socket, names)) =
+                server::secure(socket, encryption, shared.1.tls.as_ref(), &shared.0).await
+            else {
+                return;
+            };
+            let service = service_fn(move |request: Request<Incoming>| {
+                let (joiner, names) = (Rc::clone(&shared.2), names.clone());
+                async move {
+                    let answer = async |request| Ok(joiner.borrow_mut().answer(&request));
+                    Ok::<_, Infallible>(server::unary_response(match request.uri().path() {
+                        PATH => {
+                            serve(request.into_body(), (names.as_deref(), is_required), answer)
+                                .await
+                        }
+                        _ => Err(Status::unavailable(
+                            "it is waiting to join the cluster, and its log says why",
+                        )),
+                    }))
+                }
+            });
+            server::serve_http2(socket, service).await;
+        }
+    };
+    server::accept_each(listener, INBOUND_MAX, serve_one).await;
+}
