@@ -6,6 +6,7 @@ use crate::sync::thread::{self, JoinHandle};
 
 /// What a background thread adds to the niceness of the process. It gets about a tenth of the processor time of a
 /// thread that serves clients, and all of a processor that has nothing else to do.
+#[cfg(target_os = "linux")]
 const NICENESS: i32 = 10;
 
 /// Starts a background thread with this name.
