@@ -7,10 +7,13 @@
 //! There may be no majority, because the cluster has two voters or some are down. Then it is unknown who is right. A
 //! follower that disagrees with its leader in several checks declares itself corrupt, because one serving member is
 //! better than none. It keeps sending its hashes, and resumes serving if a majority turns out to agree with it.
+//! The exception is a leader that is outnumbered by voters that agree with each other. Then the leader gives way and they
+//! do not, because the voter that could complete their majority may be waiting for a snapshot that the leader withholds.
 //!
 //! A corrupt member rejects requests, gives up leadership and refuses leader transfers. It campaigns only after a long
 //! time without a leader: its log is intact, and the others may need it.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -142,6 +145,9 @@ impl CorruptionCheck {
         }
         let is_check = cx.leader() == Some(from);
         if is_check {
+            if self.standing(cx).is_some_and(|(_, it)| it.is_gt()) {
+                self.apply(CheckResult::Sound);
+            }
             let shares_index =
                 |other: &[StateDigest]| other.iter().any(|it| contains(hashes, it.index));
             self.received.retain(|_, other| shares_index(other));
@@ -163,7 +169,7 @@ impl CorruptionCheck {
     }
 
     /// On the leader, starts a check if one is due. On other members, answers the leader's check for the indexes
-    /// applied so far. Returns whether anything was sent.
+    /// applied so far. Returns whether anything was sent or decided.
     pub(super) fn poll(&mut self, cx: &Context, is_raft_leader: bool) -> bool {
         self.leaderless_since = (self.is_corrupt && cx.leader().is_none())
             .then(|| self.leaderless_since.unwrap_or(cx.now));
@@ -175,6 +181,11 @@ impl CorruptionCheck {
         let first = interval.min(cx.config.election_timeout * ELECTION_TIMEOUTS);
         if *self.next_check.get_or_insert(cx.now + first) > cx.now {
             return false;
+        }
+        if let Some((index, Ordering::Less)) = self.standing(cx) {
+            self.next_check = None;
+            self.mark_corrupt(index);
+            return true;
         }
         let hashes = cx.state_machine.borrow().newest_digests(HASHES_SENT);
         self.next_check = Some(cx.now + interval);
@@ -279,6 +290,19 @@ impl CorruptionCheck {
         }
     }
 
+    /// Counts the answers to the check that is ending. Returns the newest index at which a voter has disagreed, and how the
+    /// number of voters with this member's hash compares to the largest number with another one.
+    fn standing(&self, cx: &Context) -> Option<(u64, Ordering)> {
+        let others = Vec::from_iter(self.received.values().map(Vec::as_slice));
+        let own_vote = cx.raft.voter_ids().filter(|id| *id == cx.id).count();
+        let standings = self.sent.iter().filter_map(|hash| {
+            let (same, different) = count(hash, &others);
+            // A single voter outnumbers nobody, not even a learner.
+            (different > 0).then(|| (hash.index, (same + own_vote).max(1).cmp(&different)))
+        });
+        standings.max()
+    }
+
     fn check_own_state(&mut self, cx: &Context) -> CheckResult {
         let voters: Vec<u64> = cx.raft.voter_ids().collect();
         self.received
@@ -332,14 +356,7 @@ fn result(
 ) -> CheckResult {
     let mut disputed = None;
     for hash in own.iter().rev() {
-        let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
-        for other in others {
-            if let Some(other) = other.iter().find(|it| it.index == hash.index) {
-                *counts.entry(other.digest).or_default() += 1;
-            }
-        }
-        let same = counts.remove(&hash.digest).unwrap_or(0);
-        let different = counts.into_values().max().unwrap_or(0);
+        let (same, different) = count(hash, others);
         if 2 * different > voters {
             return CheckResult::Corrupt(hash.index);
         }
@@ -352,6 +369,18 @@ fn result(
         }
     }
     disputed.map_or(CheckResult::Unknown, CheckResult::Disputed)
+}
+
+/// How many of the others have this hash, and the largest number of them that share another one at its index.
+fn count(hash: &StateDigest, others: &[&[StateDigest]]) -> (usize, usize) {
+    let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
+    for other in others {
+        if let Some(other) = other.iter().find(|it| it.index == hash.index) {
+            *counts.entry(other.digest).or_default() += 1;
+        }
+    }
+    let same = counts.remove(&hash.digest).unwrap_or(0);
+    (same, counts.into_values().max().unwrap_or(0))
 }
 
 /// Compares two members at the newest index that both have a hash for. `own` is sorted.

@@ -442,7 +442,7 @@ fn log_corruption(index: u64, by_majority: bool) {
         ),
         false => tracing::error!(
             index,
-            "this member's data differs from its leader's, and no majority confirms either copy, so it rejects writes \
+            "this member's data differs from another member's, and no majority confirms either copy, so it rejects writes \
              and linearizable reads. Start the other members, and keep its data directory until they agree"
         ),
     }

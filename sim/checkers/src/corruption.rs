@@ -57,6 +57,8 @@ impl Reports {
                 format!("it is m{} that differs from the majority", it.member)
             }
             Some(_) if report.by_majority => return Ok(()),
+            // The majority may need a snapshot, which it gets only from another leader.
+            Some(it) if member == it.member && leader == Some(member) => return Ok(()),
             Some(it) if it.has_majority => "it has not waited for the majority".to_owned(),
             Some(it) if member != it.member && leader != Some(it.member) => {
                 "its leader has the same state".to_owned()

@@ -401,11 +401,20 @@ fn a_snapshot_does_not_wait_for_a_voter_that_cannot_apply_without_the_receiver()
 
 #[test]
 fn two_of_four_voters_outvote_a_third_while_the_fourth_needs_a_snapshot() {
+    outvote_while_one_lags(|_, follower| follower);
+}
+
+#[test]
+fn two_of_four_voters_outvote_their_leader_while_the_fourth_needs_a_snapshot() {
+    outvote_while_one_lags(|leader, _| leader);
+}
+
+fn outvote_while_one_lags(pick: impl Fn(u64, u64) -> u64) {
     let mut cluster = Cluster::new(4);
     cluster.pass(Duration::from_secs(5));
     let leader = cluster.leader().expect("a leader");
     let followers = Vec::from_iter((1..=4).filter(|id| *id != leader));
-    let (lagging, wrong) = (followers[0], followers[1]);
+    let (lagging, wrong) = (followers[0], pick(leader, followers[1]));
     cluster.cut_off = vec![lagging];
     cluster.write_in_batches(leader, 1_000..2_000);
     cluster.pass(Duration::from_secs(3));
@@ -414,7 +423,7 @@ fn two_of_four_voters_outvote_a_third_while_the_fourth_needs_a_snapshot() {
     cluster.reconnect_after_write(leader);
     cluster.pass(Duration::from_secs(30));
     assert!(!cluster.snapshots.is_empty());
-    let [one, other] = [leader, lagging].map(|id| cluster.members[&id].state_hash());
+    let [one, other] = [followers[2], lagging].map(|id| cluster.members[&id].state_hash());
     assert_eq!(one, other);
     assert!(cluster.members[&wrong].corruption_check.is_confirmed());
 }

@@ -15,6 +15,8 @@ use crate::files::Files;
 
 /// Values are written in pieces of about this many bytes.
 const WRITE_BYTES: usize = 256 << 10;
+/// Garbage collection reads pieces of about this many bytes.
+const READ_BYTES: u32 = 1 << 20;
 
 /// Builds a set of files. After an error it must be dropped, which releases its new files.
 pub(super) struct ValueWriter<F: Files> {
@@ -73,21 +75,27 @@ impl<F: Files> ValueWriter<F> {
             ..
         } = self.set.value_files[key].clone();
         let read = |bytes: &mut [u8], offset| file.read_at(bytes, offset, Wait::ForDisk);
-        let entries = match value_file::Directory::read(id, read) {
+        let mut entries = match value_file::Directory::read(id, read) {
             Ok(listed) => Vec::from_iter(listed.entries(key)),
             Err(_) => self.entries_in(view, key),
         };
-        let mut value = Vec::new();
-        for (location, checksum) in entries {
-            if self.set.table.get(location.position()) != Some(location) {
-                continue;
-            }
-            value.resize(location.len as usize, 0);
-            if read(&mut value, location.offset.into()).is_ok()
-                && crc32c::crc32c(&value) == checksum
-            {
-                self.push(dir, location.position(), &value)?;
-                live_bytes -= u64::from(location.len);
+        entries.retain(|(it, _)| self.set.table.get(it.position()) == Some(*it));
+        let mut bytes = Vec::new();
+        // The kernel does not read ahead across the gaps, so each value on its own would wait for the disk.
+        for run in entries.chunk_by(|(a, _), (b, _)| a.offset / READ_BYTES == b.offset / READ_BYTES)
+        {
+            let (start, (last, _)) = (run[0].0.offset, run[run.len() - 1]);
+            bytes.resize((last.offset - start) as usize + last.len as usize, 0);
+            let is_read = read(&mut bytes, start.into()).is_ok();
+            for (location, checksum) in run {
+                let value =
+                    &mut bytes[(location.offset - start) as usize..][..location.len as usize];
+                if (is_read || read(value, location.offset.into()).is_ok())
+                    && crc32c::crc32c(value) == *checksum
+                {
+                    self.push(dir, location.position(), value)?;
+                    live_bytes -= u64::from(location.len);
+                }
             }
         }
         self.set.value_files[key].unreadable_bytes = live_bytes;
