@@ -13,6 +13,7 @@ pub mod token;
 
 pub use access::Access;
 pub(crate) use encoding::EncodedAuth;
+pub(crate) use interval_set::IntervalSet;
 pub use store::{AuthStore, ROOT};
 pub use stored::StoredAuth;
 

@@ -62,7 +62,8 @@ impl Position {
 /// In older cluster versions the digest counts the changes of users and roles, but does not cover what they were.
 fn digest_of(state: &StateView) -> u32 {
     let auth = prost::Message::encode_to_vec(&state.auth.encode().unwrap_or_default());
-    crc32c::crc32c_append(state.digest.value(), &auth)
+    let quotas = prost::Message::encode_to_vec(&*state.quotas);
+    crc32c::crc32c_append(state.digest.value(), &[auth, quotas].concat())
 }
 
 /// The information in the name of a backup file. Files of one folder sort in the order in which they were written.

@@ -12,6 +12,7 @@ mod export;
 mod file_chain;
 mod import;
 mod position_order;
+mod raft_metadata;
 mod schema;
 
 #[cfg(test)]
@@ -24,11 +25,12 @@ pub use database::{Contents, Database, Metadata};
 pub use export::{Export, LeaseTime};
 pub use file_chain::FileChain;
 pub use import::{Import, Imported, RevisionCheck};
+pub use raft_metadata::RaftMetadata;
 
 /// The highest revision that is accepted from a file. It leaves enough headroom for the lifetime of any cluster.
 pub const REVISION_MAX: i64 = 1 << 62;
 
 /// The error for bytes that etcd cannot have written. The text says what and where.
-fn invalid(text: impl Into<String>) -> io::Error {
+pub(crate) fn invalid(text: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text.into())
 }

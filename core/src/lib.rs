@@ -14,6 +14,7 @@
 //! | [`raft`] | raft, by openraft |
 //! | [`peers`] | the messages of a connection between members, as bytes |
 //! | [`etcd_snapshot`] | etcd's snapshots as bytes |
+//! | [`conversion`] | how the data directories of a stopped etcd cluster become a checkpoint |
 //! | [`backup`] | which backups a member writes and deletes, and which a restore reads |
 //! | [`watch`] | which watcher receives which event |
 //! | [`joiner`] | how a process without usable data bootstraps or joins a cluster |
@@ -31,6 +32,7 @@ pub mod api;
 pub mod auth;
 pub mod backup;
 pub mod config;
+pub mod conversion;
 pub mod etcd_snapshot;
 pub mod flight_recorder;
 pub mod joiner;

@@ -251,6 +251,9 @@ impl State {
             }
             Request::Publish(attributes) => Ok(self.publish(attributes)?),
             Request::NewHistory(history) => Ok(self.begin_history(history.id)),
+            Request::CutOver(it) => Ok(CommandResponse::CutOver {
+                is_recorded: self.cluster.cut_over(it.revision, self.kv.revision()),
+            }),
             Request::LeaseGrant(grant) => self.grant_lease(index, grant, command.caller()),
             Request::LeaseRevoke(revoke) => Ok(CommandResponse::LeaseRevoked(
                 self.kv.revoke_lease(revoke.id, changes)?,

@@ -16,18 +16,18 @@ mod status;
 
 use std::sync::Arc;
 
-use metastore_core::api::command::Request as ReplicatedRequest;
+use metastore_core::api::command::{CutOver, Request as ReplicatedRequest};
 use metastore_core::api::join::MemberList;
 use metastore_core::api::response::CommandResponse;
 use metastore_core::state::prefix_quota::QUOTAS_MAX;
 use metastore_core::state::published::Published;
 use metastore_proto::metastorepb::admin_server::Admin;
 use metastore_proto::metastorepb::{
-    Alarm, DrainRequest, DrainResponse, KeyHistoryRequest, KeyHistoryResponse, ListAccessesRequest,
-    ListAccessesResponse, ListKeysRequest, ListKeysResponse, ListLeasesRequest, ListLeasesResponse,
-    ListWatchersRequest, ListWatchersResponse, OverviewRequest, OverviewResponse, PrefixUsage,
-    Quotas, QuotasResponse, RebalanceRequest, RebalanceResponse, SpaceHistoryRequest,
-    SpaceHistoryResponse,
+    Alarm, CutOverRequest, CutOverResponse, DrainRequest, DrainResponse, KeyHistoryRequest,
+    KeyHistoryResponse, ListAccessesRequest, ListAccessesResponse, ListKeysRequest,
+    ListKeysResponse, ListLeasesRequest, ListLeasesResponse, ListWatchersRequest,
+    ListWatchersResponse, OverviewRequest, OverviewResponse, PrefixUsage, Quotas, QuotasResponse,
+    RebalanceRequest, RebalanceResponse, SpaceHistoryRequest, SpaceHistoryResponse,
 };
 use metastore_proto::peer::admin_request::Query;
 use tonic::{Request, Response, Status};
@@ -165,10 +165,30 @@ impl Admin for AdminService {
             .map(Response::new)
     }
 
-    async fn rebalance(&self, _: Request<RebalanceRequest>) -> Reply<RebalanceResponse> {
-        drain::rebalance(&self.admin, &self.request)
-            .await
-            .map(Response::new)
+    async fn cut_over(&self, request: Request<CutOverRequest>) -> Reply<CutOverResponse> {
+        let revision = request.into_inner().revision;
+        let command = self
+            .request
+            .command(ReplicatedRequest::CutOver(CutOver { revision }));
+        let CommandResponse::CutOver { is_recorded: true } = self.request.propose(command).await?
+        else {
+            return Err(Status::failed_precondition(format!(
+                "the store is not at revision {revision}"
+            )));
+        };
+        self.request
+            .log_change("recorded the cut-over of a migration");
+        Ok(Response::new(CutOverResponse {}))
+    }
+
+    async fn rebalance(&self, request: Request<RebalanceRequest>) -> Reply<RebalanceResponse> {
+        drain::rebalance(
+            &self.admin,
+            &self.request,
+            request.into_inner().keep_connections,
+        )
+        .await
+        .map(Response::new)
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use metastore_proto::peer::Surplus;
 use parking_lot::Mutex;
 use slab::Slab;
 
@@ -83,23 +84,26 @@ impl Clients {
         self.0.lock().drain.take().is_some()
     }
 
-    /// Closes connections that have at most `streams` streams in total, and at most `connections` connections that have
-    /// none. Returns how many it closed.
-    pub(crate) fn shed(&self, mut streams: usize, mut connections: usize) -> usize {
+    /// Moves at most so many streams, and connections without streams that make at most so many calls. Idle connections
+    /// stay. Returns the number of connections that are affected.
+    pub(crate) fn shed(&self, mut surplus: Surplus) -> usize {
         let (mut open, order) = (self.list(), RandomState::new());
         // Otherwise every round would begin with the same clients, which may have nowhere else to go.
         open.sort_by_cached_key(|it| order.hash_one(Arc::as_ptr(it)));
         open.retain(|it| {
             let (left, cost) = match it.shutdown.movable_streams() {
-                0 => (&mut connections, 1),
-                count => (&mut streams, count),
+                0 => (&mut surplus.calls_per_second, it.call_rate.per_second()),
+                count => (&mut surplus.streams, count as u64),
             };
-            let is_shed = cost <= *left && !it.shutdown.has_begun();
+            let is_shed = (1..=*left).contains(&cost) && !it.shutdown.has_begun();
             *left -= if is_shed { cost } else { 0 };
             is_shed
         });
         for connection in &open {
-            self.close_after(connection, random_part(SHED_JITTER), None);
+            match surplus.keep_connections {
+                true => connection.shutdown.move_streams(),
+                false => self.close_after(connection, random_part(SHED_JITTER), None),
+            }
         }
         open.len()
     }

@@ -84,6 +84,8 @@ pub struct Config {
     pub listen_client_http_urls: Vec<Url>,
     /// Listeners for metrics and probes only.
     pub listen_metrics_urls: Vec<Url>,
+    /// Listeners for clients that are opened after the cut-over of a migration.
+    pub take_over_client_urls: Vec<Url>,
     /// The URLs at which other members connect. At least one.
     pub initial_advertise_peer_urls: Vec<Url>,
     /// The URLs at which clients connect. At least one.

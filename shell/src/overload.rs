@@ -5,6 +5,7 @@
 
 mod budget;
 mod call;
+mod call_rate;
 mod connection;
 mod login_queue;
 mod time_slice;

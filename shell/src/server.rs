@@ -13,6 +13,7 @@
 //! | `read-small`, `read-large` | read values and old entries for the member, see `disk/read_threads.rs` |
 //! | `disk-monitor` | scrubs the value files and watches the free space, see `server/disk_monitor.rs` |
 //! | `membership` | reloads the list of members in the state `auto`, see `server/membership_monitor.rs` |
+//! | `take-over` | opens etcd's former addresses after a migration, see `server/take_over.rs` |
 //! | `backup` | writes and checks backups, see `backup.rs` |
 //! | `snapshot` | encodes one snapshot, see `snapshot/stream.rs` |
 //! | `drop` | frees replaced views |
@@ -38,6 +39,7 @@ mod http2_response;
 mod membership_monitor;
 mod options;
 mod router;
+mod take_over;
 mod tasks;
 mod threads;
 
@@ -217,19 +219,25 @@ impl Server {
     }
 
     /// Starts a member and returns when it serves. Each port 0 in `config` is replaced with the port that was chosen.
-    /// `retired` is the id with which an earlier process has stopped to rejoin.
+    /// `retired` is the id with which an earlier process has stopped to rejoin. `convert` runs before the data directory
+    /// is opened, and must leave it free of etcd's data.
     ///
     /// # Errors
     /// The listeners are opened first, so a port in use leaves the data untouched.
-    pub fn start(config: &mut Config, retired: Option<u64>) -> Result<Self, StartError> {
+    pub fn start(
+        config: &mut Config,
+        retired: Option<u64>,
+        convert: fn(&Config) -> anyhow::Result<()>,
+    ) -> Result<Self, StartError> {
         metrics::start(config);
         let (stop, stopped) = channel();
         let signals_end_at_once = threads::spawn_signals(stop.clone())?;
+        convert(config).map_err(|it| StartError::Data(format!("{it:#}")))?;
         let mut listeners = Listeners::open(config)?;
         let limits = connection_limits::raise_file_limit()?;
         let (origin, mut data) = (Instant::now(), DataDir::open(&config.data_dir)?);
-        let (mut shared, bootstrap, opened) = prepare(config, &mut data, retired, limits)?;
-        let (memory, client_tls) = (shared.memory, shared.client_tls.take());
+        let (shared, bootstrap, opened) = prepare(config, &mut data, retired, limits)?;
+        let (memory, client_tls) = (shared.memory, shared.client_tls.clone());
         let identity = &bootstrap.identity;
         let backups = open_backups(config, identity, &data)?;
         let (calls, receiver) = queue::new();
@@ -411,7 +419,8 @@ impl Shared {
         Dispatcher {
             admin: Arc::new(AdminState::new(
                 context.clone(),
-                config.console,
+                config,
+                self.client_tls,
                 self.dialer,
                 connectivity.clone(),
                 self.queries,

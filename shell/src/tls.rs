@@ -91,6 +91,11 @@ impl Tls {
         }))))
     }
 
+    /// The certificate that this side presents to incoming connections, as DER.
+    pub(crate) fn certificate(&self) -> Option<Vec<u8>> {
+        self.0.files.lock().certificate()
+    }
+
     /// Performs the handshake of an incoming connection. Also returns the names in the client's verified certificate,
     /// if this side uses them. Failures are logged.
     pub(crate) async fn accept(

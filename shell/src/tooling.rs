@@ -6,6 +6,8 @@ pub use crate::cluster::ids::{ClusterIds, initial_ids};
 pub use crate::cluster::peer_urls::check_advertised;
 pub use crate::flight_recorder::ring::{FrameFile, Recording, Segment};
 pub use crate::memory::index_bytes_max;
+pub use crate::peers::convert::ConversionPeers;
+pub use crate::peers::local_task::block_on;
 pub use crate::snapshot::{HASH_BYTES, stream as snapshot_stream};
 pub use crate::tls::client_config;
 
@@ -16,4 +18,9 @@ use crate::transport::listeners::{self, ListenError};
 pub fn check_listeners(config: &Config) -> Result<(), ListenError> {
     let _clients = listeners::client_listeners(config)?;
     listeners::peer_listeners(config).map(drop)
+}
+
+/// Whether a DER certificate is valid for a host name or address.
+pub fn certificate_names(certificate: &[u8], host: &str) -> bool {
+    crate::tls::Names::of(certificate).include(host)
 }

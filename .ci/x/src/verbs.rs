@@ -81,6 +81,7 @@ pub(crate) fn nightly(arguments: &[String]) -> Outcome {
         at_root("target/release/metastore").display().to_string(),
     )
     .run()?;
+    Child::new("bash", ".ci/deployment/run control_plane").run()?;
     crate::fuzz::fuzz(&words("all 120"))
 }
 

@@ -68,6 +68,17 @@ pub enum Request {
     /// the origin.)
     #[prost(message, tag = "16")]
     NewHistory(NewHistory),
+    /// Records that a live migration to this cluster is complete.
+    #[prost(message, tag = "17")]
+    CutOver(CutOver),
+}
+
+/// The end of a live migration. It takes effect only if the store is still at the revision that was verified.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct CutOver {
+    /// The last revision of the source.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
 }
 
 /// Marks a fork in the log: other members may have continued the preceding log differently.
@@ -263,6 +274,7 @@ impl Command {
             12 => AlarmChange::decode(rest).map(Request::Alarm),
             13 => Quotas::decode(rest).map(Request::Quotas),
             16 => NewHistory::decode(rest).map(Request::NewHistory),
+            17 => CutOver::decode(rest).map(Request::CutOver),
             _ => return Err(CommandError::Unknown),
         };
         let request = request.map_err(CommandError::Malformed)?;
@@ -378,6 +390,7 @@ impl fmt::Display for Command {
             Request::Alarm(_) => "alarm",
             Request::Quotas(_) => "quotas",
             Request::NewHistory(_) => "new_history",
+            Request::CutOver(_) => "cut_over",
         })
     }
 }

@@ -82,6 +82,11 @@ pub enum CommandResponse {
     MemberAnnounced,
     /// A new history has begun.
     HistoryBegun,
+    /// A cut-over was proposed.
+    CutOver {
+        /// False if the store was at another revision.
+        is_recorded: bool,
+    },
     /// The response to granting a lease.
     LeaseGranted(LeaseGrantResponse),
     /// The response to revoking a lease, by a client or on expiry.

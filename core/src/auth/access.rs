@@ -172,9 +172,11 @@ impl<'a> Check<'a> {
             Request::Txn(txn) => self.txn(txn),
             Request::LeaseGrant(_) => self.identity().map(drop),
             Request::LeaseRevoke(revoke) => self.write_lease(revoke.id),
-            Request::Compact(_) | Request::Auth(_) | Request::Alarm(_) | Request::Quotas(_) => {
-                self.root()
-            }
+            Request::Compact(_)
+            | Request::Auth(_)
+            | Request::Alarm(_)
+            | Request::Quotas(_)
+            | Request::CutOver(_) => self.root(),
             // No client can send these: members make them.
             Request::Publish(_)
             | Request::NewHistory(_)

@@ -7,7 +7,7 @@ use crate::api::key::{KeyRange, Keys};
 /// An immutable set of keys. A lookup takes logarithmic time and mostly compares integers instead of byte strings.
 #[derive(Default)]
 #[cfg_attr(feature = "simulation", derive(Debug, PartialEq))]
-pub(super) struct IntervalSet {
+pub(crate) struct IntervalSet {
     intervals: Vec<Interval>,
     /// What the starts of all intervals begin with.
     prefix: Box<[u8]>,
@@ -28,7 +28,7 @@ struct Interval {
 
 impl IntervalSet {
     /// Builds the union of `ranges`, which must all be non-empty.
-    pub(super) fn new<'a>(ranges: impl Iterator<Item = KeyRange<'a>>) -> Self {
+    pub(crate) fn new<'a>(ranges: impl Iterator<Item = KeyRange<'a>>) -> Self {
         let mut ranges: Vec<KeyRange> = ranges.collect();
         ranges.sort_by_key(KeyRange::start);
         let mut intervals: Vec<Interval> = Vec::new();
@@ -80,7 +80,7 @@ impl IntervalSet {
     }
 
     /// Whether the set contains every key of `range`. As in etcd, an empty range is covered if its start is.
-    pub(super) fn covers(&self, range: KeyRange<'_>) -> bool {
+    pub(crate) fn covers(&self, range: KeyRange<'_>) -> bool {
         self.find(range.start())
             .is_some_and(|interval| match (range, &interval.end) {
                 (KeyRange::One(_), _) | (_, None) => true,

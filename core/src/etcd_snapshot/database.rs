@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use metastore_proto::metastorepb::Quotas;
 use metastore_proto::mvccpb::KeyValue;
 use prost::Message;
 
@@ -12,6 +13,7 @@ use crate::api::lease::{LeaseTerms, TTL_SECONDS_MAX};
 use crate::auth::{AuthStore, StoredAuth};
 use crate::mvcc::record::{Position, PutNumbers, RecordPacker};
 use crate::mvcc::{NEVER_COMPACTED, Record, stored};
+use crate::state::prefix_quota;
 
 /// Half of what a record can hold.
 const VERSION_MAX: i64 = 1 << 47;
@@ -43,6 +45,8 @@ pub struct Metadata {
     pub leases: BTreeMap<i64, LeaseTerms>,
     /// Users and roles.
     pub auth: AuthStore,
+    /// The prefix quotas and rate limits, which only MetaStore writes.
+    pub quotas: Quotas,
 }
 
 impl<'a> Database<'a> {
@@ -75,6 +79,7 @@ impl<'a> Database<'a> {
         }
         let (storage_version, compact_revision) = read_meta(&mut reader)?;
         let (leases, auth) = (read_leases(&mut reader)?, read_auth(&mut reader)?);
+        let quotas = read_quotas(&mut reader)?;
         Ok((
             Self { reader, bucket },
             Metadata {
@@ -82,6 +87,7 @@ impl<'a> Database<'a> {
                 compact_revision,
                 leases,
                 auth,
+                quotas,
             },
         ))
     }
@@ -226,6 +232,14 @@ fn read_auth(reader: &mut Reader<'_>) -> io::Result<AuthStore> {
         Ok(())
     })?;
     Ok(AuthStore::from_stored(auth))
+}
+
+fn read_quotas(reader: &mut Reader<'_>) -> io::Result<Quotas> {
+    let stored = read_by_name(reader, schema::EXTENSIONS)?
+        .remove(schema::QUOTAS)
+        .unwrap_or_default();
+    prefix_quota::changed(&Quotas::default(), &stored)
+        .ok_or_else(|| invalid("it has too many quotas"))
 }
 
 fn read_by_name<T: Message + Default>(

@@ -104,6 +104,13 @@ impl<'a> Export<'a> {
         writer.end_bucket("members")?;
         writer.end_bucket("members_removed")?;
         self.meta(&mut writer)?;
+        if self.state.quotas.encoded_len() > 0 {
+            writer.put(
+                schema::QUOTAS.as_bytes(),
+                &self.state.quotas.encode_to_vec(),
+            )?;
+            writer.end_bucket(schema::EXTENSIONS)?;
+        }
         writer.finish()
     }
 

@@ -86,6 +86,23 @@ impl FileChain {
         }
     }
 
+    /// Continues the files with changes from elsewhere. `apply` gets the revision and the metadata so far, and returns the
+    /// new records in order.
+    ///
+    /// # Panics
+    /// If no file was read.
+    pub fn extend(
+        &mut self,
+        apply: impl FnOnce(i64, &mut Metadata) -> io::Result<Vec<Record>>,
+    ) -> io::Result<Vec<Record>> {
+        let records = apply(
+            self.revision,
+            self.metadata.as_mut().expect("a file was read"),
+        )?;
+        self.revision = records.last().map_or(self.revision, Record::mod_revision);
+        Ok(records)
+    }
+
     /// The revision at the end of the last file.
     pub fn revision(&self) -> i64 {
         self.revision

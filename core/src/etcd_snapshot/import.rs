@@ -1,7 +1,7 @@
 //! Converts etcd's records into a checkpoint. If they pass the checks of both passes, a member can start from the
 //! result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Seek, Write};
 
 use prost::Message;
@@ -174,21 +174,38 @@ impl<W: Write + Seek> Import<W> {
         leases
             .values()
             .for_each(|it| hash.update(it.encode_length_delimited_to_vec()));
+        hash.update(self.metadata.quotas.encode_to_vec());
         Ok(format!("{:x}", hash.finalize()))
     }
 
     /// Finishes the checkpoint as the initial state of a new cluster. `members` maps the id of each voter to its peer
     /// URLs, and must not be empty.
-    pub fn finish(mut self, members: &BTreeMap<u64, Vec<String>>) -> io::Result<Imported> {
+    pub fn finish(self, members: &BTreeMap<u64, Vec<String>>) -> io::Result<Imported> {
+        self.finish_with_learners(members, &BTreeSet::new())
+    }
+
+    /// Like [`Import::finish`], where some of the members, but not all, are learners.
+    pub fn finish_with_learners(
+        mut self,
+        members: &BTreeMap<u64, Vec<String>>,
+        learners: &BTreeSet<u64>,
+    ) -> io::Result<Imported> {
         self.end_key()?;
         let Metadata {
             compact_revision,
             leases,
             auth,
+            quotas,
             ..
         } = self.metadata;
         self.imported.leases = leases.len();
-        let extra = raft::restored_metadata(members, leases.into_values().collect(), &auth);
+        let extra = raft::restored_metadata(
+            members,
+            learners,
+            leases.into_values().collect(),
+            &auth,
+            quotas,
+        );
         self.writer
             .finish(self.imported.revision, compact_revision, &extra)?;
         Ok(self.imported)

@@ -9,6 +9,9 @@ pub(super) const META: &str = "meta";
 /// A bucket that etcd does not have. It replaces [`KEY`] in an incremental file, so that no tool mistakes the file for
 /// a complete snapshot.
 pub(super) const KEY_CHANGES: &str = "keyChanges";
+/// A bucket that etcd does not have and ignores, and the key of the quotas in it.
+pub(super) const EXTENSIONS: &str = "metastore";
+pub(super) const QUOTAS: &str = "quotas";
 
 // In the bucket `auth`.
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";

@@ -79,6 +79,7 @@ fn import(mut records: Vec<Record>, metadata: Metadata) -> io::Result<State> {
 
 fn compacted_at(compact_revision: i64) -> Metadata {
     Metadata {
+        quotas: Default::default(),
         storage_version: String::new(),
         compact_revision,
         leases: BTreeMap::new(),

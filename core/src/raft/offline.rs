@@ -1,7 +1,8 @@
 //! Raft support for tools that work on data without a running member: restore, check and replay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use metastore_proto::metastorepb::Quotas;
 use openraft::entry::RaftEntry;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership};
@@ -32,8 +33,10 @@ fn restored_position() -> LogId {
 /// The metadata of the checkpoint that all members of a restored cluster start from.
 pub(crate) fn restored_metadata(
     members: &BTreeMap<u64, Vec<String>>,
+    learners: &BTreeSet<u64>,
     leases: Vec<LeaseTerms>,
     auth: &AuthStore,
+    quotas: Quotas,
 ) -> Vec<u8> {
     let peers: BTreeMap<_, _> = members
         .iter()
@@ -42,12 +45,12 @@ pub(crate) fn restored_metadata(
                 *id,
                 Peer {
                     urls: urls.clone(),
-                    added_as_voter: true,
+                    added_as_voter: !learners.contains(id),
                 },
             )
         })
         .collect();
-    let membership = Membership::new(vec![members.keys().copied().collect()], peers)
+    let membership = Membership::new(vec![&members.keys().copied().collect() - learners], peers)
         .expect("all voters are members");
     let last_log_id = Some(restored_position());
     let meta = SnapshotMeta {
@@ -58,6 +61,7 @@ pub(crate) fn restored_metadata(
         meta: codec::encode(&meta),
         leases,
         auth: auth.encode(),
+        quotas: Some(quotas).filter(|it| it.encoded_len() > 0),
         cluster: ClusterState {
             version: VERSION,
             ..ClusterState::default()
@@ -94,6 +98,15 @@ pub fn replay(
         .iter()
         .try_for_each(|it| data.apply_offline(it))?;
     Ok(data.state)
+}
+
+impl RecoveredLog {
+    /// The term and index of the last entry, or zeros. Among the stopped members of a cluster, the log with the highest pair
+    /// has every committed entry.
+    pub fn last_position(&self) -> (u64, u64) {
+        let last = self.entries.last().map(RaftEntry::log_id).max(self.purged);
+        last.map_or((0, 0), |it| (it.committed_leader_id().term, it.index()))
+    }
 }
 
 impl StateMachineData {

@@ -27,7 +27,12 @@ use crate::api::command::{MemberAttributes, Request};
 /// | 3 | after 0.1 | ids of data directories and of the history, space is checked at apply |
 /// | 4 | after 0.1 | large values do not count against the memory quota; value files and their repair |
 /// | 5 | after 0.1 | the desired list of members |
-pub const VERSION: u32 = 5;
+/// | 6 | after 0.1 | the cut-over of a migration; the marker `member/snap/db` |
+pub const VERSION: u32 = 6;
+
+/// The first cluster version in which data directories have a marker in the place of etcd's database. Older releases take
+/// such a directory for etcd's.
+pub const MARKER_SINCE: u32 = 6;
 
 /// The first cluster version in which members write value files and evict values.
 pub const VALUE_FILES_SINCE: u32 = 4;
@@ -50,6 +55,9 @@ pub struct ClusterState {
     /// operators change the membership.
     #[prost(string, tag = "4")]
     pub desired_list: String,
+    /// The revision at which a live migration to this cluster ended, or 0.
+    #[prost(int64, tag = "5")]
+    pub cut_over_revision: i64,
 }
 
 impl ClusterState {
@@ -68,6 +76,7 @@ impl ClusterState {
             Request::Auth(_) | Request::Login(_) | Request::Alarm(_) => 1,
             Request::Quotas(_) => 2,
             Request::NewHistory(_) => 3,
+            Request::CutOver(_) => 6,
         };
         self.version >= needed
     }
@@ -106,6 +115,15 @@ impl ClusterState {
         if agreeing == members.len() || is_changed && 2 * agreeing > members.len() {
             self.desired_list = list;
         }
+    }
+
+    /// Records a cut-over if nothing was written since its verification. Returns whether it is recorded, so that a repeated
+    /// request succeeds too.
+    pub(super) fn cut_over(&mut self, verified_revision: i64, revision: i64) -> bool {
+        if verified_revision == revision {
+            self.cut_over_revision = revision;
+        }
+        verified_revision > 0 && self.cut_over_revision == verified_revision
     }
 
     /// Raises or disarms an alarm. Returns whether it was active before.

@@ -19,7 +19,7 @@ use crate::api::error::{PrefixFull, SpaceError};
 pub const QUOTAS_MAX: usize = 1024;
 
 /// The quotas after a change, sorted by prefix and by user. `None` if there would be more than [`QUOTAS_MAX`].
-pub(super) fn changed(quotas: &Quotas, change: &Quotas) -> Option<Quotas> {
+pub(crate) fn changed(quotas: &Quotas, change: &Quotas) -> Option<Quotas> {
     let prefixes = quotas.prefixes.iter().chain(&change.prefixes);
     let prefixes: BTreeMap<&[u8], &PrefixQuota> = prefixes.map(|it| (&*it.prefix, it)).collect();
     let users = quotas.users.iter().chain(&change.users);

@@ -8,6 +8,7 @@ mod check;
 mod connection;
 mod drain;
 mod enable_auth;
+mod export;
 mod health;
 mod migrate;
 mod quota;
@@ -27,6 +28,7 @@ use anyhow::{Result, bail};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use metastore_server::config::{self, Action, Config};
 
+pub(crate) use self::migrate::stop_with_parent;
 use crate::snapshot::progress;
 
 /// How often a command checks a condition that it is waiting for.
@@ -54,6 +56,7 @@ enum Command {
 #[derive(Subcommand)]
 enum Snapshot {
     Save(save::Save),
+    Export(export::Export),
     Restore(restore::Restore),
     Status(status::Status),
     List(status::List),
@@ -79,7 +82,9 @@ pub(crate) fn run() -> Result<()> {
     if matches!(
         command,
         Command::Migrate(_)
-            | Command::Snapshot(Snapshot::Save(_) | Snapshot::Restore(_) | Snapshot::List(_))
+            | Command::Snapshot(
+                Snapshot::Save(_) | Snapshot::Export(_) | Snapshot::Restore(_) | Snapshot::List(_)
+            )
     ) {
         progress::catch_signals()?;
     }
@@ -90,6 +95,7 @@ pub(crate) fn run() -> Result<()> {
         match command {
             Command::Snapshot(Snapshot::Save(it)) => until_signal(it.run()).await,
             Command::Snapshot(Snapshot::Restore(it)) => until_signal(it.run()).await,
+            Command::Snapshot(Snapshot::Export(it)) => until_signal(it.run()).await,
             Command::Snapshot(Snapshot::List(it)) => until_signal(it.run()).await,
             Command::Snapshot(Snapshot::Status(it)) => it.run(),
             Command::Migrate(it) => it.run().await,

@@ -10,6 +10,7 @@ macro_rules! say {
 }
 
 mod commands;
+mod etcd_data;
 mod help;
 mod snapshot;
 
@@ -124,12 +125,13 @@ fn start_log(config: &Config) -> Result<()> {
 
 fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
     start_log(&config)?;
+    commands::stop_with_parent()?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
     tracing::info!(name = config.name, data_dir = %config.data_dir.display(), "starting an etcd server");
     let retired = env::var(RETIRED).ok().and_then(|it| it.parse().ok());
-    let server = match Server::start(&mut config, retired) {
+    let server = match Server::start(&mut config, retired, etcd_data::convert) {
         Err(StartError::Rejoins(id)) => return rejoin(id),
         started => started.map_err(without_sources)?,
     };

@@ -95,6 +95,11 @@ impl CallError {
         }
     }
 
+    /// Whether the server lacks the method, as etcd lacks those of the Admin service.
+    pub fn is_unimplemented(&self) -> bool {
+        self.status.code() == Code::Unimplemented
+    }
+
     /// Whether the connection was refused, which means that nothing listens at the endpoint.
     pub fn is_refused(&self) -> bool {
         anyhow::Chain::new(&self.status)

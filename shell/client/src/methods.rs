@@ -80,4 +80,5 @@ unary! {
     Admin AdminClient::set_quotas(Quotas) -> QuotasResponse;
     Admin AdminClient::drain(DrainRequest) -> DrainResponse;
     Admin AdminClient::rebalance(RebalanceRequest) -> RebalanceResponse;
+    Admin AdminClient::cut_over(CutOverRequest) -> CutOverResponse;
 }

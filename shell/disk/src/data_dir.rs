@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::directories;
 use crate::files::{Files, Lock, RealFiles, read_whole, write_atomically};
 
+pub mod etcd;
 mod replacement;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,8 @@ mod tests;
 ///                           durable, so data without this file belongs to no member
 ///            member/wal/    the WAL, and the file `peers` with the ids of the other members' data directories
 ///            member/snap/   checkpoints
+///            member/snap/db a marker that stops etcd, and shows installers a member with data
+///            etcd-*/        the files of the etcd member that this one was converted from
 ///            joining        the id under which a process is asking to join
 ///            replaced-*/    the files of a former member, which are never read or deleted
 /// ```
@@ -146,10 +149,8 @@ pub enum DataDirError {
     },
     /// etcd created it.
     #[error(
-        "data directory {path}: it holds the data of an etcd member, which is not read directly; stop etcd, run \
-         `metastore snapshot restore {path}/member/snap/db --skip-hash-check --data-dir NEW` with this member's \
-         --name and --initial-* flags, and start with --data-dir NEW; in a cluster, restore the same file on every \
-         member, choosing the one with the highest revision in `metastore snapshot status`"
+        "data directory {path}: it holds the data of an etcd member; start MetaStore on it with that member's flags to \
+         convert it"
     )]
     OfEtcd {
         /// The path.
@@ -381,11 +382,6 @@ fn check_owner(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(failed("look at", root, error)),
     }
-    if exists(files, &root.join("member/snap/db"))? {
-        return Err(DataDirError::OfEtcd {
-            path: root.to_owned(),
-        });
-    }
     let version = root.join("version");
     match read_whole(files, &version) {
         Ok(text) if text == format!("{LAYOUT_VERSION}\n").as_bytes() => Ok(()),
@@ -397,6 +393,11 @@ fn check_owner(files: &impl Files, root: &Path) -> Result<(), DataDirError> {
         }),
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(failed("read", &version, error))
+        }
+        Err(_) if exists(files, &root.join(etcd::DATABASE))? && !etcd::has_marker(root) => {
+            Err(DataDirError::OfEtcd {
+                path: root.to_owned(),
+            })
         }
         Err(_) if exists(files, &root.join("member"))? => Err(DataDirError::Foreign {
             path: root.to_owned(),

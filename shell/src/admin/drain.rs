@@ -20,6 +20,9 @@ const JITTER_MAX: Duration = Duration::from_secs(3600);
 /// How often a draining member looks whether it leads.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Fewer calls a second are no load, and are too few to compare.
+const CALL_RATE_MIN: u64 = 30;
+
 /// The addresses that are named of the connections that are left.
 const NAMED_MAX: usize = 3;
 
@@ -141,16 +144,20 @@ fn lack_of_quorum(id: u64, members: &[MemberStatus]) -> Option<String> {
     ))
 }
 
-/// Runs one round of rebalancing, in which each member closes the connections that it has above the mean.
+/// Runs one round of rebalancing, in which each member sheds the streams and calls that it has above the mean.
 pub(super) async fn rebalance(
     admin: &AdminState,
     operator: &AdmittedRequest,
+    keep_connections: bool,
 ) -> Result<RebalanceResponse, Status> {
     operator.call.connection.is_operator.store(true, Relaxed);
     let members = serving(admin).await?;
+    let is_balanced = members
+        .iter()
+        .all(|it| surplus_of(it.id, &members, false) == Surplus::default());
     let shed = |id| {
-        let surplus = surplus_of(id, &members);
-        (surplus != Surplus::default()).then_some(Query::Shed(surplus))
+        let surplus = surplus_of(id, &members, keep_connections);
+        (surplus.streams + surplus.calls_per_second > 0).then_some(Query::Shed(surplus))
     };
     let answers = members::ask(admin, |it| shed(it.id)).await?;
     let closed = answers
@@ -158,14 +165,22 @@ pub(super) async fn rebalance(
         .flat_map(|(_, it)| it)
         .map(|it| it.closed)
         .sum();
-    Ok(RebalanceResponse { members, closed })
+    Ok(RebalanceResponse {
+        members,
+        closed,
+        is_balanced,
+    })
 }
 
-/// The connections and streams that this member has above the mean, computed from the statuses that it fetches itself.
-pub(super) async fn own_surplus(admin: &AdminState) -> Result<Surplus, Status> {
+/// The streams and calls that this member has above the mean, computed from the statuses that it fetches itself.
+pub(super) async fn own_surplus(
+    admin: &AdminState,
+    keep_connections: bool,
+) -> Result<Surplus, Status> {
     Ok(surplus_of(
         admin.context.ids.member_id,
         &serving(admin).await?,
+        keep_connections,
     ))
 }
 
@@ -176,11 +191,17 @@ async fn serving(admin: &AdminState) -> Result<Vec<MemberStatus>, Status> {
     Ok(members)
 }
 
-fn surplus_of(id: u64, members: &[MemberStatus]) -> Surplus {
-    let member = members.iter().find(|it| it.id == id);
+fn surplus_of(id: u64, members: &[MemberStatus], keep_connections: bool) -> Surplus {
+    // Streams cannot move to a member that no client is connected to.
+    let can_move = !keep_connections || members.iter().all(|it| it.connections > 0);
+    let member = members.iter().find(|it| it.id == id && can_move);
     member.map_or_else(Surplus::default, |member| Surplus {
         streams: surplus(members, member, |it| it.streams),
-        connections: surplus(members, member, |it| it.connections),
+        calls_per_second: match keep_connections || member.calls_per_second < CALL_RATE_MIN {
+            true => 0,
+            false => surplus(members, member, |it| it.calls_per_second),
+        },
+        keep_connections,
     })
 }
 

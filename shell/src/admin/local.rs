@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use metastore_proto::etcdserverpb::AlarmType;
-use metastore_proto::metastorepb::{MemberStatus, Watchers};
+use metastore_proto::metastorepb::{MemberSettings, MemberStatus, Watchers};
 use metastore_proto::peer::AdminResponse;
 use metastore_proto::peer::admin_request::Query;
 
@@ -13,6 +13,7 @@ use crate::metrics;
 use crate::peers::admin::AdminResult;
 use crate::services::maintenance::quota_in_force;
 use crate::services::watch_streams;
+use crate::tls::Tls;
 
 const WATCHERS_MAX: usize = 500;
 
@@ -25,7 +26,6 @@ const RENEWALS_MAX: usize = LISTED_MAX * (QUEUE_MAX + 1);
 
 pub(super) async fn answer(admin: &AdminState, query: Query) -> AdminResult {
     let mut response = AdminResponse::default();
-    let count = |number| usize::try_from(number).unwrap_or(usize::MAX);
     match query {
         Query::Status(_) => response.status = Some(status(admin)),
         Query::Watchers(_) => response.watchers = watchers(admin).await,
@@ -35,11 +35,7 @@ pub(super) async fn answer(admin: &AdminState, query: Query) -> AdminResult {
         Query::Accesses(request) => {
             response.accesses = accesses::search(&admin.context, request).await?
         }
-        Query::Shed(surplus) => {
-            let clients = &admin.clients;
-            response.closed =
-                clients.shed(count(surplus.streams), count(surplus.connections)) as u64;
-        }
+        Query::Shed(surplus) => response.closed = admin.clients.shed(surplus) as u64,
     }
     Ok(response)
 }
@@ -75,6 +71,15 @@ fn status(admin: &AdminState) -> MemberStatus {
         watchers: metrics::WATCHERS.get().unsigned_abs(),
         slow_watchers: metrics::SLOW_WATCHERS.get().unsigned_abs(),
         is_draining: admin.clients.drain().is_some(),
+        calls_per_second: connections.iter().map(|it| it.call_rate.per_second()).sum(),
+        settings: Some(MemberSettings {
+            certificate: admin
+                .client_tls
+                .as_ref()
+                .and_then(Tls::certificate)
+                .unwrap_or_default(),
+            ..admin.settings.clone()
+        }),
         list_problem: admin.membership_log.list_problem(),
         has_damaged_values: published.view.files().has_known_damage(),
         is_disk_stalled: published.wal_stalled_for.is_some(),

@@ -42,7 +42,13 @@ async fn answer_peer(
     {
         query if is_authenticated || is_open => answer(admin, query).await,
         query @ Query::Status(_) => answer(admin, query).await,
-        Query::Shed(_) => answer(admin, Query::Shed(drain::own_surplus(admin).await?)).await,
+        Query::Shed(asked) => {
+            answer(
+                admin,
+                Query::Shed(drain::own_surplus(admin, asked.keep_connections).await?),
+            )
+            .await
+        }
         _ => Err(Status::permission_denied(
             "with auth enabled, it answers only peers that present a certificate; set --peer-trusted-ca-file, or connect to that member directly",
         )),

@@ -2,24 +2,28 @@
 
 use std::sync::Arc;
 
-use metastore_proto::metastorepb::SpaceSample;
+use metastore_proto::metastorepb::{MemberSettings, SpaceSample};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::counters::RecentCounters;
 use crate::admission::Context;
 use crate::clients::Clients;
-use crate::config::Console;
+use crate::config::{Config, Console};
 use crate::member::membership_log::MembershipLog;
 use crate::peers::admin::AdminQueue;
 use crate::peers::{Dialer, PeerConnectivity};
 use crate::services::renewals::Renewals;
+use crate::tls::Tls;
 
 /// The state of the Admin service, which all connection threads share.
 pub(crate) struct AdminState {
     pub(super) context: Context,
     pub(crate) clients: Clients,
     pub(crate) console: Console,
+    /// Without the certificate, which can change.
+    pub(super) settings: MemberSettings,
+    pub(super) client_tls: Option<Tls>,
     pub(crate) renewals: Arc<Renewals>,
     pub(crate) counters: Arc<RecentCounters>,
     pub(super) dialer: Dialer,
@@ -36,16 +40,29 @@ pub(crate) struct AdminState {
 impl AdminState {
     pub(crate) fn new(
         context: Context,
-        console: Console,
+        config: &Config,
+        client_tls: Option<Tls>,
         dialer: Dialer,
         connectivity: PeerConnectivity,
         queries: AdminQueue,
         membership_log: MembershipLog,
     ) -> Self {
+        let console = config.console;
         Self {
             context,
             clients: Clients::default(),
             console,
+            client_tls,
+            settings: MemberSettings {
+                max_txn_ops: config.max_txn_ops,
+                max_request_bytes: config.max_request_bytes,
+                take_over_client_urls: config
+                    .take_over_client_urls
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+                certificate: Vec::new(),
+            },
             renewals: Arc::new(Renewals::new(console != Console::Off)),
             counters: Arc::default(),
             dialer,

@@ -14,6 +14,7 @@ use super::peer_urls::{DNS_TIMEOUT, Resolver, check_advertised};
 use crate::config::{ClusterState, Config, ConfigError, Url};
 use crate::peers::Dialer;
 use crate::peers::discovery::{self, DiscoveredCluster, DiscoveryTimeout};
+use crate::peers::etcd_peer::IS_ETCD;
 
 /// What a member knows before it has read its raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +79,8 @@ pub(crate) enum BootstrapError {
          member, remove it and add it again with an empty data directory"
     )]
     RestoredTwice,
+    #[error("{0}")]
+    EtcdPeer(String),
     #[error("cannot ask other members: {0}; raise the limit on open files or memory")]
     System(#[from] io::Error),
 }
@@ -256,10 +259,26 @@ fn check_first_start(
     if others.is_empty() {
         return Ok(Vec::new());
     }
-    let results = discovery::discover(others, dialer, INITIAL_MEMBERS_TIMEOUT)?;
+    let results = discover(others, dialer, INITIAL_MEMBERS_TIMEOUT)?;
     let clusters: Vec<_> = results.into_iter().flatten().collect();
     reject_if_started(&clusters, id)?;
     Ok(clusters)
+}
+
+/// Asks for the members, and fails if only etcd answers.
+fn discover(
+    urls: &[Url],
+    dialer: &Dialer,
+    timeout: DiscoveryTimeout,
+) -> Result<Vec<anyhow::Result<DiscoveredCluster>>, BootstrapError> {
+    let results = discovery::discover(urls, dialer, timeout)?;
+    let mut errors = results
+        .iter()
+        .filter_map(|it| Some(it.as_ref().err()?.to_string()));
+    match errors.find(|it| it.ends_with(IS_ETCD)) {
+        Some(error) if results.iter().all(Result::is_err) => Err(BootstrapError::EtcdPeer(error)),
+        _ => Ok(results),
+    }
 }
 
 fn from_flags(config: &Config) -> Result<Bootstrap, BootstrapError> {
@@ -289,7 +308,7 @@ fn join_cluster(config: &Config, dialer: &Dialer) -> Result<Bootstrap, Bootstrap
         return Err(BootstrapError::NoOtherMember);
     }
     let (mut clusters, mut failed) = (Vec::new(), Vec::new());
-    for result in discovery::discover(&others, dialer, MEMBERS_TIMEOUT)? {
+    for result in discover(&others, dialer, MEMBERS_TIMEOUT)? {
         match result {
             Ok(cluster) => clusters.push(cluster),
             Err(error) => failed.push(error.to_string()),

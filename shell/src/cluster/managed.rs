@@ -8,13 +8,14 @@ use anyhow::Result;
 use metastore_core::api::join::{ClusterDescription, Obstacle};
 use metastore_core::joiner::{self, Decision, Joiner, Owner};
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
 use crate::backup::location::Location;
 use crate::config::Config;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::membership_log::explain;
+use crate::peers::local_task::block_on;
 use crate::peers::{Dialer, join};
 use crate::transport::listeners;
 
@@ -83,17 +84,6 @@ pub(crate) async fn confirm_forcing(config: &Config, member_id: u64, dialer: &Di
          lost their data, start them on empty disks first, or list only this member"
     );
     false
-}
-
-/// Runs a future on this thread, and then drops the tasks that it has spawned.
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> std::io::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let result = LocalSet::new().block_on(&runtime, future);
-    // A DNS lookup may hang; nothing waits for its end.
-    runtime.shutdown_background();
-    Ok(result)
 }
 
 /// Reads `--initial-cluster-file` again. Returns whether it is valid.

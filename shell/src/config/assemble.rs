@@ -30,6 +30,7 @@ pub(super) fn assemble(
         listen_client_urls: urls::at_least_one(settings, "listen-client-urls")?,
         listen_client_http_urls: settings.urls("listen-client-http-urls"),
         listen_metrics_urls: settings.urls("listen-metrics-urls"),
+        take_over_client_urls: settings.urls("take-over-client-urls"),
         initial_cluster: urls::initial_cluster(settings, &name, &initial_advertise_peer_urls),
         peer_local_address: urls::local_address(settings, &initial_advertise_peer_urls, warnings),
         initial_advertise_peer_urls,
@@ -71,6 +72,9 @@ pub(super) fn assemble(
         enable_grpc_gateway: settings.bool("enable-grpc-gateway"),
     };
     super::member_list::complete(&mut config, settings)?;
+    config
+        .take_over_client_urls
+        .retain(|it| !config.listen_client_urls.contains(it));
     check_listeners(&config, warnings)?;
     warn(&config, warnings);
     if !settings.is_given("advertise-client-urls")

@@ -44,7 +44,18 @@ pub(super) fn read(args: impl Iterator<Item = OsString>) -> Result<CommandLine, 
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (body, None),
         };
-        let Some(flag) = flag_table::find(name) else {
+        // The command line of an older etcd must keep working when only its image is changed.
+        if flag_table::is_former_switch(name) || ["enable-v2=false", "proxy=off"].contains(&body) {
+            settings
+                .warnings
+                .push(format!("--{name} has no effect: etcd has removed it"));
+            continue;
+        }
+        let successor = flag_table::successor(name);
+        settings
+            .warnings
+            .extend(successor.map(|it| format!("--{name} is now called --{}", it.name)));
+        let Some(flag) = flag_table::find(name).or(successor) else {
             if name == "help" || name == "h" {
                 return Ok(CommandLine::Help(value));
             }

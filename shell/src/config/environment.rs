@@ -76,6 +76,21 @@ impl Environment {
             }
         }
         for variable in unknown {
+            let name = variable
+                .trim_start_matches("ETCD_")
+                .to_ascii_lowercase()
+                .replace('_', "-");
+            if let Some(flag) =
+                flag_table::successor(&name).filter(|it| !settings.is_given(it.name))
+            {
+                warnings.push(format!("{variable} is now called ETCD_{}", flag.variable()));
+                settings.set(
+                    flag,
+                    &self.variables[variable],
+                    SettingOrigin::Variable(variable.into()),
+                )?;
+                continue;
+            }
             warnings.push(format!(
                 "unrecognized environment variable {variable} is ignored"
             ));

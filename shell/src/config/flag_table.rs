@@ -91,6 +91,19 @@ pub fn find(name: &str) -> Option<&'static Flag> {
     flags().find(|flag| flag.name == name)
 }
 
+/// The flag that etcd 3.5 and 3.6 know by this name with the prefix `experimental-`.
+pub(super) fn successor(name: &str) -> Option<&'static Flag> {
+    name.strip_prefix("experimental-").and_then(find)
+}
+
+/// Whether this is a switch of etcd 3.5 or 3.6 that has become a feature gate.
+pub(super) fn is_former_switch(name: &str) -> bool {
+    let former = name
+        .strip_prefix("experimental-")
+        .map(|it| it.trim_end_matches("-enabled"));
+    former.and_then(feature_gates::of_former_flag).is_some()
+}
+
 /// All flags, in the order of the flag list.
 pub fn flags() -> impl Iterator<Item = &'static Flag> {
     SECTIONS.iter().flat_map(|(_, flags)| flags.iter())
@@ -171,6 +184,7 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("listen-client-urls", ListenUrls, "http://localhost:2379", Supported, "URLs to listen on for gRPC and HTTP clients."),
         flag("listen-client-http-urls", ListenUrls, "", Supported, "URLs to listen on for HTTP clients only. If set, --listen-client-urls serves only gRPC."),
         flag("listen-metrics-urls", ListenUrls, "", Supported, "Additional URLs that serve only metrics and health probes."),
+        flag("take-over-client-urls", ListenUrls, "", Supported, "The --listen-client-urls of the etcd on this host. After the cut-over of `metastore migrate`, the member listens there as soon as they are free. Not in etcd."),
         flag("max-snapshots", COUNT, "5", OWN_FILES, "Number of snapshot files to keep. etcd 3.8 does not have this flag."),
         flag("max-wals", COUNT, "5", OWN_FILES, "Number of WAL files to keep; 0 keeps all."),
         flag("snapshot-count", COUNT, "10000", Supported, "Number of applied entries after which the raft log in memory is compacted; 0 selects the default. A value other than the default also triggers a checkpoint that often."),

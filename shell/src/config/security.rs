@@ -65,9 +65,13 @@ impl Config {
 
     /// The listeners of a side that give access to data.
     pub(crate) fn listen_urls(&self, side: Side) -> impl Iterator<Item = &Url> {
-        let lists: [&[Url]; 2] = match side {
-            Side::Client => [&self.listen_client_urls, &self.listen_client_http_urls],
-            Side::Peer => [&self.listen_peer_urls, &[]],
+        let lists: [&[Url]; 3] = match side {
+            Side::Client => [
+                &self.listen_client_urls,
+                &self.listen_client_http_urls,
+                &self.take_over_client_urls,
+            ],
+            Side::Peer => [&self.listen_peer_urls, &[], &[]],
         };
         lists.into_iter().flatten()
     }

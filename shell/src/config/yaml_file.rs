@@ -84,6 +84,14 @@ impl Reading<'_> {
                     }
                     result => result,
                 },
+                None if let Some(flag) = flag_table::successor(key) => {
+                    self.warnings
+                        .push(format!("the key {key:?} is now called {:?}", flag.name));
+                    // etcd 3.7 ignores the key, whatever its value.
+                    let error = self.set(flag, key, node).err();
+                    self.warnings.extend(error.map(|it| it.to_string()));
+                    Ok(())
+                }
                 None if FORMER_KEYS.contains(&key) || key.starts_with("experimental-") => {
                     let successor =
                         flag_table::nearest(key).filter(|_| key.starts_with("experimental-"));

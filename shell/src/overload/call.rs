@@ -99,6 +99,7 @@ impl Call {
         timeout: Option<Duration>,
     ) -> Result<Arc<Self>, Overloaded> {
         count(connection.shares(pool), kind).take(1)?;
+        connection.call_rate.count();
         let call = Self {
             kind,
             connection: Arc::clone(connection),

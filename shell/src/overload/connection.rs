@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::budget::{Budgets, LoadLimits, Overloaded, Pool, Resources, Share};
+use super::call_rate::CallRate;
 use super::login_queue::LoginSource;
 use super::time_slice::TimeSlice;
 use super::write_queue::WriteQueue;
@@ -36,6 +37,7 @@ pub(crate) struct ConnectionLoad {
     /// The client's address, or `None` for a unix socket.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) shutdown: GracefulShutdown,
+    pub(crate) call_rate: CallRate,
     /// Whether the client has asked for a drain or a rebalance, which must then not close this connection.
     pub(crate) is_operator: AtomicBool,
     pub(crate) time_slice: TimeSlice,
@@ -61,6 +63,7 @@ impl ConnectionLoad {
         Arc::new(Self {
             address,
             shutdown: GracefulShutdown::default(),
+            call_rate: CallRate::new(),
             is_operator: AtomicBool::new(false),
             time_slice: TimeSlice::default(),
             login_source: LoginSource::new(address),

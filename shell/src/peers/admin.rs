@@ -10,10 +10,10 @@ use hyper::body::Incoming;
 use metastore_core::peers::frame;
 use metastore_proto::peer::{AdminRequest, AdminResponse};
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
-use tokio::task::LocalSet;
 use tonic::Status;
 
 use super::Dialer;
+use super::local_task::block_on;
 use super::{LocalMember, PeerConnectivity, unary};
 use crate::config::Url;
 
@@ -103,16 +103,10 @@ pub(crate) async fn ask_all(
     // The client of other members has tasks that cannot leave their thread.
     let asking = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
         let all = members
             .iter()
             .map(|(urls, request)| ask(urls, request, &dialer, &connectivity, timeout));
-        let results = LocalSet::new().block_on(&runtime, join_all(all));
-        // A DNS lookup may hang; nothing waits for its end.
-        runtime.shutdown_background();
-        Ok(results)
+        Ok(block_on(join_all(all))?)
     });
     asking
         .await

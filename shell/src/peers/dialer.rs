@@ -23,6 +23,10 @@ use crate::transport::socket::{self, MaybeTlsStream, Stream};
 /// The head start of one address of a name over the next.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+/// Explains the failure of a connection whose first bytes are a response in HTTP/1.
+pub(super) const SPEAKS_HTTP1: &str = "it answers in HTTP/1, so it is etcd or a proxy. etcd and MetaStore cannot share a cluster: \
+    stop all members and start MetaStore on each data directory, or use `metastore migrate`. A proxy must pass HTTP/2 through";
+
 /// How this member connects to others.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Dialer {
@@ -39,6 +43,7 @@ pub(crate) struct Dialer {
 pub(super) struct PeerStream {
     stream: MaybeTlsStream,
     pub(super) alert: Alert,
+    has_read: bool,
 }
 
 /// The explanation of the alert that a [`PeerStream`] has received, if any.
@@ -113,7 +118,11 @@ impl Dialer {
             Either::Left(stream)
         };
         let alert = Alert::default();
-        Ok(PeerStream { stream, alert })
+        Ok(PeerStream {
+            stream,
+            alert,
+            has_read: false,
+        })
     }
 }
 
@@ -132,7 +141,7 @@ impl PeerStream {
         result: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(_)) = result {
-            let _ = self.poll_read(cx, &mut ReadBuf::new(&mut [0]));
+            let _ = self.poll_read(cx, &mut ReadBuf::new(&mut [0; 8]));
         }
         result
     }
@@ -145,6 +154,12 @@ impl AsyncRead for PeerStream {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let result = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if result.is_ready()
+            && !std::mem::replace(&mut self.has_read, true)
+            && buf.filled().starts_with(b"HTTP/1.")
+        {
+            self.alert.0.get_or_init(|| SPEAKS_HTTP1.into());
+        }
         if let Poll::Ready(Err(error)) = &result
             && error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
         {

@@ -8,11 +8,11 @@ use anyhow::anyhow;
 use metastore_core::api::response::MemberInfo;
 use metastore_proto::peer::{ListMembersRequest, ListMembersResponse};
 use tokio::sync::mpsc;
-use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Dialer;
-use super::local_task::LocalTask;
+use super::etcd_peer::IS_ETCD;
+use super::local_task::{LocalTask, block_on};
 use super::unary;
 use crate::config::Url;
 
@@ -64,13 +64,7 @@ pub(crate) fn discover(
     dialer: &Dialer,
     timeout: DiscoveryTimeout,
 ) -> io::Result<Vec<anyhow::Result<DiscoveredCluster>>> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let results = LocalSet::new().block_on(&runtime, ask_all(urls, dialer, timeout));
-    // A DNS lookup may hang; nothing waits for its end.
-    runtime.shutdown_background();
-    Ok(results)
+    block_on(ask_all(urls, dialer, timeout))
 }
 
 async fn ask_all(
@@ -106,7 +100,12 @@ async fn ask_all(
                 }
                 Err(anyhow!("{}: {MEMBERS_UNKNOWN}", urls[index]))
             }
-            Err(DiscoveryError::Failed(reason)) => Err(anyhow!("{}: {reason}", urls[index])),
+            Err(DiscoveryError::Failed(reason)) => {
+                if reason == IS_ETCD {
+                    deadline = deadline.min(Instant::now() + timeout.after_first);
+                }
+                Err(anyhow!("{}: {reason}", urls[index]))
+            }
         };
     }
     results
@@ -121,7 +120,8 @@ async fn ask_repeatedly(
 ) {
     loop {
         let result = list_members(&url, &dialer).await;
-        let done = result.is_ok();
+        let done =
+            result.is_ok() || matches!(&result, Err(DiscoveryError::Failed(it)) if it == IS_ETCD);
         if results.send((index, result)).is_err() || done {
             return;
         }

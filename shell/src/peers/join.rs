@@ -30,11 +30,11 @@ use crate::transport::listeners::{Encryption, Listener};
 
 pub(super) const PATH: &str = "/metastore.peer.v1.Peer/Join";
 
-const REQUEST_BYTES_MAX: usize = 4 << 10;
+pub(super) const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// The connections that a process without a cluster serves at a time.
 const INBOUND_MAX: usize = 64;
 /// It covers a DNS server that must time out first, and a TLS handshake on a slow link.
-const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The results of one request to several peers.
 #[derive(Default)]
@@ -136,17 +136,37 @@ pub(super) async fn ask_member(
 
 /// Serves a peer listener for a process that is not a member yet.
 pub(crate) async fn serve_joiner(
-    (listener, encryption): (Listener, Encryption),
+    listener: (Listener, Encryption),
     config: Config,
     dialer: Dialer,
     joiner: Rc<RefCell<Joiner>>,
 ) {
     let is_required = requires_certificate(&config);
-    let listed = config
+    let urls = config
         .initial_cluster
-        .into_values()
-        .map(|urls| MemberInfo::unstarted(0, urls.iter().map(Url::to_string).collect()));
-    let shared = Rc::new((Vec::from_iter(listed), dialer, joiner));
+        .values()
+        .flatten()
+        .map(Url::to_string);
+    let respond = async move |request: Request<Incoming>, names: Option<Rc<Names>>| {
+        let answer = async |request| Ok(joiner.borrow_mut().answer(&request));
+        match request.uri().path() {
+            PATH => serve(request.into_body(), (names.as_deref(), is_required), answer).await,
+            _ => Err(Status::unavailable(
+                "it is waiting to join the cluster, and its log says why",
+            )),
+        }
+    };
+    serve_before_start(listener, urls.collect(), dialer, respond).await;
+}
+
+/// Serves unary calls on a peer listener before the member runs. `peer_urls` are those of the expected callers.
+pub(super) async fn serve_before_start(
+    (listener, encryption): (Listener, Encryption),
+    peer_urls: Vec<String>,
+    dialer: Dialer,
+    respond: impl AsyncFn(Request<Incoming>, Option<Rc<Names>>) -> Result<Bytes, Status> + 'static,
+) {
+    let shared = Rc::new(([MemberInfo::unstarted(0, peer_urls)], dialer, respond));
     let serve_one = move |socket, permit| {
         let shared = Rc::clone(&shared);
         async move {
@@ -156,19 +176,10 @@ pub(crate) async fn serve_joiner(
             else {
                 return;
             };
-            let service = service_fn(move |request: Request<Incoming>| {
-                let (joiner, names) = (Rc::clone(&shared.2), names.clone());
+            let service = service_fn(move |request| {
+                let (shared, names) = (Rc::clone(&shared), names.clone());
                 async move {
-                    let answer = async |request| Ok(joiner.borrow_mut().answer(&request));
-                    Ok::<_, Infallible>(server::unary_response(match request.uri().path() {
-                        PATH => {
-                            serve(request.into_body(), (names.as_deref(), is_required), answer)
-                                .await
-                        }
-                        _ => Err(Status::unavailable(
-                            "it is waiting to join the cluster, and its log says why",
-                        )),
-                    }))
+                    Ok::<_, Infallible>(server::unary_response(shared.2(request, names).await))
                 }
             });
             server::serve_http2(socket, service).await;

@@ -41,3 +41,17 @@ pub(super) fn on_one_thread(test: impl Future<Output = ()>) {
         .expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, test);
 }
+
+/// Runs a future on this thread, and then drops the tasks that it has spawned.
+///
+/// # Errors
+/// If the system refuses a runtime.
+pub fn block_on<T>(future: impl Future<Output = T>) -> std::io::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let result = tokio::task::LocalSet::new().block_on(&runtime, future);
+    // A DNS lookup may hang; nothing waits for its end.
+    runtime.shutdown_background();
+    Ok(result)
+}

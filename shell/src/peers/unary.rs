@@ -13,7 +13,8 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::dial::request_uri;
-use super::dialer::Dialer;
+use super::dialer::{Dialer, SPEAKS_HTTP1};
+use super::etcd_peer::{IS_ETCD, is_etcd};
 use super::local_task::{LocalExecutor, LocalTask};
 use crate::config::Url;
 use crate::transport::socket::Stream;
@@ -26,7 +27,17 @@ pub(super) async fn call<T: Message + Default>(
     message: &impl Message,
 ) -> Result<T, Status> {
     let stream = dialer.connect(url).await.map_err(failed)?;
-    call_on(stream, url, dialer, path, message).await
+    match call_on(stream, url, dialer, path, message).await {
+        Err(status) if may_be_from_etcd(&status) && is_etcd(url, dialer).await => {
+            Err(Status::failed_precondition(IS_ETCD))
+        }
+        result => result,
+    }
+}
+
+/// Older releases of etcd serve gRPC on their peer URLs, and newer ones only HTTP/1.
+fn may_be_from_etcd(status: &Status) -> bool {
+    status.message() == SPEAKS_HTTP1 || status.message().starts_with("unknown service")
 }
 
 /// Like [`call`], on a connection that is open already.

@@ -191,6 +191,7 @@ pub static METHODS: &[Method] = &[
     row("/metastorepb.Admin/SetQuotas", &["admin/quotas"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/Drain", &["admin/drain"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/Rebalance", &["admin/rebalance"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
+    row("/metastorepb.Admin/CutOver", &["admin/cut-over"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/grpc.health.v1.Health/Check", &[], Health, Unary, BEFORE_JOINING, BRIEF, Nothing),
     row("/grpc.health.v1.Health/Watch", &[], Health, LongLived, BEFORE_JOINING, ENDLESS, Nothing),
     row("/grpc.health.v1.Health/List", &[], Health, Unary, BEFORE_JOINING, BRIEF, Nothing),

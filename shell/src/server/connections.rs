@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use futures_util::{FutureExt, future};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::client_connection::serve;
-use super::tasks;
+use super::{take_over, tasks};
 use crate::clients::Clients;
+use crate::config::Url;
 use crate::dispatch::Dispatcher;
 use crate::http::HttpAccess;
 use crate::logging::rate_limit::LogRateLimit;
@@ -30,6 +32,7 @@ use crate::transport::socket::{self, DetachedStream};
 pub(super) struct ConnectionOptions {
     pub(super) watch: metastore_core::watch::HubConfig,
     pub(super) tls: Option<Tls>,
+    pub(super) take_over_urls: Vec<Url>,
     pub(super) access: Arc<HttpAccess>,
     pub(super) budgets: Budgets,
     /// Listeners of `--listen-metrics-urls` have separate budgets, so that they answer while clients overload the
@@ -82,7 +85,14 @@ impl Connections {
         let (stop, stopping) = watch::channel(false);
         let (senders, receivers): (Vec<_>, Vec<_>) =
             queues.iter().map(|_| mpsc::channel(ACCEPTED_MAX)).unzip();
+        let take_over =
+            |url: &Url| take_over::spawn(url.clone(), dispatcher.context.member.clone());
         let mut accepting = Some(Accepting {
+            later: options
+                .take_over_urls
+                .iter()
+                .map(take_over)
+                .collect::<Result<_, _>>()?,
             listeners,
             limits,
             threads: senders,
@@ -142,6 +152,8 @@ pub(super) struct AcceptedConnection {
 /// The listeners, and the threads that get their connections.
 struct Accepting {
     listeners: Vec<ClientListener>,
+    /// The listeners that are opened after a migration.
+    later: Vec<oneshot::Receiver<ClientListener>>,
     limits: ConnectionLimits,
     threads: Vec<mpsc::Sender<AcceptedConnection>>,
 }
@@ -195,16 +207,23 @@ impl Accepting {
     fn start(self, stopping: &watch::Receiver<bool>) {
         let for_health = |it: &&ClientListener| it.protocols == Protocols::HealthOnly;
         let health_listeners = self.listeners.iter().filter(for_health).count();
-        let client_listeners = self.listeners.len() - health_listeners;
-        for listener in self.listeners {
-            // Each listener has its own share, so that many connections to one do not block the others.
-            let permits = match listener.protocols {
-                Protocols::HealthOnly => self.limits.health / health_listeners,
-                _ => self.limits.clients / client_listeners,
-            };
-            let permits = Arc::new(Semaphore::new(permits.clamp(1, Semaphore::MAX_PERMITS)));
-            let threads = self.threads.clone();
-            tokio::spawn(accept(listener, permits, threads, stopping.clone()));
+        let client_listeners = self.listeners.len() + self.later.len() - health_listeners;
+        let open = self
+            .listeners
+            .into_iter()
+            .map(|it| future::ok(it).left_future());
+        for listener in open.chain(self.later.into_iter().map(FutureExt::right_future)) {
+            let (limits, threads, stopping) = (self.limits, self.threads.clone(), stopping.clone());
+            tokio::spawn(async move {
+                let Ok(listener) = listener.await else { return };
+                // Each listener has its own share, so that many connections to one do not block the others.
+                let permits = match listener.protocols {
+                    Protocols::HealthOnly => limits.health / health_listeners,
+                    _ => limits.clients / client_listeners,
+                };
+                let permits = Arc::new(Semaphore::new(permits.clamp(1, Semaphore::MAX_PERMITS)));
+                accept(listener, permits, threads, stopping).await;
+            });
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::cluster::{discovery, managed};
 use crate::config::{Config, Url};
 use crate::memory::MemoryBudget;
 use crate::peers::Dialer;
+use crate::peers::local_task::block_on;
 use crate::transport::connection_limits::ConnectionLimits;
 
 /// In the state `auto`, joins the cluster if the directory is empty or its member is `retired`, and returns the identity.
@@ -29,7 +30,7 @@ pub(super) fn join_if_needed(
     let stored = data.identity().cloned();
     if config.is_managed() && config.force_new_cluster {
         config.force_new_cluster = match &stored {
-            Some(it) => managed::block_on(managed::confirm_forcing(config, it.member_id, dialer))?,
+            Some(it) => block_on(managed::confirm_forcing(config, it.member_id, dialer))?,
             None => {
                 tracing::warn!("ignoring --force-new-cluster, because this member has no data");
                 false

@@ -7,8 +7,10 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use metastore_core::member::Input;
+use metastore_core::state::cluster::MARKER_SINCE;
 use metastore_core::state::disk_quota::{DiskQuota, DiskSpace};
 use metastore_core::state::published::Published;
+use metastore_disk::data_dir::etcd::write_marker;
 use metastore_disk::store::Scrub;
 
 use crate::config::Config;
@@ -34,6 +36,7 @@ pub(super) fn spawn(
     memory: MemoryBudget,
 ) -> io::Result<Sender<()>> {
     let mut quota = DiskQuota::new(config.quota_backend_bytes, memory.disk_reserve_bytes());
+    let mut unmarked = Some(config.data_dir.clone());
     let (running, stopped) = channel();
     background::spawn("disk-monitor", move || {
         let (mut scrub, mut pass_at, mut has_warned) =
@@ -41,6 +44,7 @@ pub(super) fn spawn(
         let (mut log_room, mut applied) = (quota.log_room(0), 0);
         loop {
             let published = Arc::clone(&member.published());
+            mark(&mut unmarked, &published);
             follow_free_space(&member, &published, &dir, &mut quota);
             if std::mem::replace(&mut log_room, quota.log_room(published.usage.bytes)) != log_room {
                 member.report(Input::LogRoom(log_room));
@@ -65,8 +69,9 @@ pub(super) fn spawn(
                 metrics::SCRUBS.inc();
                 pass_at = Instant::now() + PAUSE_MIN.max(pass_at.elapsed() * PAUSE_FACTOR);
             }
+            let is_starting = published.cluster.version == 0;
             drop(published);
-            let pause = if is_scrubbing || is_filling {
+            let pause = if is_scrubbing || is_filling || is_starting {
                 SCRUB_INTERVAL
             } else {
                 IDLE_INTERVAL
@@ -77,6 +82,15 @@ pub(super) fn spawn(
         }
     })?;
     Ok(running)
+}
+
+/// Writes the marker into the data directory, once no older release can return to it.
+fn mark(unmarked: &mut Option<PathBuf>, published: &Published) {
+    if let Some(root) = unmarked.take_if(|_| published.cluster.version >= MARKER_SINCE)
+        && let Err(error) = write_marker(&root)
+    {
+        tracing::warn!(%error, "cannot write member/snap/db, so installers may take this member for an empty one");
+    }
 }
 
 /// The size of the file system of `dir`. Some network and FUSE file systems report none.

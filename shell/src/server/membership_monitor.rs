@@ -11,11 +11,12 @@ use metastore_core::member::Input;
 use metastore_core::state::published::Published;
 
 use super::Stopped;
-use crate::cluster::managed::{block_on, reload_list};
+use crate::cluster::managed::reload_list;
 use crate::config::Config;
 use crate::logging::rate_limit::LogRateLimit;
 use crate::member::handle::MemberHandle;
 use crate::member::membership_log::MembershipLog;
+use crate::peers::local_task::block_on;
 use crate::peers::{Dialer, join};
 use crate::sync::mpsc::Sender;
 

@@ -158,6 +158,7 @@ pub(super) fn connection_options(
     let limits = load_limits(config, memory);
     ConnectionOptions {
         tls,
+        take_over_urls: config.take_over_client_urls.clone(),
         budgets: Budgets::new(limits).at_distance(distance),
         access: HttpAccess::new(config).into(),
         watch: watch_settings(config),

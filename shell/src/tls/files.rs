@@ -120,6 +120,10 @@ impl Files {
         self.configs.insert(configs).clone()
     }
 
+    pub(super) fn certificate(&self) -> Option<Vec<u8>> {
+        Some(self.server_pair.value.as_ref()?.cert[0].to_vec())
+    }
+
     /// The other members will verify this one's certificate as it verifies theirs. A failure is only a warning, because
     /// there may be no others, and their CA files may differ.
     fn check_as_peer(&self) {

@@ -212,6 +212,10 @@ impl Listeners {
 
 /// The listeners for clients, each with what it serves.
 pub(crate) fn client_listeners(config: &Config) -> Result<Vec<ClientListener>, ListenError> {
+    config
+        .take_over_client_urls
+        .iter()
+        .try_for_each(check_take_over)?;
     let split = !config.listen_client_http_urls.is_empty();
     let grpc = match split {
         true => Protocols::GrpcOnly,
@@ -248,6 +252,28 @@ pub(crate) fn client_listeners(config: &Config) -> Result<Vec<ClientListener>, L
         });
     }
     Ok(listeners)
+}
+
+/// The listener for one of `--take-over-client-urls`.
+pub(crate) fn take_over_listener(url: &Url) -> Result<ClientListener, ListenError> {
+    Ok(ClientListener {
+        socket: listen(url, "--take-over-client-urls")?,
+        protocols: Protocols::All,
+        encryption: Encryption::of(url),
+    })
+}
+
+/// Checks that this machine has the address of one of `--take-over-client-urls`, without touching its port.
+fn check_take_over(url: &Url) -> Result<(), ListenError> {
+    let bound = url
+        .socket_address()
+        .map(|it| bind(SocketAddr::new(it.ip(), 0)))
+        .transpose();
+    bound.map(drop).map_err(|source| ListenError {
+        url: url.to_string(),
+        flag: "--take-over-client-urls",
+        source,
+    })
 }
 
 /// The listeners for other members.

@@ -27,6 +27,11 @@ impl GracefulShutdown {
         self.closing.send_replace(true);
     }
 
+    /// Ends the streams that are open now, and keeps the connection.
+    pub(crate) fn move_streams(&self) {
+        self.moving.send_modify(|_| ());
+    }
+
     pub(crate) fn has_begun(&self) -> bool {
         *self.closing.borrow()
     }
@@ -38,7 +43,13 @@ impl GracefulShutdown {
 
     /// Resolves at the second step. Every stream that can move to another connection waits for this.
     pub(crate) fn moving(&self) -> impl Future<Output = ()> + Send + use<> {
-        is_set(self.moving.subscribe())
+        let mut moving = self.moving.subscribe();
+        async move {
+            if !*moving.borrow() {
+                // An error means that the connection is gone.
+                let _ = moving.changed().await;
+            }
+        }
     }
 
     /// The number of streams that are waiting for the second step.

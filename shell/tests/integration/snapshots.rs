@@ -2,6 +2,7 @@
 
 mod backups;
 mod compressed;
+mod conversion;
 mod etcd_tools;
 mod memory;
 mod migrate;

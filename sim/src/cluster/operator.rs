@@ -57,7 +57,7 @@ impl Cluster {
             member_id: id,
             name: format!("m{id}"),
             // The older release has version 2, 3 or 4.
-            version: VERSION - u32::from(is_older) * [2, 3, 3, 2, 3, 1][(world.seed % 6) as usize],
+            version: VERSION - u32::from(is_older) * [3, 4, 4, 3, 4, 2][(world.seed % 6) as usize],
             directory_id: self.disk(id).borrow().directory_id(),
             backend_quota_bytes,
             memory_quota_bytes,

@@ -157,6 +157,7 @@ impl Model {
                 is_accepted: self.change_quotas(change),
             },
             Request::Publish(attributes) => self.publish(attributes.clone()).map_err(Error::of)?,
+            Request::CutOver(_) => unreachable!("only the target of a migration has this entry"),
             Request::NewHistory(_) => unreachable!("only a forced new cluster has this entry"),
         })
     }

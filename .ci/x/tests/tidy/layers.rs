@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "raft",
     "peers",
     "etcd_snapshot",
+    "conversion",
     "backup",
     "watch",
     "joiner",

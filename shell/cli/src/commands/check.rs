@@ -34,6 +34,11 @@ pub(super) struct Check {
 
 impl Check {
     pub(super) fn run(self) -> Result<()> {
+        check_values(&self.load()?.kv)
+    }
+
+    /// Reads and describes the directory, and returns the state after all of its entries.
+    pub(super) fn load(self) -> Result<StateView> {
         let path = self.data_dir.display();
         ensure!(
             self.data_dir.is_dir(),
@@ -91,6 +96,8 @@ impl Check {
         }
         let log = decode_log(log.replayed, newest, checkpoint.as_ref())
             .map_err(|it| anyhow!("the WAL is damaged: {it}"))?;
+        let (term, index) = log.last_position();
+        say!("last entry  term {term}, index {index}");
         let state = raft::replay(checkpoint, log)
             .map_err(|it| anyhow!(it))?
             .view();
@@ -101,7 +108,7 @@ impl Check {
         let revision = state.kv.revision();
         say!("revision    {revision}, including entries that may not be committed");
         describe(&state)?;
-        check_values(&state.kv)
+        Ok(state)
     }
 }
 

@@ -5,7 +5,9 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use metastore_client::{CallError, Client, RETRY_PAUSE};
 use metastore_proto::metastorepb::drain_request::Action;
-use metastore_proto::metastorepb::{DrainRequest, DrainResponse, RebalanceRequest};
+use metastore_proto::metastorepb::{
+    DrainRequest, DrainResponse, RebalanceRequest, RebalanceResponse,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::ClusterFlags;
@@ -16,6 +18,8 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 
 /// Rebalancing stops after this many consecutive rounds in which the member gained no clients.
 const IDLE_ROUNDS_MAX: u32 = 8;
+/// The same while no client has come back by itself, and no connection has been closed.
+const EMPTY_ROUNDS_MAX: u32 = 4;
 
 /// Prepare a member for shutdown by moving its leadership and its clients to the others
 #[derive(clap::Args)]
@@ -77,36 +81,26 @@ impl Drain {
     async fn undo(&self, client: &Client, deadline: Instant) -> Result<()> {
         let name = self.ask(client, Action::End, deadline).await?.member;
         let shown = text::name(&name);
-        let (mut most, mut idle_rounds) = (None, 0);
-        loop {
-            let round = client.call(&RebalanceRequest {}).await?;
-            let own = round.members.iter().find(|it| it.name == name);
-            let load = own.map(|it| it.streams + it.connections);
-            let has_gained = load > most || load.is_none();
-            idle_rounds = if has_gained { 0 } else { idle_rounds + 1 };
-            most = most.max(load);
-            let is_late = Instant::now() >= deadline;
-            match own {
-                None if is_late => {
-                    bail!("{shown} is a learner, or has not caught up with its cluster")
-                }
-                Some(_) if round.closed == 0 || idle_rounds == IDLE_ROUNDS_MAX || is_late => {
-                    let loads = round.members.iter().map(|it| {
-                        let name = text::name(&it.name);
-                        [name, it.connections.to_string(), it.streams.to_string()]
-                    });
-                    let table = text::table(["MEMBER", "CONNECTIONS ", "STREAMS "], loads);
-                    say!("{shown} serves clients again.\n{}", table.join("\n"));
-                    if round.closed > 0 {
-                        say!(
-                            "The other clients are not moving to {shown}. Check that they all have its URL."
-                        );
-                    }
-                    return Ok(());
-                }
-                _ => sleep(ROUND_PAUSE).await,
-            }
+        let mut round = rebalance(client, &name, true, deadline).await?;
+        if !round.is_balanced {
+            round = rebalance(client, &name, false, deadline).await?;
         }
+        let loads = round.members.iter().map(|it| {
+            [
+                text::name(&it.name),
+                it.connections.to_string(),
+                it.streams.to_string(),
+                it.calls_per_second.to_string(),
+            ]
+        });
+        let table = text::table(["MEMBER", "CONNECTIONS ", "STREAMS ", "CALLS/S "], loads);
+        say!("{shown} serves clients again.\n{}", table.join("\n"));
+        if !round.is_balanced {
+            say!(
+                "The other clients are not moving to {shown}. Check that they all have its URL, and try again later."
+            );
+        }
+        Ok(())
     }
 
     /// Retries the call while the member is unavailable. Only `--undo` waits for a member that is down.
@@ -138,5 +132,42 @@ impl Drain {
                 Err(_) => bail!("{} does not respond", client.endpoint()),
             }
         }
+    }
+}
+
+/// Runs rounds until the load is even, or until the member with this name stops gaining any. Returns the last round.
+async fn rebalance(
+    client: &Client,
+    name: &str,
+    keep_connections: bool,
+    deadline: Instant,
+) -> Result<RebalanceResponse> {
+    let (mut most, mut idle_rounds, mut settled_streams) = (0, 0, 0);
+    loop {
+        let round = client.call(&RebalanceRequest { keep_connections }).await?;
+        let is_late = Instant::now() >= deadline;
+        if let Some(own) = round.members.iter().find(|it| it.name == name) {
+            let load = own.streams + own.connections;
+            idle_rounds = if load > most { 0 } else { idle_rounds + 1 };
+            most = most.max(load);
+            // Streams that were ended and have not been reopened yet would make any cluster look even.
+            let streams: u64 = round.members.iter().map(|it| it.streams).sum();
+            settled_streams = settled_streams.max(streams - streams / 10);
+            let is_done = round.is_balanced || !keep_connections && round.closed == 0;
+            let patience = if keep_connections && most == 0 {
+                EMPTY_ROUNDS_MAX
+            } else {
+                IDLE_ROUNDS_MAX
+            };
+            if is_done && streams >= settled_streams || idle_rounds >= patience || is_late {
+                return Ok(round);
+            }
+        }
+        ensure!(
+            !is_late,
+            "{} is a learner, or has not caught up with its cluster",
+            text::name(name)
+        );
+        sleep(ROUND_PAUSE).await;
     }
 }

@@ -9,6 +9,7 @@ mod comparison;
 mod cut_over;
 mod leases;
 mod local_member;
+mod preflight;
 mod replay;
 mod requests;
 mod source_members;
@@ -16,6 +17,7 @@ mod watch;
 
 use std::cell::Cell;
 use std::path::PathBuf;
+use std::process::Command;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,6 +32,7 @@ use tokio::time::{Instant, sleep};
 
 use self::leases::Leases;
 use self::local_member::LocalMember;
+pub(crate) use self::local_member::stop_with_parent;
 use self::replay::Replay;
 use self::source_members::SourceMembers;
 use super::connection::Credentials;
@@ -51,8 +54,8 @@ const BEGIN_AGAIN: &str = "to start over, remove the --snapshot file and the dat
 /// write of the source on the target. No client may write to the target during this time.
 ///
 /// Send SIGUSR1 to cut over. The command then stops writes on the source, copies users, roles and leases, and compares
-/// both sides. After that, stop the source and point the clients at the target. Until the cut-over is complete, Ctrl-C
-/// leaves the source unchanged.
+/// both sides. After that, stop the source. Members with --take-over-client-urls then serve its addresses; otherwise
+/// point the clients at the target. Until the cut-over is complete, Ctrl-C leaves the source unchanged.
 #[derive(clap::Args)]
 pub(super) struct Migrate {
     /// Client URLs of the source
@@ -67,6 +70,15 @@ pub(super) struct Migrate {
     /// Cut over as soon as the target has caught up
     #[arg(long)]
     cut_over: bool,
+    /// A shell command that stops the source. It runs as soon as the cut-over is recorded
+    #[arg(long, value_name = "COMMAND")]
+    after_cut_over: Option<String>,
+    /// Check that the target accepts this client's certificate. It can be repeated
+    #[arg(long, num_args = 2, value_names = ["CERT", "KEY"])]
+    client_cert: Vec<PathBuf>,
+    /// Cut over even if these checks of the target find problems
+    #[arg(long, value_delimiter = ',', value_name = "CHECKS")]
+    ignore: Vec<preflight::Check>,
     #[command(flatten)]
     credentials: Credentials,
     /// --cacert for the target, if it differs
@@ -112,7 +124,21 @@ impl Migrate {
             let (mut replay, is_bumped) = self.begin(&sides, member.as_mut()).await?;
             let lag = report_lag(Rc::clone(&sides.source), Rc::clone(&replay.revision));
             let report = spawn_local(lag);
-            follow(&mut replay, member.as_mut(), &is_told, is_bumped).await?;
+            if !self.cut_over {
+                preflight::passes(&self, &sides).await?;
+            }
+            loop {
+                follow(&mut replay, member.as_mut(), &is_told, is_bumped).await?;
+                if preflight::passes(&self, &sides).await? {
+                    break;
+                }
+                ensure!(
+                    !self.cut_over,
+                    "the cut-over is refused until the problems above are fixed"
+                );
+                is_told.store(false, Ordering::Relaxed);
+                say!("the cut-over is refused until the problems above are fixed");
+            }
             report.abort();
             let members = SourceMembers::list(&sides.source, &self.from, &self.credentials).await?;
             Ok((replay, is_bumped, members))
@@ -124,6 +150,13 @@ impl Migrate {
         // Dropping the replay closes the watch, which would delay the shutdown of an etcd source.
         let leases = Rc::clone(&replay.leases);
         drop(replay);
+        if let Some(command) = self.after_cut_over.clone() {
+            let run = move || Command::new("sh").args(["-c", &command]).status();
+            match tokio::task::spawn_blocking(run).await? {
+                Ok(status) if status.success() => {}
+                _ => say!("--after-cut-over has failed; stop the source yourself"),
+            }
+        }
         // The migration is complete, so a signal is not a failure.
         let _ = until_signal(leases.keep_while_source_runs(&source_members)).await;
         drop(leases);
@@ -133,16 +166,20 @@ impl Migrate {
         }
     }
 
-    fn connect(&self, member: Option<&LocalMember>) -> Result<Sides> {
+    fn target_credentials(&self) -> Credentials {
         let mut credentials = self.credentials.clone();
         credentials.cacert = self.to_cacert.clone().or(credentials.cacert);
         credentials.cert = self.to_cert.clone().or(credentials.cert);
         credentials.key = self.to_key.clone().or(credentials.key);
+        credentials
+    }
+
+    fn connect(&self, member: Option<&LocalMember>) -> Result<Sides> {
         let to = self.to.clone().or(member.map(LocalMember::endpoints));
         let to = to.expect("clap requires --to or the flags of a member");
         Ok(Sides {
             source: self.credentials.client(&self.from)?,
-            target: credentials.client(&to)?,
+            target: self.target_credentials().client(&to)?,
         })
     }
 

@@ -8,8 +8,6 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 
 use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, Utc};
@@ -17,6 +15,7 @@ use metastore_core::backup::RecoveryPoint;
 use metastore_core::etcd_snapshot::Imported;
 use metastore_core::raft::RESTORED_INDEX;
 use metastore_disk::checkpoint_file::Checkpoints;
+use metastore_disk::data_dir::etcd::write_marker;
 use metastore_disk::data_dir::{DataDir, MemberIdentity};
 use metastore_disk::files::{Files, RealFiles};
 use metastore_disk::wal_file::{Wal, WalOptions};
@@ -24,9 +23,8 @@ use metastore_server::config::Config;
 use metastore_server::tooling::{backup_names as names, initial_ids};
 use tempfile::NamedTempFile;
 
-use super::POLL_INTERVAL;
 use super::backups::BackupSource;
-use crate::snapshot::conversion::{Conversion, Options};
+use crate::snapshot::conversion::{Conversion, Options, check_memory, while_syncing};
 use crate::snapshot::file::SnapshotFile;
 
 const DEFAULT_TOKEN: &str = "etcd-cluster";
@@ -103,7 +101,7 @@ impl Restore {
         let (source, path) = (&self.source, Path::new(&self.source));
         ensure!(
             !path.join("member/snap/db").exists(),
-            "{source} is a data directory of etcd; restore {source}/member/snap/db"
+            "{source} is a data directory; start MetaStore on it if it is etcd's, or use `metastore snapshot export`"
         );
         if source.contains("://") || path.is_dir() {
             let read = async {
@@ -235,9 +233,6 @@ impl Destination {
             true => say!("auth is enabled"),
             false => say!("auth is disabled: every client can read and write all keys"),
         }
-        say!(
-            "note: snapshots do not include prefix quotas or rate limits; set them again with `metastore quota`"
-        );
         say!("this is member {name} of the new cluster {cluster_id:x}");
         if config.initial_cluster.len() > 1 {
             say!(
@@ -277,7 +272,8 @@ impl Destination {
                 identity.log(),
                 WalOptions::default(),
             )?;
-            Ok(data.claim(identity)?)
+            data.claim(identity)?;
+            Ok(write_marker(data_dir)?)
         };
         fill().inspect_err(|_| {
             // Errors of the cleanup are ignored, so that the original error is reported.
@@ -288,36 +284,6 @@ impl Destination {
             let _ = is_new.then(|| fs::remove_dir(data_dir));
         })
     }
-}
-
-/// Fails if a member under the memory limit of this process would refuse to start with an index of `needed` bytes.
-fn check_memory(needed: u64) -> Result<()> {
-    let available = metastore_server::tooling::index_bytes_max();
-    ensure!(
-        needed <= available,
-        "the keys, their history and the short values need about {} MiB of memory, but the memory limit leaves only {} MiB \
-         for them; raise the limit of this command and of the member",
-        needed.div_ceil(1 << 20),
-        available >> 20
-    );
-    Ok(())
-}
-
-/// Syncs the file periodically while `work` runs, so that the final fsync has little left to write.
-fn while_syncing<T>(file: &fs::File, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    thread::scope(|scope| {
-        let (working, done) = mpsc::channel::<()>();
-        let syncs = scope.spawn(move || {
-            while done.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                file.sync_data()?;
-            }
-            io::Result::Ok(())
-        });
-        let result = work();
-        drop(working);
-        syncs.join().expect("a sync does not panic")?;
-        result
-    })
 }
 
 /// The file name prefix of an unfinished checkpoint.

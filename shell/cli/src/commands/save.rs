@@ -30,8 +30,16 @@ impl Save {
     }
 }
 
-/// Downloads a snapshot, fsyncs it, and then renames it to `path`. See [`Client::snapshot`] for `full_ttl`.
+/// Downloads a snapshot to `path`. See [`Client::snapshot`] for `full_ttl`.
 pub(super) async fn save(client: &Client, path: &Path, full_ttl: bool) -> Result<()> {
+    write_file(path, async |file| download(client, file, full_ttl).await).await
+}
+
+/// Fills a temporary file, fsyncs it, and then renames it to `path`.
+pub(super) async fn write_file(
+    path: &Path,
+    fill: impl AsyncFnOnce(&File) -> Result<()>,
+) -> Result<()> {
     ensure!(
         !path.exists() || path.is_file(),
         "{} is not a regular file",
@@ -40,7 +48,7 @@ pub(super) async fn save(client: &Client, path: &Path, full_ttl: bool) -> Result
     let folder = folder_of(path)?;
     let file = NamedTempFile::with_suffix_in(".part", &folder)
         .with_context(|| format!("cannot write in {}", folder.display()))?;
-    download(client, file.as_file(), full_ttl).await?;
+    fill(file.as_file()).await?;
     file.as_file().sync_all()?;
     file.persist(path)?;
     Ok(File::open(folder)?.sync_all()?)

@@ -1,12 +1,17 @@
 //! Converts a snapshot file and the change files that follow it into a checkpoint.
 
-use std::io::{Seek, Write};
+use std::fs::File;
+use std::io::{self, Seek, Write};
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use metastore_core::api::lease::TTL_SECONDS_MAX;
+use metastore_core::conversion::Replay;
 use metastore_core::etcd_snapshot::{FileChain, Import, REVISION_MAX, ReadAt};
+use metastore_core::mvcc::Record;
 
 use super::file::SnapshotFile;
 use super::progress::Progress;
@@ -14,6 +19,7 @@ use super::sort::{RUN_BYTES, Sorter};
 
 /// The TTL of a lease that began and ended between two files.
 const UNSEEN_LEASE_SECONDS: i64 = 60;
+const SYNC_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Options {
@@ -46,16 +52,16 @@ impl Conversion {
     pub(crate) fn add(&mut self, file: &SnapshotFile) -> Result<()> {
         let name = &file.name;
         if self.options.skip_hash_check {
-            return self.read(file).context(name.clone());
+            return self.read(file, |_| ()).context(name.clone());
         }
         let (read, hash) = thread::scope(|scope| {
             let hash = scope.spawn(|| file.hash());
             (
-                self.read(file),
+                self.read(file, |_| ()),
                 hash.join().expect("hashing does not panic"),
             )
         });
-        let hash = read.and_then(|()| Ok(hash?)).context(name.clone())?;
+        let hash = read.and(hash).context(name.clone())?;
         match hash.finish() {
             _ if !file.has_hash() => bail!(
                 "{name} has no SHA-256 at its end; if it is from a data directory, add --skip-hash-check"
@@ -66,6 +72,19 @@ impl Conversion {
             ),
             Ok(()) => Ok(()),
         }
+    }
+
+    /// Reads the database of an etcd member, and applies the end of its log.
+    pub(crate) fn add_with_log(
+        &mut self,
+        file: &SnapshotFile,
+        mut replay: Replay<'_>,
+    ) -> io::Result<()> {
+        self.read(file, |it| replay.observe(it))?;
+        let records = self
+            .files
+            .extend(|revision, metadata| replay.apply(revision, metadata))?;
+        records.into_iter().try_for_each(|it| self.sorter.push(it))
     }
 
     /// Writes all records. The caller finishes the checkpoint.
@@ -96,16 +115,47 @@ impl Conversion {
         Ok(import)
     }
 
-    fn read(&mut self, file: &SnapshotFile) -> Result<()> {
+    fn read(&mut self, file: &SnapshotFile, mut observe: impl FnMut(&Record)) -> io::Result<()> {
         let mut progress = Progress::new("reading", file.size());
-        Ok(self.files.read(file, |record| {
+        self.files.read(file, |record| {
+            observe(&record);
             progress.add(record.as_bytes().len())?;
             self.sorter.push(record)
-        })?)
+        })
     }
 
     /// The files that have been read so far.
     pub(crate) fn files(&self) -> &FileChain {
         &self.files
     }
+}
+
+/// Fails if a member under the memory limit of this process would refuse to start with an index of `needed` bytes.
+pub(crate) fn check_memory(needed: u64) -> Result<()> {
+    let available = metastore_server::tooling::index_bytes_max();
+    ensure!(
+        needed <= available,
+        "the keys, their history and the short values need about {} MiB of memory, but the memory limit leaves only {} MiB \
+         for them; raise the limit of this command and of the member",
+        needed.div_ceil(1 << 20),
+        available >> 20
+    );
+    Ok(())
+}
+
+/// Syncs the file periodically while `work` runs, so that the final fsync has little left to write.
+pub(crate) fn while_syncing<T>(file: &File, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    thread::scope(|scope| {
+        let (working, done) = mpsc::channel::<()>();
+        let syncs = scope.spawn(move || {
+            while done.recv_timeout(SYNC_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                file.sync_data()?;
+            }
+            io::Result::Ok(())
+        });
+        let result = work();
+        drop(working);
+        syncs.join().expect("a sync does not panic")?;
+        result
+    })
 }

@@ -3,12 +3,14 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
 const DRAW_BYTES: usize = 1 << 20;
+const LOG_INTERVAL: Duration = Duration::from_secs(2);
 
 static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
@@ -29,10 +31,11 @@ pub(crate) fn check_signals() -> io::Result<()> {
     }
 }
 
-/// A progress bar. It is drawn on stderr if that is a terminal, and removed when it is dropped.
+/// A progress bar. It is drawn on stderr if that is a terminal, and removed when it is dropped. A server also logs it.
 pub(crate) struct Progress {
     bar: ProgressBar,
     undrawn: usize,
+    log_at: Duration,
 }
 
 impl Progress {
@@ -44,6 +47,7 @@ impl Progress {
                 .with_style(style)
                 .with_message(action),
             undrawn: 0,
+            log_at: LOG_INTERVAL,
         }
     }
 
@@ -51,6 +55,15 @@ impl Progress {
         self.undrawn += bytes;
         if self.undrawn >= DRAW_BYTES {
             self.bar.inc(std::mem::take(&mut self.undrawn) as u64);
+            if self.bar.elapsed() >= self.log_at {
+                self.log_at = self.bar.elapsed() + LOG_INTERVAL;
+                tracing::info!(
+                    step = self.bar.message(),
+                    bytes = self.bar.position(),
+                    total_bytes = self.bar.length(),
+                    "converting"
+                );
+            }
         }
         check_signals()
     }

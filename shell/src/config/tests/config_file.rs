@@ -208,8 +208,9 @@ fn a_misspelt_key_names_the_right_one_and_stops_the_start_if_it_is_about_securit
 
 #[test]
 fn keys_of_older_etcd_versions_are_not_misspelt() {
-    let (_, warnings) = read("experimental-memory-mlock: true\nlog-output: [a]\ndebug: true\n");
-    let renamed = removed("experimental-memory-mlock") + "; its successor is memory-mlock";
+    let (config, warnings) = read("experimental-max-learners: 3\nlog-output: [a]\ndebug: true\n");
+    assert_eq!(config.max_learners, 3);
+    let renamed = r#"the key "experimental-max-learners" is now called "max-learners""#.to_owned();
     assert_eq!(warnings, [renamed, removed("log-output"), removed("debug")]);
 }
 

@@ -33,7 +33,7 @@ fn every_flag_that_users_know_is_in_the_table() {
         distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate
         auto-compaction-mode auto-compaction-retention enable-grpc-gateway corrupt-check-time compact-hash-check-time
         compaction-batch-limit compaction-sleep-interval watch-progress-notify-interval downgrade-check-time
-        bootstrap-defrag-threshold-megabytes unsafe-no-fsync feature-gates config-file check-config value-memory-bytes generate version";
+        bootstrap-defrag-threshold-megabytes unsafe-no-fsync feature-gates config-file check-config take-over-client-urls value-memory-bytes generate version";
     let mut known: Vec<&str> = known.split_whitespace().collect();
     let mut table: Vec<&str> = flag_table::flags().map(|flag| flag.name).collect();
     known.sort_unstable();
@@ -167,15 +167,7 @@ fn the_flag_that_was_probably_meant_is_named() {
     for (flag, meant) in [
         ("listen-client-url", "listen-client-urls"),
         ("snapshot-cuont", "snapshot-count"),
-        // Flags that etcd called experimental have another name now, or are feature gates.
-        (
-            "experimental-watch-progress-notify-interval",
-            "watch-progress-notify-interval",
-        ),
-        (
-            "experimental-enable-lease-checkpoint",
-            "feature-gates=LeaseCheckpoint=true",
-        ),
+        ("experimental-max-learner", "max-learners"),
     ] {
         let text = format!("flag provided but not defined: -{flag}; did you mean --{meant}?");
         assert_eq!(fault(run(&format!("--{flag}=1"), &[])), (text, 2));

@@ -184,6 +184,7 @@ fn every_flag_of_etcd_is_accepted_and_no_other() {
             "max-open-streams",
             "max-page-bytes",
             "page-retention",
+            "take-over-client-urls",
             "value-memory-bytes"
         ]
     );

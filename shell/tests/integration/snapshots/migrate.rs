@@ -23,12 +23,16 @@ struct Move<'a>(&'a Folder, Child);
 impl<'a> Move<'a> {
     fn start(folder: &'a Folder, source: &ServerProcess, target: &ServerProcess) -> Self {
         let arguments = format!(
-            "migrate --user root:r --from {} --to {}",
+            "migrate --ignore quota --user root:r --from {} --to {}",
             source.client_url(),
             target.client_url()
         );
+        Self::with(folder, &arguments)
+    }
+
+    fn with(folder: &'a Folder, arguments: &str) -> Self {
         let (mut command, log) = (
-            folder.command(&program_under_test(), &arguments),
+            folder.command(&program_under_test(), arguments),
             File::create(folder.path("log")).unwrap(),
         );
         kill_with_parent_thread(command.stdout(log.try_clone().unwrap()).stderr(log));
@@ -300,13 +304,13 @@ async fn a_lease_expires_at_the_target_only_after_all_members_of_the_source_have
 }
 
 #[tokio::test]
-async fn a_write_to_the_target_fails_the_cut_over_and_frees_the_source() {
+async fn a_write_to_the_target_fails_the_cut_over_before_it_stops_the_source() {
     let (folder, source) = (Folder::new(), started(&program_under_test(), &[]));
     let (running, target) = Move::to(&folder, &source, &program_under_test()).await;
     cluster::put(&target, "k", "theirs").await.unwrap();
     running.signal(Signal::USR1);
     running
-        .ends(1, "the source accepts writes again: the target differs")
+        .ends(1, "the source is unchanged: the target differs")
         .await;
     cluster::put(&source, "k", "ours").await.unwrap();
     Move::start(&folder, &source, &target)
@@ -315,4 +319,86 @@ async fn a_write_to_the_target_fails_the_cut_over_and_frees_the_source() {
     Move::start(&folder, &source, &source)
         .ends(1, "both sides are cluster")
         .await;
+}
+
+#[tokio::test]
+async fn a_failure_during_the_cut_over_frees_the_source() {
+    let (folder, source) = (Folder::new(), started(&program_under_test(), &[]));
+    grant(&source, 1, 600).await;
+    let (running, _target) = Move::to(&folder, &source, &program_under_test()).await;
+    running.signal(Signal::STOP);
+    source
+        .connect()
+        .await
+        .lease
+        .lease_revoke(LeaseRevokeRequest { id: 1 })
+        .await
+        .unwrap();
+    grant(&source, 1, 900).await;
+    fill(&source, "k", 1, 1, 1).await;
+    running.signal(Signal::CONT);
+    running.signal(Signal::USR1);
+    running
+        .ends(
+            1,
+            "the source accepts writes again: lease 1 was granted again",
+        )
+        .await;
+    cluster::put(&source, "k", "ours").await.unwrap();
+}
+
+#[tokio::test]
+async fn the_address_is_taken_over_only_after_a_cut_over_that_has_passed_its_checks() {
+    let limits = ["--max-txn-ops=129", "--max-request-bytes=1600000"];
+    let (folder, mut source) = (Folder::new(), started(&program_under_test(), &limits));
+    let flag = format!("--take-over-client-urls={}", source.client_url());
+    let target = ServerProcess::metastore(&[&flag, "--quota-backend-bytes=9000000"]);
+    let running = Move::start(&folder, &source, &target);
+    running.says("saved").await;
+    let mut target = folder
+        .restore(&program_under_test(), "migrate.db", target)
+        .await;
+    running.signal(Signal::USR1);
+    for text in [
+        "--max-txn-ops=128",
+        "--max-request-bytes=1572864",
+        "room for 8 MiB",
+        "the cut-over is refused",
+    ] {
+        running.says(text).await;
+    }
+    source.kill();
+    target.kill();
+    target.set_extra_flags(&[&flag, limits[0], limits[1]]);
+    target.start();
+    source.start();
+    running.cut_over().await;
+    source.kill();
+    for _ in 0..2 {
+        eventually("the take-over", async || {
+            cluster::put(&source, "k", "v").await
+        })
+        .await;
+        target.kill();
+        target.start();
+    }
+}
+
+#[tokio::test]
+async fn the_member_of_a_killed_command_stops() {
+    let (folder, source, ports) = (
+        Folder::new(),
+        started(&program_under_test(), &[]),
+        ServerProcess::metastore(&[]),
+    );
+    let (from, url, peer) = (source.client_url(), ports.client_url(), ports.peer_url());
+    let running = Move::with(
+        &folder,
+        &format!(
+            "migrate --from {from} -- --listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls {peer}"
+        ),
+    );
+    running.says("HashKV").await;
+    running.signal(Signal::KILL);
+    running.says("closed etcd server").await;
 }

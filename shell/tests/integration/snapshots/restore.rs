@@ -238,3 +238,23 @@ async fn members_share_a_cluster_id_if_their_data_and_tokens_are_equal() {
         assert_ne!(id(&format!("snapshot {other}")).await, first);
     }
 }
+
+#[tokio::test]
+async fn prefix_quotas_and_rate_limits_are_restored() {
+    let (folder, source) = (Folder::new(), started(&program_under_test(), &[]));
+    let quota = async |server: &ServerProcess, words| {
+        folder
+            .metastore(&format!(
+                "quota {words} --endpoints {}",
+                server.client_url()
+            ))
+            .await
+    };
+    quota(&source, "set /a/ 1MiB").await;
+    quota(&source, "set-rate app 5").await;
+    folder.save(&source, "file").await;
+    assert_eq!(
+        quota(&folder.restored("file").await, "list").await,
+        quota(&source, "list").await
+    );
+}

@@ -24,6 +24,8 @@ use crate::commands::POLL_INTERVAL;
 /// The TTL that the target gets for a lease that no longer exists on the source.
 const ENDED_SECONDS: i64 = 60;
 const CALLS_AT_ONCE: usize = 64;
+/// The most leases whose TTLs are read one by one during the cut-over.
+const QUERIED_MAX: usize = 5000;
 /// The size of a batch of renewals. It bounds how long a lease with a short TTL waits behind others.
 const RENEWALS_AT_ONCE: usize = 500;
 /// Shorter than the minimum TTL, which is two seconds with default flags.
@@ -99,12 +101,30 @@ impl Leases {
         }
     }
 
-    /// Makes the leases of the target match a snapshot of the source. Both must be at the same revision.
-    pub(super) async fn copy(&self, snapshot: &Metadata) -> Result<()> {
-        let present = list(&self.sides.target).await?;
-        let ids = BTreeSet::from_iter(present.iter().chain(snapshot.leases.keys()).copied());
+    /// The TTL of each lease of the source by id, or `None` if a snapshot is the faster or the only way to read them.
+    pub(super) async fn source_ttls(&self) -> Result<Option<BTreeMap<i64, i64>>> {
+        let (ids, ttls) = (
+            list(&self.sides.source).await?,
+            RefCell::new(BTreeMap::new()),
+        );
+        if ids.len() > QUERIED_MAX {
+            return Ok(None);
+        }
         for_each(ids, async |id| {
-            let wanted = snapshot.leases.get(&id).map(|it| it.ttl_seconds);
+            let ttl = status(&self.sides.source, id, false).await?.granted_ttl;
+            ttls.borrow_mut().insert(id, ttl);
+            Ok(())
+        })
+        .await?;
+        Ok(Some(ttls.into_inner()).filter(|it| it.values().all(|ttl| *ttl > 0)))
+    }
+
+    /// Gives the target the leases with these TTLs, and no others. Both sides must be at the same revision.
+    pub(super) async fn copy(&self, ttls: &BTreeMap<i64, i64>) -> Result<()> {
+        let present = list(&self.sides.target).await?;
+        let ids = BTreeSet::from_iter(present.iter().chain(ttls.keys()).copied());
+        for_each(ids, async |id| {
+            let wanted = ttls.get(&id).copied();
             if present.contains(&id) {
                 let ttl = self.by_id.borrow().get(&id).map(|it| it.ttl_seconds);
                 // The TTL of a lease with keys cannot be changed. A longer one is safe, and may be the target's

@@ -1,21 +1,38 @@
 //! Runs the new member as a child process. It is stopped if the migration fails, so that no client sees a partial copy.
 
-use std::env;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::{env, io, thread};
 
 use anyhow::{Result, bail, ensure};
 use metastore_disk::data_dir::DataDir;
 use metastore_server::config::{self, Config};
 use metastore_server::tooling::check_listeners;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 
 use crate::commands::restore::Destination;
 use crate::commands::{POLL_INTERVAL, member_config};
 use crate::snapshot::conversion::{Conversion, Options};
 use crate::snapshot::file::SnapshotFile;
 use crate::snapshot::progress::check_signals;
+
+/// The variable that tells a member that its standard input is a pipe from `migrate`.
+const HAS_PARENT: &str = "_METASTORE_STARTED_BY_MIGRATE";
+
+/// In a member that `migrate` has started, begins a shutdown when that process ends, even if it is killed.
+pub(crate) fn stop_with_parent() -> io::Result<()> {
+    if env::var_os(HAS_PARENT).is_some() {
+        thread::Builder::new().name("parent".into()).spawn(|| {
+            let _ = io::copy(&mut io::stdin(), &mut io::sink());
+            tracing::warn!(
+                "`metastore migrate` has ended, so the member that it started stops too"
+            );
+            kill_process(getpid(), Signal::TERM)
+        })?;
+    }
+    Ok(())
+}
 
 pub(super) struct LocalMember {
     flags: Vec<String>,
@@ -66,7 +83,10 @@ impl LocalMember {
         // In its own process group, the member gets only our SIGTERM on Ctrl-C. A second signal would kill it
         // immediately.
         let mut command = Command::new(env::current_exe()?);
-        command.args(&self.flags).stdin(Stdio::null());
+        command
+            .args(&self.flags)
+            .stdin(Stdio::piped())
+            .env(HAS_PARENT, "1");
         self.child = Some(command.process_group(0).spawn()?);
         Ok(())
     }
@@ -102,6 +122,8 @@ impl LocalMember {
 impl Drop for LocalMember {
     fn drop(&mut self) {
         if let (Ok(None), Some(child)) = (self.exit_status(), &mut self.child) {
+            // Waiting would close the pipe, which would cause a second signal.
+            let _pipe = child.stdin.take();
             // These calls fail only if the member has just exited.
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
             let _ = child.wait();

@@ -1,0 +1,139 @@
+//! Decides when the members of a stopped etcd cluster convert, and whose data they take.
+//!
+//! This is a two-phase commit without a coordinator. The member with the newest log prepares the first checkpoint of the
+//! new cluster, and the others copy it. A member commits once all have it, or once the new cluster exists, which proves
+//! that all had it. Until then etcd's files are untouched.
+//!
+//! An operator may return a member to etcd at any time before its commit. A checkpoint counts only while the member's log
+//! is unchanged. A write to etcd changes the logs of a majority, so a checkpoint that lacks it never gets a quorum.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{EtcdMember, LogPosition};
+
+/// What a member tells the others about its data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    /// etcd's id of the cluster.
+    pub cluster_id: u64,
+    /// The id of the member.
+    pub member_id: u64,
+    /// The last entry of its log.
+    pub last: LogPosition,
+    /// The members at that entry, by id.
+    pub members: BTreeMap<u64, EtcdMember>,
+    /// The revision, if no leader was elected since a restore. All restored logs are alike, whatever their snapshots.
+    pub restored_revision: Option<i64>,
+    /// The checkpoint that the member has stored durably.
+    pub prepared: Option<Prepared>,
+}
+
+/// The first checkpoint of the new cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Prepared {
+    /// The random id of the new cluster. Its terms begin again, which clients accept only from another cluster.
+    pub cluster_id: u64,
+    /// The last of etcd's entries that it includes.
+    pub last: LogPosition,
+    /// The size of the file.
+    pub bytes: u64,
+    /// The CRC-32C of the file.
+    pub checksum: u32,
+    /// The least memory that a member needs for it, in bytes.
+    pub index_bytes: u64,
+}
+
+/// What answers at the peer URL of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// A member that has not committed.
+    Offer(Offer),
+    /// A running member of the MetaStore cluster with this id.
+    Running(u64),
+}
+
+/// The next step of a member. The numbers are member ids.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Ask these members, which have not answered.
+    Ask(Vec<EtcdMember>),
+    /// Wait until the others have the checkpoint.
+    Wait,
+    /// Build the checkpoint from the own data.
+    Build,
+    /// Copy the checkpoint from this member.
+    Copy(u64, Prepared),
+    /// Replace etcd's files with the prepared checkpoint.
+    Commit,
+    /// Give up: the newest log does not list this member.
+    Removed,
+    /// Do not go on: that member was restored from another snapshot.
+    OtherSnapshot(u64),
+    /// Do not go on: that member runs in a cluster that was not converted from these data.
+    OtherCluster(u64),
+}
+
+/// Decides from one round of answers, which are listed under the id of the member that was asked.
+pub fn decide(own: &Offer, answers: &BTreeMap<u64, Answer>) -> Decision {
+    // A member that has just joined may not find itself in its own log yet.
+    let has_left = !own.members.contains_key(&own.member_id)
+        && own.prepared.is_some_and(|it| it.last == own.last);
+    let commit = if has_left {
+        Decision::Removed
+    } else {
+        Decision::Commit
+    };
+    let mut offers = BTreeMap::from([(own.member_id, own)]);
+    for (id, answer) in answers {
+        match answer {
+            Answer::Running(cluster)
+                if own.prepared.is_some_and(|it| it.cluster_id == *cluster) =>
+            {
+                return commit;
+            }
+            Answer::Offer(it) if (it.cluster_id, it.member_id) == (own.cluster_id, *id) => {
+                _ = offers.insert(*id, it)
+            }
+            _ => {}
+        }
+    }
+    let rank = |it: &&Offer| (it.last, it.members.contains_key(&it.member_id));
+    let newest = offers.values().copied().max_by_key(rank).unwrap_or(own);
+    let absent = || {
+        newest
+            .members
+            .values()
+            .filter(|it| !offers.contains_key(&it.id))
+    };
+    if let Some(member) =
+        absent().find(|it| matches!(answers.get(&it.id), Some(Answer::Running(_))))
+    {
+        return Decision::OtherCluster(member.id);
+    }
+    if absent().next().is_some() {
+        return Decision::Ask(absent().cloned().collect());
+    }
+    // A removed member still has to hand over its log, if no other is as new.
+    if !newest.members.contains_key(&own.member_id) && newest.member_id != own.member_id {
+        return Decision::Removed;
+    }
+    let mut all = newest.members.keys().map(|id| offers[id]);
+    let differs = |it: &&Offer| {
+        it.restored_revision
+            .zip(own.restored_revision)
+            .is_some_and(|(a, b)| a != b)
+    };
+    if let Some(other) = all.clone().find(differs) {
+        return Decision::OtherSnapshot(other.member_id);
+    }
+    match newest.prepared.filter(|it| it.last == newest.last) {
+        None if newest.member_id == own.member_id => Decision::Build,
+        Some(prepared) if own.prepared != Some(prepared) => {
+            Decision::Copy(newest.member_id, prepared)
+        }
+        Some(prepared) if all.all(|it| it.prepared == Some(prepared)) => commit,
+        _ => Decision::Wait,
+    }
+}
