@@ -22,7 +22,9 @@ use crate::raft::proposer;
 use crate::raft::retention::SharedLogRetention;
 use crate::raft::runtime::Executor;
 use crate::raft::state_machine::{StateMachine, StateMachineData};
+use crate::raft::transfers::TransferEvent;
 use crate::state::StateView;
+use crate::state::activity::Activity;
 use crate::state::checkpoint::BadMetadata;
 use crate::state::published::Published;
 use crate::storage::directories::Directories;
@@ -318,6 +320,14 @@ impl Member {
     /// A view of the state after the last applied entry. The cost does not depend on the number of keys.
     pub fn state_view(&self) -> StateView {
         self.cx.state_machine.borrow().state.view()
+    }
+
+    /// What has happened since the last call. It is only for logs and metrics, so a caller need not ask.
+    pub fn take_activity(&mut self) -> (Activity, Vec<TransferEvent>) {
+        (
+            self.cx.state_machine.borrow_mut().state.take_activity(),
+            self.cx.outbox.borrow().transfers.take(),
+        )
     }
 
     /// The member's id.

@@ -28,6 +28,7 @@ pub mod keyspace;
 mod lazy_message;
 pub mod leases;
 pub(crate) mod missing_values;
+pub mod operations;
 mod piece;
 mod prefix_sizes;
 pub(crate) mod range;

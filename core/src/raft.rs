@@ -32,6 +32,7 @@ pub(crate) mod snapshot_install;
 pub(crate) mod snapshot_receive;
 pub(crate) mod snapshot_send;
 pub mod state_machine;
+pub mod transfers;
 pub mod types;
 pub(crate) mod values;
 mod wire;

@@ -24,6 +24,7 @@ use crate::mvcc::{Changes, CompactionProgress, Store, View};
 use crate::state::cluster::ClusterState;
 use crate::state::quota::Limits;
 
+pub mod activity;
 mod charge;
 pub mod checkpoint;
 pub mod cluster;
@@ -65,6 +66,7 @@ pub struct State {
     applied: Option<u64>,
     /// The work since the last [`State::take_work`]. Local, not replicated.
     work: u64,
+    activity: activity::Activity,
     /// What the next entry needs to compare evicted values. Local, not replicated.
     compared: Option<Box<ComparedValues>>,
 }
@@ -133,6 +135,7 @@ impl State {
             digest: Digest::default(),
             applied: None,
             work: 0,
+            activity: Default::default(),
             compared: None,
         }
     }
@@ -212,6 +215,10 @@ impl State {
         let mut changes = Changes::default();
         let result = self.perform(index, command, &mut changes, with_response);
         self.compared = None;
+        match result {
+            Ok(_) => self.count(command.request()),
+            Err(_) => self.count_operations(),
+        }
         self.end_alarms();
         self.work += Work::WRITE * changes.len().max(1) as u64;
         self.digest.add_entry(&self.kv, &changes, &result);

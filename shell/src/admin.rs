@@ -2,6 +2,7 @@
 //! describes its API.
 
 mod accesses;
+pub(crate) mod certificates;
 pub(crate) mod counters;
 mod drain;
 mod keys;
@@ -26,8 +27,9 @@ use metastore_proto::metastorepb::{
     Alarm, CutOverRequest, CutOverResponse, DrainRequest, DrainResponse, KeyHistoryRequest,
     KeyHistoryResponse, ListAccessesRequest, ListAccessesResponse, ListKeysRequest,
     ListKeysResponse, ListLeasesRequest, ListLeasesResponse, ListWatchersRequest,
-    ListWatchersResponse, OverviewRequest, OverviewResponse, PrefixUsage, Quotas, QuotasResponse,
-    RebalanceRequest, RebalanceResponse, SpaceHistoryRequest, SpaceHistoryResponse,
+    ListWatchersResponse, LoadRequest, LoadResponse, OverviewRequest, OverviewResponse,
+    PrefixUsage, Quotas, QuotasResponse, RebalanceRequest, RebalanceResponse, SpaceHistoryRequest,
+    SpaceHistoryResponse,
 };
 use metastore_proto::peer::admin_request::Query;
 use tonic::{Request, Response, Status};
@@ -109,8 +111,8 @@ impl Admin for AdminService {
     }
 
     async fn key_history(&self, request: Request<KeyHistoryRequest>) -> Reply<KeyHistoryResponse> {
-        let key = request.into_inner().key;
-        let read = move |it: &Published, work: &mut _| Ok(keys::history(&it.view, &key, work)?);
+        let request = request.into_inner();
+        let read = move |it: &Published, work: &mut _| Ok(keys::history(&it.view, &request, work)?);
         blocking_read::run_from(&self.request, 0, read)
             .await
             .map(Response::new)
@@ -119,6 +121,22 @@ impl Admin for AdminService {
     async fn space_history(&self, _: Request<SpaceHistoryRequest>) -> Reply<SpaceHistoryResponse> {
         let samples = space::history(&self.admin, &self.request).await?;
         Ok(Response::new(SpaceHistoryResponse { samples }))
+    }
+
+    async fn load(&self, request: Request<LoadRequest>) -> Reply<LoadResponse> {
+        let (mut all, missing) = match request.into_inner() {
+            request if request.with_clients => {
+                members::gather(&self.admin, Query::Clients(request)).await?
+            }
+            _ => Default::default(),
+        };
+        local::sort_clients(&mut all.clients);
+        let samples = self.admin.counters.history(&self.request.context.member);
+        Ok(Response::new(LoadResponse {
+            samples,
+            clients: all.clients,
+            missing,
+        }))
     }
 
     async fn list_watchers(

@@ -15,6 +15,7 @@ mod feature_gates;
 pub mod flag_table;
 mod help;
 mod member_list;
+mod monitoring;
 mod security;
 mod support;
 mod urls;
@@ -38,6 +39,7 @@ pub use error::{ConfigError, Setting, SettingOrigin};
 pub use help::{ETCD_CLUSTER_VERSION, ETCD_VERSION, SOURCES, description, usage, version_text};
 pub use metastore_client::url::{Endpoint, Scheme, Url, UrlError};
 pub use metastore_core::config::AutoCompaction;
+pub use monitoring::{LogRotation, TracingConfig};
 pub use security::Side;
 
 /// The result of reading the configuration.
@@ -149,8 +151,12 @@ pub struct Config {
     pub log: LogConfig,
     /// Which metrics are recorded.
     pub metrics: MetricsLevel,
-    /// Requests that wait longer than this are counted in `metastore_slow_requests_total`.
+    /// Requests that take longer than this are logged. Zero turns that off.
     pub warning_unary_request_duration: Duration,
+    /// A batch of entries that takes longer than this to apply is logged.
+    pub warning_apply_duration: Duration,
+    /// The export of traces, or `None` if it is off.
+    pub tracing: Option<TracingConfig>,
 
     /// The policy for automatic compaction.
     pub auto_compaction: AutoCompaction,
@@ -329,6 +335,8 @@ pub struct LogConfig {
     pub format: LogFormat,
     /// The destinations, each of which gets every line. At least one.
     pub outputs: Vec<LogOutput>,
+    /// How files among them are rotated, or `None` if they are not.
+    pub rotation: Option<LogRotation>,
 }
 
 /// The lowest level that is logged.
@@ -342,7 +350,7 @@ pub enum LogLevel {
     Warn,
     /// Errors.
     Error,
-    /// Nothing is logged. Fatal errors are printed directly instead.
+    /// Only the error that ends the process.
     Panic,
     /// The same as `Panic`.
     Fatal,
@@ -403,6 +411,17 @@ pub fn parse(
     default_host: Option<IpAddr>,
     read_file: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<Startup, ConfigError> {
+    parse_with_log(args, env, default_host, read_file, &mut None)
+}
+
+/// Like [`parse`]. It also sets `log` as soon as that is known, so that the caller can log an error of the other settings.
+pub fn parse_with_log(
+    args: impl Iterator<Item = OsString>,
+    env: impl Iterator<Item = (String, String)>,
+    default_host: Option<IpAddr>,
+    read_file: impl Fn(&Path) -> io::Result<String>,
+    log: &mut Option<LogConfig>,
+) -> Result<Startup, ConfigError> {
     let mut warnings = Vec::new();
     let at_once = |action| {
         Ok(Startup {
@@ -420,11 +439,10 @@ pub fn parse(
     if !flags.text("generate").is_empty() {
         return at_once(Action::Generate(flags.text("generate")));
     }
-    let action = if flags.bool("check-config") {
-        Action::Check
-    } else {
-        Action::Run
-    };
+    let is_check = flags.bool("check-config");
+    let action = if is_check { Action::Check } else { Action::Run };
+    let mut note_log = |it: &_| *log = assemble::log(it).ok().filter(|_| !is_check);
+    note_log(&flags);
     let environment = environment::Environment::new(env);
     let config_file = flags
         .path("config-file")
@@ -435,18 +453,7 @@ pub fn parse(
                 path: path.clone(),
                 error,
             })?;
-            let is_alone = flags
-                .given()
-                .all(|(flag, ..)| ["config-file", "check-config"].contains(&flag.name))
-                && environment
-                    .names()
-                    .all(|name| name.ends_with("_CONFIG_FILE"));
-            if !is_alone {
-                warnings.push(format!(
-                    "the configuration file {} is in use, so all other flags and environment variables are ignored",
-                    path.display()
-                ));
-            }
+            warnings.extend(ignored_beside(path, &flags, &environment));
             yaml_file::read(&text, path, &mut warnings)?
         }
         None => {
@@ -455,12 +462,28 @@ pub fn parse(
             settings
         }
     };
+    note_log(&settings);
     warnings.append(&mut settings.warnings);
     let config = assemble::assemble(&settings, default_host, &mut warnings)?;
     Ok(Startup {
         action: action(Box::new(config)),
         warnings,
     })
+}
+
+/// The warning for settings that a configuration file overrides.
+fn ignored_beside(
+    file: &Path,
+    flags: &value::FlagValues,
+    environment: &environment::Environment,
+) -> Option<String> {
+    let is_alone = flags
+        .given()
+        .all(|(flag, ..)| ["config-file", "check-config"].contains(&flag.name))
+        && environment
+            .names()
+            .all(|name| name.ends_with("_CONFIG_FILE"));
+    (!is_alone).then(|| format!("the configuration file {} is in use, so all other flags and environment variables are ignored", file.display()))
 }
 
 impl Config {

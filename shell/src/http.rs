@@ -1,9 +1,10 @@
 //! Plain HTTP beside gRPC: the JSON gateway, the console, probes, metrics and the version.
 
 mod access;
-mod console;
+pub(crate) mod console;
 pub(crate) mod gateway;
 mod json_input;
+pub(crate) mod json_method;
 mod json_output;
 mod probes;
 mod scrape;
@@ -63,6 +64,8 @@ pub(crate) async fn serve(
     let mut response = match (request.method(), path) {
         // Browsers send this before a call, and proxies to check that the server is there, on any path.
         (&Method::OPTIONS, _) => Response::new(Body::empty()),
+        // Other clients get etcd's 404.
+        (&Method::GET, "/") if console::is_wanted(client, &request) => console::redirect("console"),
         (_, "/version") => method_error(&request).unwrap_or_else(version),
         (_, "/debug/vars") => method_error(&request).unwrap_or_else(variables),
         // A browser sends a simple POST, and opens a WebSocket, without asking first.

@@ -23,7 +23,8 @@
 //! | `overload` | the budgets and permits of each connection and call | `transport` |
 //! | `disk` | the WAL and checkpoint threads; their files are in `shell/disk/` | |
 //! | `transport` | sockets and their limits | |
-//! | `metrics` | the Prometheus metrics of all other parts | |
+//! | `metrics` | the Prometheus metrics of all other parts, and the log of slow calls | `traces` |
+//! | `traces` | exports spans in OTLP | |
 //! | `memory` | how much memory the process may use | |
 //! | `sync` | locks, channels and threads, which tests can schedule | |
 //! | `config`, `logging` | flags and the configuration file; log lines | |
@@ -60,5 +61,6 @@ mod services;
 mod snapshot;
 mod sync;
 mod tls;
+mod traces;
 
 pub use rpc::methods;

@@ -1,16 +1,18 @@
 //! Logging in etcd's format: one line per event, as JSON or in columns, written to any number of outputs.
 //!
 //! A JSON line has the keys `level`, `ts` (UTC, with microseconds), `caller` and `msg`, followed by the fields of the
-//! event. Errors use the key `error`. Writing a line never fails or panics: if an output fails, that output loses the
+//! event, whose names have hyphens as in etcd. Errors use the key `error`. Writing a line never fails or panics: if an output fails, that output loses the
 //! line.
 
+mod file;
 mod line;
+pub(crate) mod member_names;
 pub(crate) mod rate_limit;
 
 #[cfg(test)]
 mod tests;
 
-use std::fs::{File, OpenOptions};
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
@@ -23,7 +25,11 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::Registry;
 use tracing_subscriber::{Layer, reload};
 
-use crate::config::{LogConfig, LogFormat, LogLevel, LogOutput};
+use self::file::LogFile;
+use crate::config::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
+
+/// The target of the events that have the level `fatal`, which `tracing` lacks.
+const FATAL: &str = "fatal";
 
 /// Why logging cannot be initialized.
 #[derive(Debug, thiserror::Error)]
@@ -46,7 +52,7 @@ pub fn init(config: &LogConfig) -> Result<impl Fn(LogLevel) + use<>, LoggingErro
     let outputs = config
         .outputs
         .iter()
-        .map(Sink::open)
+        .map(|it| Sink::open(it, config.rotation))
         .collect::<Result<Vec<_>, _>>()?;
     let (subscriber, levels) = subscriber(config, outputs);
     tracing::subscriber::set_global_default(subscriber)?;
@@ -55,6 +61,11 @@ pub fn init(config: &LogConfig) -> Result<impl Fn(LogLevel) + use<>, LoggingErro
             .reload(filter(level))
             .expect("the log lives as long as the process")
     })
+}
+
+/// Logs why the process ends, whatever the log level is.
+pub fn fatal(what: &str, error: &impl Display) {
+    tracing::error!(target: FATAL, error = format!("{error:#}"), "{what}");
 }
 
 fn subscriber(
@@ -79,7 +90,6 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Info => (LevelFilter::INFO, LevelFilter::WARN),
         LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
         LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
-        // No event has these levels. An error that ends the process is printed without the log.
         LogLevel::Panic | LogLevel::Fatal => (LevelFilter::OFF, LevelFilter::OFF),
     };
     // openraft warns of each message that a dead member does not take, and names the member by a decimal id, which no
@@ -94,26 +104,24 @@ fn filter(level: LogLevel) -> Targets {
         .with_target("openraft", consensus)
         .with_target("openraft::progress", libraries)
         .with_target("metastore", own)
+        .with_target(FATAL, LevelFilter::ERROR)
 }
 
 /// An open output.
 enum Sink {
     Stderr,
     Stdout,
-    File(Mutex<File>),
+    File(Mutex<LogFile>),
     #[cfg(test)]
     Writer(Mutex<Box<dyn Write + Send>>),
 }
 
 impl Sink {
-    fn open(output: &LogOutput) -> Result<Sink, LoggingError> {
+    fn open(output: &LogOutput, rotation: Option<LogRotation>) -> Result<Sink, LoggingError> {
         match output {
             LogOutput::Stderr => Ok(Sink::Stderr),
             LogOutput::Stdout => Ok(Sink::Stdout),
-            LogOutput::File(path) => OpenOptions::new()
-                .create(true)
-                .append(true)
-                .open(path)
+            LogOutput::File(path) => LogFile::open(path, rotation)
                 .map(|file| Sink::File(Mutex::new(file)))
                 .map_err(|error| LoggingError::File {
                     path: path.clone(),
@@ -131,7 +139,7 @@ impl Sink {
                 stdout.write_all(line)?;
                 stdout.flush()
             }
-            Sink::File(file) => file.lock().write_all(line),
+            Sink::File(file) => file.lock().write_line(line),
             #[cfg(test)]
             Sink::Writer(writer) => writer.lock().write_all(line),
         }

@@ -1,11 +1,14 @@
 //! Defines all metrics. Those that also exist in etcd have the same names, types, labels and buckets. The others start
 //! with `metastore_`.
 
+mod call;
+mod member;
 mod rpc;
+pub(crate) mod timeline;
 mod wal;
 
 use std::sync::{LazyLock, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use prometheus::{
     Counter, Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
@@ -13,7 +16,9 @@ use prometheus::{
     register_int_counter, register_int_counter_vec, register_int_gauge, register_int_gauge_vec,
 };
 
-pub(crate) use self::rpc::{Rpc, RpcMetrics, code_name};
+pub(crate) use self::call::{Rpc, Wait};
+pub(crate) use self::member::MemberMetrics;
+pub(crate) use self::rpc::{RpcMetrics, code_name};
 pub(crate) use self::wal::{log_wal_summary, record_wal_batch};
 use crate::config::{Config, MetricsLevel};
 
@@ -75,6 +80,14 @@ metrics! {
         "1 for the release of this member.", &["version"]);
     CLUSTER_VERSION: IntGauge = register_int_gauge!("metastore_cluster_version",
         "The cluster version, which all members support.");
+    FDS_USED: IntGauge = register_int_gauge!("os_fd_used",
+        "Open files and sockets.");
+    FDS_LIMIT: IntGauge = register_int_gauge!("os_fd_limit",
+        "The limit on open files and sockets.");
+    CERTIFICATE_EXPIRY: IntGaugeVec = register_int_gauge_vec!("metastore_certificate_expiry_timestamp_seconds",
+        "When the certificate that a flag names expires.", &["flag"]);
+    CERTIFICATES_EXPIRING: IntGauge = register_int_gauge!("metastore_certificates_expiring",
+        "The number of certificates that have expired or should be renewed now.");
 
     // The member.
     LEADER_CHANGES: IntCounter = register_int_counter!("etcd_server_leader_changes_seen_total",
@@ -91,6 +104,62 @@ metrics! {
         "Time that the member thread spent working.");
     SLOW_REQUESTS: IntCounterVec = register_int_counter_vec!("metastore_slow_requests_total",
         "Requests that waited longer than --warning-unary-request-duration.", &["cause"]);
+    SLOW_APPLIES: IntCounter = register_int_counter!("etcd_server_slow_apply_total",
+        "Batches of entries that took longer than --warning-apply-duration.");
+    SLOW_READ_INDEXES: IntCounter = register_int_counter!("etcd_server_slow_read_indexes_total",
+        "Reads that waited more than 500 ms for their read index.");
+    LATE_HEARTBEATS: IntCounter = register_int_counter!("etcd_server_heartbeat_send_failures_total",
+        "Times that this leader was more than a heartbeat interval late.");
+    PROMOTIONS: IntCounter = register_int_counter!("etcd_server_learner_promote_successes",
+        "Learners that were promoted through this member.");
+    PROMOTION_FAILURES: IntCounterVec = register_int_counter_vec!("etcd_server_learner_promote_failures",
+        "Requests to promote a learner that failed.", &["Reason"]);
+
+    // Operations. Replicated ones count on every member.
+    PUTS: IntCounter = register_int_counter!("etcd_mvcc_put_total",
+        "Puts, including those in transactions.");
+    DELETES: IntCounter = register_int_counter!("etcd_mvcc_delete_total",
+        "Deletes of a key or a range, including those in transactions.");
+    RANGES: IntCounter = register_int_counter!("etcd_mvcc_range_total",
+        "Ranges, including those in transactions.");
+    TXNS: IntCounter = register_int_counter!("etcd_mvcc_txn_total",
+        "Requests with more than one operation.");
+    PUT_BYTES: IntGauge = register_int_gauge!("etcd_debugging_mvcc_total_put_size_in_bytes",
+        "The size of the keys and values of all puts.");
+    EVENTS: IntCounter = register_int_counter!("etcd_debugging_mvcc_events_total",
+        "Events that were sent to watchers.");
+    LEASES_GRANTED: IntCounter = register_int_counter!("etcd_debugging_lease_granted_total",
+        "Leases that were granted.");
+    LEASES_REVOKED: IntCounter = register_int_counter!("etcd_debugging_lease_revoked_total",
+        "Leases that were revoked or have expired.");
+    LEASES_RENEWED: IntCounter = register_int_counter!("etcd_debugging_lease_renewed_total",
+        "Renewals by the clients of this member.");
+    LEASES_EXPIRED: IntCounter = register_int_counter!("etcd_debugging_server_lease_expired_total",
+        "Leases that expired while this member was the leader.");
+    LEASE_TTLS: Histogram = register_histogram!("etcd_debugging_lease_ttl_total",
+        "The TTLs of granted leases, in seconds.", doubling(1.0, 24));
+    COMPACTED_RECORDS: IntCounter = register_int_counter!("etcd_debugging_mvcc_db_compaction_keys_total",
+        "Records that compactions have removed.");
+    LAST_COMPACTION: IntGauge = register_int_gauge!("etcd_debugging_mvcc_db_compaction_last",
+        "When the last compaction finished, in Unix seconds, or 0.");
+    COMPACTION_MILLIS: Histogram = register_histogram!("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+        "Duration of compactions, including their pauses.", doubling(100.0, 14));
+    COMPACTION_PAUSE_MILLIS: Histogram = register_histogram!("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
+        "Duration of the steps that removed compacted records.", doubling(1.0, 13));
+    REQUEST_SECONDS: HistogramVec = register_histogram_vec!("etcd_server_request_duration_seconds",
+        "Duration of requests, from their arrival to their response.", &["type", "success"], doubling(0.001, 14));
+    RANGE_SECONDS: HistogramVec = register_histogram_vec!("etcd_server_range_duration_seconds",
+        "Time to find the keys of a range, without the wait for a read index.", &["success"], doubling(0.0001, 20));
+    HASH_SECONDS: Histogram = register_histogram!("etcd_mvcc_hash_duration_seconds",
+        "Duration of Hash calls.", doubling(0.01, 15));
+    HASH_KV_SECONDS: Histogram = register_histogram!("etcd_mvcc_hash_rev_duration_seconds",
+        "Duration of HashKV calls.", doubling(0.01, 15));
+    SNAPSHOT_SECONDS: Histogram = register_histogram!("etcd_disk_backend_snapshot_duration_seconds",
+        "Duration of Snapshot calls.", doubling(0.01, 17));
+    DEFRAGMENT_SECONDS: Histogram = register_histogram!("etcd_disk_backend_defrag_duration_seconds",
+        "Duration of Defragment calls.", doubling(0.1, 13));
+    DEFRAGMENTING: IntGauge = register_int_gauge!("etcd_disk_defrag_inflight",
+        "Defragment calls in progress.");
 
     // The disk.
     FSYNC_SECONDS: Histogram = register_histogram!("etcd_disk_wal_fsync_duration_seconds",
@@ -137,8 +206,32 @@ metrics! {
         "Messages that could not be sent to a member.", &["To"]);
     PEER_ROUND_TRIP: HistogramVec = register_histogram_vec!("etcd_network_peer_round_trip_time_seconds",
         "Round-trip time to a member.", &["To"], doubling(0.0001, 16));
+    PEER_RECEIVE_FAILURES: IntCounterVec = register_int_counter_vec!("etcd_network_peer_received_failures_total",
+        "Streams of messages from a member that could not be read.", &["From"]);
+    PEER_DISCONNECTS: IntCounterVec = register_int_counter_vec!("etcd_network_disconnected_peers_total",
+        "Times that the connection to a member was lost.", &["Local", "Remote"]);
+    SNAPSHOT_SENDS: IntGaugeVec = register_int_gauge_vec!("etcd_network_snapshot_send_inflights_total",
+        "Snapshots on their way to a member.", &["To"]);
+    SNAPSHOT_SEND_SUCCESSES: IntCounterVec = register_int_counter_vec!("etcd_network_snapshot_send_success",
+        "Complete snapshots to a member.", &["To"]);
+    SNAPSHOT_SEND_FAILURES: IntCounterVec = register_int_counter_vec!("etcd_network_snapshot_send_failures",
+        "Snapshots to a member that were given up.", &["To"]);
+    SNAPSHOT_SEND_SECONDS: HistogramVec = register_histogram_vec!("etcd_network_snapshot_send_total_duration_seconds",
+        "Duration of complete snapshots to a member.", &["To"], doubling(0.1, 10));
+    SNAPSHOT_RECEIVES: IntGaugeVec = register_int_gauge_vec!("etcd_network_snapshot_receive_inflights_total",
+        "Snapshots on their way from a member.", &["From"]);
+    SNAPSHOT_RECEIVE_SUCCESSES: IntCounterVec = register_int_counter_vec!("etcd_network_snapshot_receive_success",
+        "Complete snapshots from a member.", &["From"]);
+    SNAPSHOT_RECEIVE_FAILURES: IntCounterVec = register_int_counter_vec!("etcd_network_snapshot_receive_failures",
+        "Snapshots from a member that were given up.", &["From"]);
+    SNAPSHOT_RECEIVE_SECONDS: HistogramVec = register_histogram_vec!("etcd_network_snapshot_receive_total_duration_seconds",
+        "Duration of complete snapshots from a member.", &["From"], doubling(0.1, 10));
+    SNAPSHOT_INSTALLS: IntGauge = register_int_gauge!("etcd_server_snapshot_apply_in_progress_total",
+        "1 while a snapshot is being received and installed.");
 
     // Clients.
+    CLIENT_REQUESTS: IntCounterVec = register_int_counter_vec!("etcd_server_client_requests_total",
+        "Calls by the API version that their client states.", &["type", "client_api_version"]);
     STARTED: IntCounterVec = register_int_counter_vec!("grpc_server_started_total",
         "Calls that have started.", METHOD);
     HANDLED: IntCounterVec = register_int_counter_vec!("grpc_server_handled_total",
@@ -177,6 +270,8 @@ metrics! {
 
 static LEVEL: OnceLock<MetricsLevel> = OnceLock::new();
 static SLOW_AFTER: OnceLock<Duration> = OnceLock::new();
+static SLOW_APPLY_AFTER: OnceLock<Duration> = OnceLock::new();
+static HEARTBEAT_INTERVAL: OnceLock<Duration> = OnceLock::new();
 
 /// Registers all metrics, so that those without labels are exported as 0 from the start.
 pub(crate) fn start(config: &Config) {
@@ -184,6 +279,8 @@ pub(crate) fn start(config: &Config) {
     if !config.warning_unary_request_duration.is_zero() {
         SLOW_AFTER.get_or_init(|| config.warning_unary_request_duration);
     }
+    SLOW_APPLY_AFTER.get_or_init(|| config.warning_apply_duration);
+    HEARTBEAT_INTERVAL.get_or_init(|| config.heartbeat_interval);
     register_all();
 }
 
@@ -196,44 +293,32 @@ fn doubling(first: f64, count: usize) -> Vec<f64> {
     prometheus::exponential_buckets(first, 2.0, count).expect("positive numbers")
 }
 
-/// Times a request's wait until it is dropped. A slow wait is counted under its cause.
-pub(crate) struct Wait(&'static str, Instant);
-
-impl Wait {
-    pub(crate) fn begin(cause: &'static str) -> Self {
-        Self(cause, Instant::now())
-    }
-}
-
-impl Drop for Wait {
-    fn drop(&mut self) {
-        if SLOW_AFTER
-            .get()
-            .is_some_and(|limit| self.1.elapsed() > *limit)
-        {
-            SLOW_REQUESTS.with_label_values(&[self.0]).inc();
-        }
-    }
+/// Counts a range outside a transaction, which took this long to find its keys.
+pub(crate) fn record_range(took: Duration, is_ok: bool) {
+    static SECONDS: LazyLock<[Histogram; 2]> =
+        LazyLock::new(|| ["false", "true"].map(|it| RANGE_SECONDS.with_label_values(&[it])));
+    RANGES.inc();
+    SECONDS[usize::from(is_ok)].observe(took.as_secs_f64());
 }
 
 /// Counts a proposal as pending until it is dropped.
-pub(crate) struct PendingProposal {
+pub(crate) struct PendingProposal<'a> {
     /// Whether the proposal was applied. As in etcd, a proposal that its client abandons counts as failed.
     pub(crate) is_applied: bool,
-    _wait: Wait,
+    _wait: Wait<'a>,
 }
 
-impl PendingProposal {
-    pub(crate) fn begin() -> Self {
+impl<'a> PendingProposal<'a> {
+    pub(crate) fn begin(rpc: Option<&'a Rpc>) -> Self {
         PROPOSALS_PENDING.inc();
         Self {
             is_applied: false,
-            _wait: Wait::begin("commit"),
+            _wait: Wait::begin(Wait::COMMIT, rpc),
         }
     }
 }
 
-impl Drop for PendingProposal {
+impl Drop for PendingProposal<'_> {
     fn drop(&mut self) {
         PROPOSALS_PENDING.dec();
         if !self.is_applied {

@@ -25,10 +25,13 @@
 //! | `peers` | has the connections from and to other members, see `peers.rs` |
 //! | `tls-client`, `tls-peer` | do the TLS handshakes, see `tls.rs` |
 //! | `bcrypt`, `jwt` | hash one password, or sign one token, see `auth/worker.rs` |
+//! | `traces`, and one of the SDK | export spans, see `traces.rs` |
+//! | `log-rotation` | compresses and deletes old log files |
 //! | `signals` | turns signals into messages |
 //! | `reload` | waits for SIGHUP |
 //! | `last-words` | logs that a second signal ends the process, which does not wait for it |
 
+mod announcement;
 mod client_connection;
 mod connections;
 mod data;
@@ -83,7 +86,6 @@ use crate::member::handle::{MemberCall, MemberHandle};
 use crate::member::membership_log::MembershipLog;
 use crate::member::queue::{self, CallQueue};
 use crate::memory::MemoryBudget;
-use crate::metrics;
 use crate::peers::admin::AdminQueue;
 use crate::peers::{Dialer, LocalMember, PeerConnectivity, PeerThread};
 use crate::sync::Instant;
@@ -94,6 +96,7 @@ use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::connection_limits::{self, TooFewFiles};
 use crate::transport::listeners::{ListenError, Listeners};
+use crate::{metrics, traces};
 
 /// Why a server cannot start. Each text is one line that says what to change.
 #[derive(Debug, thiserror::Error)]
@@ -320,6 +323,7 @@ impl Server {
         self.wal.stop();
         metrics::log_wal_summary();
         self.access_log.flush();
+        traces::flush();
         tracing::info!("closed etcd server");
         let signal = || {
             self.stopped
@@ -365,6 +369,7 @@ fn prepare(
     retired: Option<u64>,
     limits: ConnectionLimits,
 ) -> Result<(Shared, Bootstrap, OpenedData<RealFiles>), StartError> {
+    traces::start(config);
     let disk_bytes = disk_monitor::space(&config.data_dir).map_or(u64::MAX, |it| it.total_bytes);
     let memory = MemoryBudget::find(config.value_memory_bytes).on_disk(disk_bytes);
     let (auth, client_tls, dialer) = load_keys(config).map_err(StartError::Security)?;

@@ -96,6 +96,13 @@ impl Tls {
         self.0.files.lock().certificate()
     }
 
+    /// Rereads the files, and returns each flag with the Unix seconds during which its certificates are valid.
+    pub(crate) fn validities(&self) -> Vec<(String, std::ops::Range<i64>)> {
+        let mut files = self.0.files.lock();
+        files.reload();
+        files.validities()
+    }
+
     /// Performs the handshake of an incoming connection. Also returns the names in the client's verified certificate,
     /// if this side uses them. Failures are logged.
     pub(crate) async fn accept(

@@ -5,6 +5,8 @@ pub use crate::backup::names as backup_names;
 pub use crate::cluster::ids::{ClusterIds, initial_ids};
 pub use crate::cluster::peer_urls::check_advertised;
 pub use crate::flight_recorder::ring::{FrameFile, Recording, Segment};
+pub use crate::http::console::page as console_page;
+pub use crate::http::json_method::JsonMethod;
 pub use crate::memory::index_bytes_max;
 pub use crate::peers::convert::ConversionPeers;
 pub use crate::peers::local_task::block_on;

@@ -24,8 +24,10 @@ pub struct Offer {
     pub last: LogPosition,
     /// The members at that entry, by id.
     pub members: BTreeMap<u64, EtcdMember>,
-    /// The revision, if no leader was elected since a restore. All restored logs are alike, whatever their snapshots.
-    pub restored_revision: Option<i64>,
+    /// The index of the last entry that its database has applied.
+    pub applied: u64,
+    /// A summary of that database, which is the same for all members that have applied the same entries.
+    pub fingerprint: u32,
     /// The checkpoint that the member has stored durably.
     pub prepared: Option<Prepared>,
 }
@@ -69,8 +71,8 @@ pub enum Decision {
     Commit,
     /// Give up: the newest log does not list this member.
     Removed,
-    /// Do not go on: that member was restored from another snapshot.
-    OtherSnapshot(u64),
+    /// Do not go on: that member's data cannot have come from the same history as those of the others.
+    Diverged(u64),
     /// Do not go on: that member runs in a cluster that was not converted from these data.
     OtherCluster(u64),
 }
@@ -119,21 +121,41 @@ pub fn decide(own: &Offer, answers: &BTreeMap<u64, Answer>) -> Decision {
     if !newest.members.contains_key(&own.member_id) && newest.member_id != own.member_id {
         return Decision::Removed;
     }
-    let mut all = newest.members.keys().map(|id| offers[id]);
-    let differs = |it: &&Offer| {
-        it.restored_revision
-            .zip(own.restored_revision)
-            .is_some_and(|(a, b)| a != b)
-    };
-    if let Some(other) = all.clone().find(differs) {
-        return Decision::OtherSnapshot(other.member_id);
+    let all = Vec::from_iter(newest.members.keys().map(|id| offers[id]));
+    if let Some(other) = find_diverged(newest, &all) {
+        return Decision::Diverged(other);
     }
     match newest.prepared.filter(|it| it.last == newest.last) {
         None if newest.member_id == own.member_id => Decision::Build,
         Some(prepared) if own.prepared != Some(prepared) => {
             Decision::Copy(newest.member_id, prepared)
         }
-        Some(prepared) if all.all(|it| it.prepared == Some(prepared)) => commit,
+        Some(prepared) if all.iter().all(|it| it.prepared == Some(prepared)) => commit,
         _ => Decision::Wait,
     }
+}
+
+/// A restore keeps the ids of a cluster and begins its log again, so the position of a log alone can mislead.
+fn find_diverged(newest: &Offer, all: &[&Offer]) -> Option<u64> {
+    // An applied entry was committed, so no majority can lack it.
+    let voters = all
+        .iter()
+        .filter(|it| !newest.members[&it.member_id].is_learner);
+    if 2 * voters
+        .clone()
+        .filter(|it| it.last.index < newest.applied)
+        .count()
+        > voters.count()
+    {
+        return Some(newest.member_id);
+    }
+    let opponents = |own: &Offer| {
+        all.iter()
+            .filter(|it| it.applied == own.applied && it.fingerprint != own.fingerprint)
+            .count()
+    };
+    all.iter()
+        .filter(|it| opponents(it) > 0)
+        .max_by_key(|it| opponents(it))
+        .map(|it| it.member_id)
 }

@@ -180,3 +180,39 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn members_with_different_histories_do_not_convert() {
+    let decision = |logs: [(u64, u32); 3]| {
+        let members = BTreeMap::from([0, 1, 2].map(|id| {
+            (
+                id,
+                EtcdMember {
+                    id,
+                    ..EtcdMember::default()
+                },
+            )
+        }));
+        let offer = |at: usize| Offer {
+            member_id: at as u64,
+            last: LogPosition {
+                term: 2,
+                index: logs[at].0,
+            },
+            applied: logs[at].0,
+            fingerprint: logs[at].1,
+            members: members.clone(),
+            ..Offer::default()
+        };
+        decide(
+            &offer(0),
+            &[1, 2]
+                .map(|at| (at as u64, Answer::Offer(offer(at))))
+                .into(),
+        )
+    };
+    assert_eq!(decision([(7, 1), (61, 2), (61, 2)]), Decision::Wait);
+    // Two members were restored, and the third was forgotten.
+    assert_eq!(decision([(7, 1), (7, 1), (61, 2)]), Decision::Diverged(2));
+    assert_eq!(decision([(7, 1), (7, 2), (7, 1)]), Decision::Diverged(1));
+}

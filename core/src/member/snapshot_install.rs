@@ -16,18 +16,21 @@ use crate::raft::snapshot_receive::{
     ChunkResult, IncomingSnapshot, SharedInstallation, snapshot_reply,
 };
 use crate::raft::snapshot_send::Chunk;
+use crate::raft::transfers::Transfer;
 use crate::raft::types::{Snapshot, Vote};
 
 /// Tracks the incoming snapshot and its installation.
 pub(super) struct SnapshotInstall {
     incoming: IncomingSnapshot,
     installer: Installer,
+    report: Option<Transfer>,
 }
 
 impl SnapshotInstall {
     pub(super) fn new(cx: &Context) -> Self {
         Self {
             incoming: IncomingSnapshot::new(cx.config.election_timeout, cx.config.values),
+            report: None,
             installer: Installer::new(
                 &cx.raft,
                 &cx.outbox,
@@ -56,6 +59,10 @@ impl SnapshotInstall {
             return Ok(());
         }
         let result = self.incoming.handle_chunk(call, chunk, cx.now);
+        if self.incoming.is_receiving() {
+            self.report
+                .get_or_insert_with(|| cx.outbox.borrow().transfers.begin(from, false));
+        }
         let overflow = self.incoming.take_overflow();
         let reply = match result {
             // The leader sends only a few chunks ahead, so this limits the transfer to the speed of the disk.
@@ -90,6 +97,7 @@ impl SnapshotInstall {
     /// Drops an incomplete snapshot whose chunks have stopped arriving.
     pub(super) fn poll(&mut self, cx: &Context) {
         self.incoming.drop_expired(cx.now);
+        self.report.take_if(|_| !self.incoming.is_receiving());
     }
 
     /// When the incomplete snapshot is dropped unless another chunk arrives.
@@ -105,7 +113,7 @@ impl SnapshotInstall {
 
     /// Installs a snapshot. The leader gets the result if it has asked for it.
     fn install(
-        &self,
+        &mut self,
         cx: &Context,
         from: u64,
         vote: Vote,
@@ -114,6 +122,10 @@ impl SnapshotInstall {
         installation: SharedInstallation,
     ) {
         let outbox = Rc::clone(&cx.outbox);
+        let report = self
+            .report
+            .take()
+            .unwrap_or_else(|| outbox.borrow().transfers.begin(from, false));
         let (staged, installer) = (stage(cx, overflow), self.installer.clone());
         cx.spawn(async move {
             let reply = match staged.await {
@@ -123,6 +135,7 @@ impl SnapshotInstall {
                 }
                 Err(error) => Reply::Failed(error),
             };
+            report.end(matches!(reply, Reply::Snapshot(_)));
             if let Some(call) = installation.borrow_mut().finish(reply.clone()) {
                 outbox.borrow_mut().reply(from, call, reply);
             }

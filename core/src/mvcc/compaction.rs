@@ -91,6 +91,7 @@ impl Store {
         else {
             return;
         };
+        self.operations.compacted_records += history.trimmed(compact, passing).count() as u64;
         if self.residency.resident_bytes > 0 {
             history
                 .trimmed(compact, passing)

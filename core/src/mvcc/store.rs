@@ -11,6 +11,7 @@ use super::compaction::CompactionCursor;
 use super::eviction::Residency;
 use super::hash::Compaction;
 use super::keyspace::Keyspace;
+use super::operations::Operations;
 use super::record::Record;
 use super::record::RecordPacker;
 use super::usage::Usage;
@@ -30,6 +31,7 @@ pub struct Store {
     pub(crate) view: View,
     pub(crate) bytes_in_use: u64,
     pub(crate) removed_bytes: u64,
+    pub(crate) operations: Operations,
     pub(crate) usage: Usage,
     pub(crate) residency: Residency,
     pub(crate) packer: RecordPacker,
@@ -73,6 +75,7 @@ impl Store {
             view,
             bytes_in_use,
             removed_bytes: 0,
+            operations: Operations::default(),
             packer: RecordPacker::default(),
             cursor,
             leases: Leases::default(),
@@ -196,6 +199,7 @@ impl Store {
         changes: &mut Changes,
     ) -> Result<LeaseRevokeResponse, LeaseError> {
         let lease = self.leases.remove(id)?;
+        self.operations.deletes += lease.keys.len() as u64;
         let mut write = Write::begin(self, changes);
         write.delete_keys(lease.keys.iter());
         write.commit();
@@ -249,6 +253,7 @@ impl Store {
         self.usage.compact(revision);
         self.remove_compacted(usize::MAX);
         self.removed_bytes = 0;
+        self.operations = Operations::default();
     }
 
     /// Puts one key.

@@ -272,6 +272,9 @@ impl<'a> Branch<'a> {
         let mut responses = Vec::with_capacity(self.operations.len());
         for operation in &self.operations {
             operation.count_work(write.view(), work)?;
+            if let Operation::Range(_) = operation {
+                write.count_range();
+            }
             let response = match operation {
                 Operation::Range(request) => with_response.then(|| {
                     #[cfg(test)]

@@ -45,12 +45,19 @@ impl<'a> Write<'a> {
         &self.store.view
     }
 
+    /// Counts a range, which only the member with the waiting client reads.
+    pub(super) fn count_range(&mut self) {
+        self.store.operations.ranges += 1;
+    }
+
     /// The revision that responses inside this command report: the new one once anything has changed.
     pub(crate) fn revision(&self) -> i64 {
         self.store.view.revision + i64::from(self.changes.len() > self.first)
     }
 
     pub(crate) fn put(&mut self, request: &PutRequest) -> PutResponse {
+        self.store.operations.puts += 1;
+        self.store.operations.put_bytes += (request.key.len() + request.value.len()) as u64;
         let position = self.next_position();
         let Store { view, packer, .. } = &mut *self.store;
         let mut previous = None;
@@ -84,6 +91,7 @@ impl<'a> Write<'a> {
     }
 
     pub(crate) fn delete_range(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
+        self.store.operations.deletes += 1;
         let deleted_records: Vec<Record> = match KeyRange::new(&request.key, &request.range_end) {
             KeyRange::One(key) => self.live(key).into_iter().collect(),
             range => {

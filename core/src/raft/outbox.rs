@@ -75,6 +75,7 @@ pub(crate) struct Outbox {
     /// The time of the current step.
     pub(crate) now: Duration,
     pub(crate) links: Links,
+    pub(crate) transfers: super::transfers::Transfers,
     next_call: u64,
     snapshot_requests: VecDeque<SnapshotRequest>,
 }

@@ -209,7 +209,6 @@ impl IncomingSnapshot {
     }
 
     /// Whether a snapshot is incomplete.
-    #[cfg(test)]
     pub(crate) fn is_receiving(&self) -> bool {
         matches!(self.stage, Stage::Receiving(_))
     }

@@ -139,6 +139,7 @@ impl SnapshotSender {
         let about = checkpoint.description.encode();
         let files = Arc::clone(checkpoint.view.files());
         let mut frames = Encoder::with_frames(checkpoint.view, &about, self.chunk_bytes);
+        let report = self.outbox.borrow().transfers.begin(self.target, true);
         let mut pending = VecDeque::new();
         let (mut number, mut window) = (0, Window::new(CHUNKS_MAX, DISTANT_CHUNKS_MAX));
         loop {
@@ -161,7 +162,9 @@ impl SnapshotSender {
                 Reply::Acknowledged if chunk.last => {
                     // Otherwise the snapshot would stay in memory while the peer installs it.
                     drop((frames, files));
-                    return self.await_installation(&chunk).await;
+                    let reply = self.await_installation(&chunk).await;
+                    report.end(matches!(reply, Ok(Reply::Snapshot(_))));
+                    return reply;
                 }
                 Reply::Acknowledged => {
                     let round_trip = self.outbox.borrow().link(self.target).round_trip.min();

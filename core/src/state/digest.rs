@@ -99,6 +99,7 @@ impl StateHasher {
     pub(crate) fn hash(&mut self, state: &State) -> u32 {
         // A new field of the state does not compile until it is hashed, or left out on purpose.
         let State {
+            activity: _,
             auth,
             cluster,
             quotas,

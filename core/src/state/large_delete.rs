@@ -9,12 +9,14 @@ use super::{Digest, State};
 use crate::api::command::{Command, Request};
 use crate::api::error::ApplyError;
 use crate::api::response::CommandResponse;
+use crate::mvcc::operations::Operations;
 use crate::mvcc::{BulkDelete, BulkDeleteResponse};
 
 /// A large delete in progress.
 pub(crate) struct LargeDelete {
     delete: BulkDelete,
     digest: Digest,
+    command: Command,
 }
 
 impl State {
@@ -41,6 +43,7 @@ impl State {
         delete.map(|delete| LargeDelete {
             delete,
             digest: self.digest,
+            command: command.clone(),
         })
     }
 
@@ -54,10 +57,20 @@ impl State {
         large: LargeDelete,
     ) -> Result<CommandResponse, ApplyError> {
         self.skip(index);
+        self.count_operations();
         let result = Ok(match self.kv.finish_delete(large.delete) {
             BulkDeleteResponse::Range(response) => CommandResponse::DeleteRange(response),
             BulkDeleteResponse::Lease(response) => CommandResponse::LeaseRevoked(response),
         });
+        let deletes = match large.command.request() {
+            Request::DeleteRange(_) => 1,
+            _ => self.kv.view.records(self.kv.revision()).len() as u64,
+        };
+        self.kv.operations = Operations {
+            deletes,
+            ..Operations::default()
+        };
+        self.count(large.command.request());
         self.end_alarms();
         self.digest = large.digest;
         self.digest.add_result(&self.kv, &result);

@@ -173,7 +173,7 @@ impl LargeRevisions {
 #[derive(Clone, Debug)]
 pub(super) struct LargeEvents {
     revision: Arc<LargeRevision>,
-    selection: Selection,
+    pub(super) selection: Selection,
     unmeasured: Selection,
     /// The encoded size of the events measured so far, in bytes.
     pub(super) bytes: usize,

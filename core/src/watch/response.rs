@@ -209,6 +209,16 @@ impl Events {
         }
     }
 
+    /// The number of events.
+    pub fn count(&self) -> usize {
+        match &self.parts {
+            Parts::One(_) => 1,
+            Parts::Many(events) => events.len(),
+            Parts::Packed { ends, .. } => ends.len(),
+            Parts::Large(large) => large.selection.len(),
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         match &self.parts {
             Parts::One(event) => event.len(),

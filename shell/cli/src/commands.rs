@@ -6,6 +6,7 @@
 mod backups;
 mod check;
 mod connection;
+mod console;
 mod drain;
 mod enable_auth;
 mod export;
@@ -45,6 +46,7 @@ enum Command {
     Replay(replay::Replay),
     Status(health::Health),
     Top(top::Top),
+    Console(console::Console),
     Who(who::Who),
     Quota(quota::Quota),
     Drain(drain::Drain),
@@ -104,6 +106,7 @@ pub(crate) fn run() -> Result<()> {
             Command::Status(it) => it.run().await,
             Command::EnableAuth(it) => it.run().await,
             Command::Top(it) => it.run().await,
+            Command::Console(it) => it.run().await,
             Command::Who(it) => it.run().await,
             Command::Quota(it) => it.run().await,
             Command::Drain(it) => it.run().await,

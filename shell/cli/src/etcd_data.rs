@@ -130,11 +130,15 @@ impl Rounds<'_> {
                     }
                 }
                 Decision::Removed => bail!("this member was removed from its cluster; move the directory aside, and add the member again"),
-                Decision::OtherSnapshot(id) => self.report(id, "it was restored from another snapshot; restore all members from the same one"),
+                Decision::Diverged(id) => self.report(
+                    id,
+                    "its data differ from those of the other members. After a restore, restore all members from the same \
+                     snapshot. Otherwise return to etcd, and replace that member",
+                ),
                 Decision::OtherCluster(id) => self.report(
                     id,
-                    "it runs MetaStore on other data. If those are the right ones, move this data directory aside and add this \
-                     member again. Otherwise stop it, and give it etcd's data",
+                    "it runs MetaStore on other data. If it was started empty, stop it, and give it etcd's data or remove it in \
+                     etcd. Only if its cluster has been serving, replace this member",
                 ),
             }
             sleep(ROUND_PAUSE).await;
@@ -236,7 +240,7 @@ impl Rounds<'_> {
             remote_peer_urls = member.peer_urls.join(","),
             error,
             "the conversion needs all members, and waits for this one; start MetaStore on its data directory. etcd's files \
-             here are unchanged, so you can also return to etcd, for example to remove a lost member"
+             here are unchanged, so you can also return to etcd, for example to remove a member that has no data"
         );
     }
 }

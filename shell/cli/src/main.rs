@@ -51,7 +51,10 @@ fn run() -> Result<()> {
     {
         return commands::run();
     }
-    let Startup { action, warnings } = read_config().unwrap_or_else(|error| {
+    let mut log = None;
+    let Startup { action, warnings } = read_config(&mut log).unwrap_or_else(|error| {
+        drop(log.as_ref().map(logging::init));
+        logging::fatal("failed to verify flags", &error);
         print_error(&error.to_string());
         if matches!(error, ConfigError::NotAFlag(_)) {
             print_error("run `metastore help` for a list of commands and flags");
@@ -59,7 +62,10 @@ fn run() -> Result<()> {
         process::exit(error.exit_code().into())
     });
     let text = match action {
-        Action::Run(config) => return serve(*config, &warnings),
+        Action::Run(config) => {
+            return serve(*config, &warnings)
+                .inspect_err(|it| logging::fatal("the member cannot run", it));
+        }
         Action::Check(config) => return check(&config, &warnings),
         Action::Help(group) => help::usage(group.as_deref()),
         Action::Generate(kind) => help::generate(&kind),
@@ -69,17 +75,19 @@ fn run() -> Result<()> {
     Ok(())
 }
 
-fn read_config() -> Result<Startup, ConfigError> {
-    config::parse(
+fn read_config(log: &mut Option<LogConfig>) -> Result<Startup, ConfigError> {
+    config::parse_with_log(
         env::args_os().skip(1),
         config::variables(),
         config::default_host(),
         |path| fs::read_to_string(path),
+        log,
     )
 }
 
 fn check(config: &Config, warnings: &[String]) -> Result<()> {
     let log = LogConfig {
+        rotation: None,
         level: LogLevel::Warn,
         format: LogFormat::Console,
         outputs: vec![LogOutput::Stderr],
@@ -103,7 +111,7 @@ fn start_log(config: &Config) -> Result<()> {
     );
     std::thread::Builder::new().name("reload".into()).spawn(move || {
         for _ in signals.forever() {
-            match read_config().map(|it| it.action) {
+            match read_config(&mut None).map(|it| it.action) {
                 Ok(Action::Run(new)) => {
                     running.log.level = new.log.level;
                     if running.initial_cluster_file.is_some() {
@@ -125,11 +133,11 @@ fn start_log(config: &Config) -> Result<()> {
 
 fn serve(mut config: Config, warnings: &[String]) -> Result<()> {
     start_log(&config)?;
+    Server::announce(&config);
     commands::stop_with_parent()?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    tracing::info!(name = config.name, data_dir = %config.data_dir.display(), "starting an etcd server");
     let retired = env::var(RETIRED).ok().and_then(|it| it.parse().ok());
     let server = match Server::start(&mut config, retired, etcd_data::convert) {
         Err(StartError::Rejoins(id)) => return rejoin(id),
@@ -219,7 +227,7 @@ fn ignore_file_size_signal() -> io::Result<()> {
     Ok(())
 }
 
-/// Prints one line on standard error, regardless of `--log-outputs`.
+/// Prints one line on standard error, for a person or a script that does not read the log.
 fn print_error(line: &str) {
     let _ = writeln!(io::stderr(), "metastore: {line}");
 }

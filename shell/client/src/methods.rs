@@ -81,4 +81,13 @@ unary! {
     Admin AdminClient::drain(DrainRequest) -> DrainResponse;
     Admin AdminClient::rebalance(RebalanceRequest) -> RebalanceResponse;
     Admin AdminClient::cut_over(CutOverRequest) -> CutOverResponse;
+    Admin AdminClient::list_keys(ListKeysRequest) -> ListKeysResponse;
+    Admin AdminClient::space_history(SpaceHistoryRequest) -> SpaceHistoryResponse;
+    Admin AdminClient::load(LoadRequest) -> LoadResponse;
+    Admin AdminClient::list_leases(ListLeasesRequest) -> ListLeasesResponse;
+    Etcd AuthClient::user_list(AuthUserListRequest) -> AuthUserListResponse;
+    Etcd AuthClient::user_get(AuthUserGetRequest) -> AuthUserGetResponse;
+    Etcd AuthClient::role_list(AuthRoleListRequest) -> AuthRoleListResponse;
+    Etcd AuthClient::role_get(AuthRoleGetRequest) -> AuthRoleGetResponse;
+    Etcd MaintenanceClient::move_leader(MoveLeaderRequest) -> MoveLeaderResponse;
 }

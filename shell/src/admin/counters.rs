@@ -1,17 +1,19 @@
-//! How much some metrics have grown in about the last five minutes, for the status of this member.
+//! Samples some metrics: the last five minutes for the status of this member, and the last hour for charts.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metastore_proto::metastorepb::MemberStatus;
+use metastore_proto::metastorepb::{LoadSample, MemberStatus};
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 
+use crate::member::handle::MemberHandle;
 use crate::metrics;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-const SAMPLES_MAX: usize = 30;
+const SAMPLES_MAX: usize = 360;
+const STATUS_SAMPLES: usize = 30;
 
 /// Earlier values of some metrics, the newest first.
 #[derive(Default)]
@@ -19,6 +21,10 @@ pub(crate) struct RecentCounters(Mutex<VecDeque<Counters>>);
 
 #[derive(Clone, Copy, Default)]
 struct Counters {
+    unix_millis: i64,
+    bytes_in_use: u64,
+    requests: u64,
+    request_seconds: f64,
     syncs: u64,
     sync_seconds: f64,
     leader_changes: u64,
@@ -29,10 +35,19 @@ struct Counters {
 }
 
 impl Counters {
-    fn read() -> Self {
+    fn read(member: &MemberHandle) -> Self {
+        let by_type = metrics::REQUEST_SECONDS.collect();
+        let by_type = by_type
+            .iter()
+            .flat_map(|it| it.get_metric())
+            .map(|it| it.get_histogram());
         let by_cause = metrics::SLOW_REQUESTS.collect();
         let by_cause = by_cause.iter().flat_map(|it| it.get_metric());
         Self {
+            unix_millis: chrono::Utc::now().timestamp_millis(),
+            bytes_in_use: member.published().bytes_in_use,
+            requests: by_type.clone().map(|it| it.get_sample_count()).sum(),
+            request_seconds: by_type.map(|it| it.get_sample_sum()).sum(),
             syncs: metrics::FSYNC_SECONDS.get_sample_count(),
             sync_seconds: metrics::FSYNC_SECONDS.get_sample_sum(),
             leader_changes: metrics::LEADER_CHANGES.get(),
@@ -46,18 +61,53 @@ impl Counters {
 
 impl RecentCounters {
     /// Samples the metrics until the server stops.
-    pub(crate) async fn sample(self: Arc<Self>) {
+    pub(crate) async fn sample(self: Arc<Self>, member: MemberHandle) {
         loop {
-            self.0.lock().push_front(Counters::read());
+            self.0.lock().push_front(Counters::read(&member));
             self.0.lock().truncate(SAMPLES_MAX);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 
+    /// The load between each two samples, and since the last one.
+    pub(super) fn history(&self, member: &MemberHandle) -> Vec<LoadSample> {
+        let all = Vec::from_iter(
+            self.0
+                .lock()
+                .iter()
+                .rev()
+                .copied()
+                .chain([Counters::read(member)]),
+        );
+        let mean_micros = |seconds: f64, count: u64| whole(seconds * 1e6) / count.max(1);
+        let between = |[before, now]: &[Counters; 2]| LoadSample {
+            unix_seconds: now.unix_millis / 1000,
+            millis: (now.unix_millis - before.unix_millis).max(1).unsigned_abs(),
+            requests: now.requests - before.requests,
+            request_micros: mean_micros(
+                now.request_seconds - before.request_seconds,
+                now.requests - before.requests,
+            ),
+            sync_micros: mean_micros(
+                now.sync_seconds - before.sync_seconds,
+                now.syncs - before.syncs,
+            ),
+            bytes_in_use: now.bytes_in_use,
+        };
+        all.array_windows().map(between).collect()
+    }
+
     /// A status that has only the fields which count recent events.
-    pub(super) fn status(&self) -> MemberStatus {
-        let before = self.0.lock().back().copied().unwrap_or_default();
-        let now = Counters::read();
+    pub(super) fn status(&self, member: &MemberHandle) -> MemberStatus {
+        let before = self
+            .0
+            .lock()
+            .iter()
+            .take(STATUS_SAMPLES)
+            .next_back()
+            .copied()
+            .unwrap_or_default();
+        let now = Counters::read(member);
         let syncs = (now.syncs - before.syncs).max(1);
         MemberStatus {
             sync_micros: whole((now.sync_seconds - before.sync_seconds) * 1e6) / syncs,

@@ -3,12 +3,13 @@
 use std::cmp::Reverse;
 
 use metastore_proto::etcdserverpb::AlarmType;
-use metastore_proto::metastorepb::{MemberSettings, MemberStatus, Watchers};
+use metastore_proto::metastorepb::{ClientLoad, MemberSettings, MemberStatus, Watchers};
 use metastore_proto::peer::AdminResponse;
 use metastore_proto::peer::admin_request::Query;
 
-use super::accesses;
 use super::state::AdminState;
+use super::{accesses, certificates};
+use crate::access_log::describe_client;
 use crate::metrics;
 use crate::peers::admin::AdminResult;
 use crate::services::maintenance::quota_in_force;
@@ -16,6 +17,7 @@ use crate::services::watch_streams;
 use crate::tls::Tls;
 
 const WATCHERS_MAX: usize = 500;
+const CLIENTS_MAX: usize = 20;
 
 /// The most leases, and the most locks, that `ListLeases` returns.
 pub(super) const LISTED_MAX: usize = 200;
@@ -28,6 +30,7 @@ pub(super) async fn answer(admin: &AdminState, query: Query) -> AdminResult {
     let mut response = AdminResponse::default();
     match query {
         Query::Status(_) => response.status = Some(status(admin)),
+        Query::Clients(_) => response.clients = clients(admin),
         Query::Watchers(_) => response.watchers = watchers(admin).await,
         Query::Renewals(leases) => {
             response.renewals = admin.renewals.get(leases.ids.iter().take(RENEWALS_MAX))
@@ -80,16 +83,33 @@ fn status(admin: &AdminState) -> MemberStatus {
                 .unwrap_or_default(),
             ..admin.settings.clone()
         }),
+        certificates: certificates::list(admin),
         list_problem: admin.membership_log.list_problem(),
         has_damaged_values: published.view.files().has_known_damage(),
         is_disk_stalled: published.wal_stalled_for.is_some(),
         is_corrupt: admin.context.alarms().iter().any(|it| {
             (it.member_id, it.alarm()) == (admin.context.ids.member_id, AlarmType::Corrupt)
         }),
-        ..admin.counters.status()
+        ..admin.counters.status(&admin.context.member)
     }
 }
 
 pub(super) fn sort_watchers(watchers: &mut [Watchers]) {
-    watchers.sort_by_key(|it| Reverse((it.lag, it.count)));
+    watchers.sort_by_key(|it| Reverse((it.lag, it.recent_events, it.count)));
+}
+
+fn clients(admin: &AdminState) -> Vec<ClientLoad> {
+    let loads = admin.clients.list().into_iter().map(|it| ClientLoad {
+        client: Some(describe_client(it.address, &Default::default())),
+        calls_per_second: it.call_rate.per_second(),
+        streams: it.shutdown.movable_streams() as u64,
+    });
+    let mut loads = Vec::from_iter(loads);
+    sort_clients(&mut loads);
+    loads.truncate(CLIENTS_MAX);
+    loads
+}
+
+pub(super) fn sort_clients(clients: &mut [ClientLoad]) {
+    clients.sort_by_key(|it| Reverse((it.calls_per_second, it.streams)));
 }

@@ -80,9 +80,16 @@ pub(super) async fn gather(
                 let watchers = part.watchers.iter_mut().map(|it| &mut it.client);
                 let renewals = part.renewals.iter_mut().map(|it| &mut it.client);
                 let accesses = part.accesses.iter_mut().map(|it| &mut it.client);
-                for client in watchers.chain(renewals).chain(accesses).flatten() {
+                let loads = part.clients.iter_mut().map(|it| &mut it.client);
+                for client in watchers
+                    .chain(renewals)
+                    .chain(accesses)
+                    .chain(loads)
+                    .flatten()
+                {
                     client.member.clone_from(&member);
                 }
+                all.clients.append(&mut part.clients);
                 all.watchers.append(&mut part.watchers);
                 all.renewals.append(&mut part.renewals);
                 all.accesses.append(&mut part.accesses);

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use indicatif::BinaryBytes;
+use indicatif::{BinaryBytes, DecimalBytes};
 use metastore_proto::metastorepb::{Alarm, MemberStatus, OverviewResponse, PrefixUsage, Problem};
 
+use super::certificates::expiry;
 use super::members::OLDER_RELEASE;
 use super::status::{LAG_MAX, is_working_voter, quorum};
 
@@ -20,6 +21,10 @@ const SLOW_REQUESTS_MAX: u64 = 100;
 /// The charge of the smallest put, in bytes.
 const PUT_BYTES_MIN: u64 = 257;
 
+/// The command looks the revision up when it runs, because the deletes before it must be included.
+const COMPACTION: &str =
+    "compact with `etcdctl compaction $(etcdctl get x -w fields | awk '/^.Revision/ {print $3}')`";
+
 /// Lists the problems of a cluster, beginning with those that make clients fail.
 pub(super) fn find(overview: &OverviewResponse) -> Vec<Problem> {
     let members = &overview.members;
@@ -31,8 +36,9 @@ pub(super) fn find(overview: &OverviewResponse) -> Vec<Problem> {
         all.extend(of_space(overview));
     }
     let prefixes = overview.quotas.iter().flat_map(|it| &it.prefixes);
-    all.extend(prefixes.filter_map(|it| of_prefix(it, overview)));
+    all.extend(prefixes.filter_map(of_prefix));
     all.extend(members.iter().flat_map(of_last_minutes));
+    all.extend(members.iter().flat_map(of_certificates));
     all.extend(of_releases(members));
     all.sort_by_key(|it| !it.is_critical);
     all
@@ -69,7 +75,7 @@ fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
             format!(
                 "This member reaches {reached} of {count} voters, and a quorum needs {needed}. Its writes and linearizable reads fail."
             ),
-            "Start the other members, or check the network between the members. If they are lost permanently, restart the survivor with the highest revision with `--force-new-cluster`.",
+            "Start the other members, or check the network between the members. If they are lost permanently, restart the survivor with the highest revision once with `--force-new-cluster`.",
         ));
     }
     members.iter().all(|it| it.leader == 0).then(|| {
@@ -80,9 +86,25 @@ fn of_quorum(members: &[MemberStatus]) -> Option<Problem> {
     })
 }
 
-fn compaction(overview: &OverviewResponse) -> String {
-    let revision = overview.header.map_or(0, |it| it.revision);
-    format!("compact to the newest revision (now `etcdctl compaction {revision}`)")
+/// Shows a size and its limit in the units in which the limit was probably set.
+fn sizes(used: u64, allowed: u64) -> [String; 2] {
+    let is_decimal = allowed.is_multiple_of(100_000)
+        || allowed.is_multiple_of(1000) && !allowed.is_multiple_of(1024);
+    [used, allowed].map(|it| {
+        if is_decimal {
+            DecimalBytes(it).to_string()
+        } else {
+            BinaryBytes(it).to_string()
+        }
+    })
+}
+
+fn of_certificates(member: &MemberStatus) -> impl Iterator<Item = Problem> {
+    member.certificates.iter().filter(|it| it.needs_renewal).map(|it| Problem {
+        is_critical: it.seconds_left < 0,
+        what: format!("The certificate in {} of {} {}.", it.flag, member.name, expiry(it)),
+        remedy: "Replace that file and its key. The member needs no restart. With kubeadm, run `kubeadm certs renew all`.".into(),
+    })
 }
 
 fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
@@ -97,7 +119,7 @@ fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
             format!("The store is full (NOSPACE on {name}). Writes that add data are rejected."),
             format!(
                 "The Space page shows what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies, unless memory or free disk space allows less. The alarm clears itself.",
-                compaction(overview)
+                COMPACTION
             ),
         ),
         _ => critical(
@@ -122,25 +144,7 @@ fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Probl
             "It is promoted when it has caught up. If this persists, read its log.",
         )
     } else if !is_reached(member) {
-        let is_last = all.iter().filter(|it| is_working_voter(it)).count() == quorum(all);
-        let risk = if is_last && !member.is_learner {
-            " If one more fails, the cluster stops."
-        } else {
-            ""
-        };
-        let replacement = match is_managed {
-            true => "start it on an empty disk, or take it off the list of members".into(),
-            false => format!(
-                "run `etcdctl member remove {:x}` and add a new member",
-                member.id
-            ),
-        };
-        warning(
-            format!("{name} does not answer: {}.{risk}", member.error),
-            format!(
-                "Start it, or check the network between the members. If it is lost permanently, {replacement}."
-            ),
-        )
+        of_silent_member(member, overview)
     } else if !member.error.is_empty() {
         return None;
     } else if member.is_disk_stalled {
@@ -176,11 +180,40 @@ fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Probl
     } else if member.is_draining {
         warning(
             format!("{name} is draining, and takes no clients."),
-            "Restart it, or run `metastore drain --undo` against it.",
+            format!(
+                "Restart it, or run `metastore drain --undo --endpoints {}`.",
+                member.client_urls.first().map_or("URL", |it| it)
+            ),
         )
     } else {
         return None;
     })
+}
+
+fn of_silent_member(member: &MemberStatus, overview: &OverviewResponse) -> Problem {
+    let (name, all) = (&member.name, &overview.members);
+    let is_managed = !overview.desired_members.is_empty();
+    let is_last = all.iter().filter(|it| is_working_voter(it)).count() == quorum(all);
+    let risk = if is_last && !member.is_learner {
+        " If one more fails, the cluster stops."
+    } else {
+        ""
+    };
+    let replacement = match is_managed {
+        // A change of the membership needs a quorum.
+        _ if of_quorum(all).is_some() => "get the quorum back first".into(),
+        true => "start it on an empty disk, or take it off the list of members".into(),
+        false => format!(
+            "run `etcdctl member remove {:x}` and add a new member",
+            member.id
+        ),
+    };
+    warning(
+        format!("{name} does not answer: {}.{risk}", member.error),
+        format!(
+            "Start it, or check the network between the members. If it is lost permanently, {replacement}."
+        ),
+    )
 }
 
 /// The differences between the members and the desired list.
@@ -216,13 +249,15 @@ fn of_space(overview: &OverviewResponse) -> Option<Problem> {
         .members
         .iter()
         .find(|it| is_nearly_full(it.bytes_in_use, it.quota_bytes))?;
-    let (used, allowed) = (
-        BinaryBytes(full.bytes_in_use),
-        BinaryBytes(full.quota_bytes),
-    );
+    let [used, allowed] = sizes(full.bytes_in_use, full.quota_bytes);
     let remedy = match overview.compact_revision {
-        ..0 => format!("The store has never been compacted. Set `--auto-compaction-retention`, and {}.", compaction(overview)),
-        _ => "The Space page shows what has grown. Delete keys and compact, or raise the lowest of `--quota-backend-bytes`, memory and free disk space.".into(),
+        ..0 => format!(
+            "The store has never been compacted. Set `--auto-compaction-retention`, and {}.",
+            COMPACTION
+        ),
+        _ => format!(
+            "The Space page shows what has grown. Delete keys, then {COMPACTION}. Or raise the lowest of `--quota-backend-bytes`, memory and free disk space."
+        ),
     };
     Some(warning(
         format!("The store is nearly full: {used} of {allowed}."),
@@ -230,14 +265,14 @@ fn of_space(overview: &OverviewResponse) -> Option<Problem> {
     ))
 }
 
-fn of_prefix(usage: &PrefixUsage, overview: &OverviewResponse) -> Option<Problem> {
+fn of_prefix(usage: &PrefixUsage) -> Option<Problem> {
     let is_full = usage.used_bytes + PUT_BYTES_MIN > usage.allowed_bytes;
     (is_full || is_nearly_full(usage.used_bytes, usage.allowed_bytes)).then(|| {
-        let (used, allowed) = (BinaryBytes(usage.used_bytes), BinaryBytes(usage.allowed_bytes));
+        let [used, allowed] = sizes(usage.used_bytes, usage.allowed_bytes);
         Problem {
             is_critical: is_full,
             what: format!("{} has {used} of its quota of {allowed}. Puts that do not fit are rejected.", usage.prefix.escape_ascii()),
-            remedy: format!("History counts, too. Delete keys, then {}, or raise it with `metastore quota set`.", compaction(overview)),
+            remedy: format!("History counts, too. Delete keys, then {}, or raise it with `metastore quota set PREFIX SIZE`.", COMPACTION),
         }
     })
 }
@@ -347,7 +382,7 @@ mod tests {
         let expected = [
             "!m2 knows no leader, though others do. Its clients wait or fail.",
             "m1 does not answer: refused.",
-            "The store is nearly full: 800 B of 1000 B.",
+            "The store is nearly full: 800 B of 1.00 kB.",
         ];
         assert_eq!(found, expected);
     }

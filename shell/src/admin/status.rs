@@ -30,6 +30,7 @@ pub(super) async fn of_all(admin: &AdminState) -> Result<Vec<MemberStatus>, Stat
             id: member.id,
             name: members::name(member.id, &member.name),
             client_urls: member.client_urls,
+            peer_urls: member.peer_urls,
             is_learner: member.is_learner,
             ..known
         }

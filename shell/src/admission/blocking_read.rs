@@ -53,7 +53,7 @@ pub(crate) async fn run_from<T: Send + 'static>(
     read: impl Fn(&Published, &mut Work) -> Result<T, ApplyError> + Send + Sync + 'static,
 ) -> Result<T, Status> {
     let (call, read) = (&request.call, Arc::new(read));
-    let _wait = Wait::begin("long_read");
+    let _wait = Wait::begin(Wait::LONG_READ, call.rpc.get());
     let cancelled = SetOnDrop::default();
     let tries = async {
         let mut class = first_class;

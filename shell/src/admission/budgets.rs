@@ -15,6 +15,7 @@ use tonic::Status;
 use super::context::Context;
 use super::request::AdmittedRequest;
 use crate::auth::ConnectionAuth;
+use crate::metrics::Rpc;
 use crate::overload::{Call, CallKind, ConnectionLoad, Overloaded, Pool};
 use crate::rpc::methods::{Method, Permission};
 use crate::rpc::{deadline, metadata, status};
@@ -54,7 +55,15 @@ pub(super) fn charge<B>(
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
     let target = uri.path_and_query().map_or(0, |it| it.as_str().len());
-    let rpc = method.map(|it| it.details().metrics.start());
+    let start = |it: &'static Method| {
+        Rpc::start(
+            &it.details().metrics,
+            it.path,
+            kind == CallKind::Unary,
+            connection.address,
+            request,
+        )
+    };
     let backpressure = match method.is_some_and(|it| it.waits.for_write_permit) {
         true => connection.admit_write(),
         false => Ok(()),
@@ -66,9 +75,9 @@ pub(super) fn charge<B>(
         );
         Call::new(connection, pool, kind, bytes, timeout)
     });
-    match (&call, rpc) {
-        (Ok(call), Some(rpc)) => drop(call.rpc.set(rpc)),
-        (Err(Overloaded), Some(rpc)) => rpc.finish(status::overloaded(method).code()),
+    match (&call, method) {
+        (Ok(call), Some(it)) => _ = call.rpc.get_or_init(|| start(it)),
+        (Err(Overloaded), Some(it)) => start(it).finish(status::overloaded(method).code()),
         (_, None) => {}
     }
     call

@@ -12,6 +12,7 @@ use super::context::Context;
 use crate::overload::Call;
 use crate::rpc::methods::Method;
 use crate::rpc::status;
+use crate::traces::{Span, operations};
 
 /// A linearizable read of anything but keys.
 pub(crate) const LINEARIZABLE: Operation<'_> = Operation::Read {
@@ -47,6 +48,11 @@ impl AdmittedRequest {
         }
     }
 
+    /// Begins the span of one request of a stream, if the call is traced.
+    pub(crate) fn span(&self, operation: impl FnOnce() -> operations::Operation) -> Option<Span> {
+        self.call.rpc.get()?.child(operation)
+    }
+
     /// Logs a change that an administrator has made through this member.
     pub(crate) fn log_change(&self, what: &str) {
         match &self.caller {
@@ -62,6 +68,10 @@ impl AdmittedRequest {
     pub(crate) async fn check(&self, operation: Operation<'_>) -> Result<Admission, Status> {
         use AdmissionError::{Denied, NoSpace, NotCapable};
         let (context, limits) = (&*self.context, &self.context.limits.admission);
+        self.call
+            .rpc
+            .get()
+            .inspect(|it| it.describe(operation, &self.caller));
         let mut admitted = admit(operation, &context.published(), limits);
         if let Err(Denied(_) | NotCapable | NoSpace(_)) = admitted {
             self.catch_up().await?;

@@ -23,7 +23,7 @@ pub(super) fn assemble(
     let name = settings.text("name");
     let initial_advertise_peer_urls = urls::advertised_to_peers(settings, default_host)?;
     let (heartbeat_interval, election_timeout) = election_timing(settings)?;
-    let mut config = Config {
+    let config = Config {
         data_dir: data_dir(settings, &name),
         wal_dir: settings.path("wal-dir"),
         listen_peer_urls: urls::at_least_one(settings, "listen-peer-urls")?,
@@ -59,7 +59,9 @@ pub(super) fn assemble(
         unsafe_no_fsync: settings.bool("unsafe-no-fsync"),
         security: security(settings, warnings),
         auth: auth(settings, warnings),
-        log: log(settings),
+        log: log(settings)?,
+        tracing: super::monitoring::tracing(settings),
+        warning_apply_duration: settings.duration("warning-apply-duration"),
         metrics: metrics(settings),
         warning_unary_request_duration: settings.duration("warning-unary-request-duration"),
         backup: backup::read(settings)?,
@@ -71,6 +73,15 @@ pub(super) fn assemble(
         watch_progress_notify_interval: progress_interval(settings, warnings),
         enable_grpc_gateway: settings.bool("enable-grpc-gateway"),
     };
+    complete(config, settings, warnings)
+}
+
+/// Derives and checks what depends on several flags.
+fn complete(
+    mut config: Config,
+    settings: &FlagValues,
+    warnings: &mut Vec<String>,
+) -> Result<Config, ConfigError> {
     super::member_list::complete(&mut config, settings)?;
     config
         .take_over_client_urls
@@ -149,6 +160,17 @@ fn warn(config: &Config, warnings: &mut Vec<String>) {
     {
         warnings.push(
             "--backup-url is inside --data-dir, so losing the data directory also loses the backups".to_owned(),
+        );
+    }
+    if config.log.rotation.is_some()
+        && !config
+            .log
+            .outputs
+            .iter()
+            .any(|it| matches!(it, super::LogOutput::File(_)))
+    {
+        warnings.push(
+            "--enable-log-rotation has no effect, because --log-outputs names no file".to_owned(),
         );
     }
     if config.unsafe_no_fsync {
@@ -363,8 +385,9 @@ fn metrics(settings: &FlagValues) -> MetricsLevel {
     }
 }
 
-fn log(settings: &FlagValues) -> LogConfig {
-    LogConfig {
+pub(super) fn log(settings: &FlagValues) -> Result<LogConfig, ConfigError> {
+    Ok(LogConfig {
+        rotation: super::monitoring::rotation(settings)?,
         level: match settings.text("log-level").as_str() {
             "debug" => LogLevel::Debug,
             "warn" | "warning" => LogLevel::Warn,
@@ -381,7 +404,7 @@ fn log(settings: &FlagValues) -> LogConfig {
             Value::LogOutputs(outputs) => outputs,
             other => panic!("--log-outputs is a list of outputs, not {other:?}"),
         },
-    }
+    })
 }
 
 /// Zero means the default.

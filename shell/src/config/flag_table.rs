@@ -167,8 +167,6 @@ const BBOLT: Support = Inert("the store has its own files, and there is no bbolt
 const OWN_FILES: Support = Inert("files are removed as soon as a checkpoint covers them");
 const PEER_TIMEOUTS: Support = Inert("peer timeouts are derived from --election-timeout");
 const NO_IDLE: Support = Inert("discovery pings its endpoints at a fixed interval");
-const NO_ROTATION: Support = Inert("use logrotate with copytruncate, or log to stderr");
-const NO_TRACES: Support = Inert("no traces are exported");
 const ALWAYS_CHECKED: Support = Inert("members always compare their hashes, once a minute");
 const PACED: Support = Inert("a compaction runs in short steps between other work");
 const FORMER: Support = Inert("etcd ignores it too");
@@ -291,8 +289,8 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("log-outputs", LogOutputs, "default", Supported, "A comma-separated list of log destinations: stderr, stdout or file paths. The value default means stderr."),
         flag("log-level", Choice(&["debug", "info", "warn", "warning", "error", "dpanic", "panic", "fatal"]), "info", Supported, "Minimum level to log: debug, info, warn, error, panic or fatal."),
         flag("log-format", Choice(&["json", "console"]), "json", Supported, "Format of log lines: json or console."),
-        flag("enable-log-rotation", Bool, "false", NO_ROTATION, "Rotate the log file."),
-        flag("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", NO_ROTATION, "How to rotate the log file."),
+        flag("enable-log-rotation", Bool, "false", Supported, "Rotate the log file."),
+        flag("log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", Supported, "The size in MiB at which the log file is rotated, and the days and number of old files to keep; 0 keeps all."),
         flag("metrics", Lenient(&["basic", "extensive"]), "basic", Supported, "Level of detail of the metrics: basic, or extensive, which adds a latency histogram for each gRPC method."),
         flag("flight-recorder", Text, "", Supported, "Record the member's recent inputs in this directory, for `metastore replay`. Recordings contain all keys and values. Not in etcd."),
         flag("flight-recorder-bytes", Integer(1 << 20, i64::MAX), "536870912", Supported, "Size of the recording in bytes, not counting its checkpoints. A large store needs and uses more. Not in etcd."),
@@ -300,13 +298,13 @@ pub const SECTIONS: &[(&str, &[Flag])] = &[
         flag("access-log-bytes", Integer(1 << 16, i64::MAX), "268435456", Supported, "Total size of the access log in bytes: half for changes and half for other calls, at 256 bytes per record. Not in etcd."),
         flag("console", Choice(&["disabled", "read-only", "read-write"]), "read-only", Supported, "Mode of the web console at /console on the client URLs: disabled, read-only or read-write. Not in etcd."),
         flag("enable-pprof", Bool, "false", Inert("pprof profiles Go programs; use perf instead"), "Serve runtime profiles."),
-        flag("warning-apply-duration", Duration, "100ms", Inert("see the metric etcd_disk_backend_commit_duration_seconds"), "Warn when applying an entry takes longer."),
-        flag("warning-unary-request-duration", Duration, "300ms", Supported, "Requests that wait longer than this are counted in metastore_slow_requests_total."),
-        flag("enable-distributed-tracing", Bool, "false", NO_TRACES, "Export OpenTelemetry traces."),
-        flag("distributed-tracing-address", Text, "localhost:4317", NO_TRACES, "Where traces go."),
-        flag("distributed-tracing-service-name", Text, "etcd", NO_TRACES, "Service name in traces."),
-        flag("distributed-tracing-instance-id", Text, "", NO_TRACES, "Instance id in traces."),
-        flag("distributed-tracing-sampling-rate", Signed(0, 1_000_000), "0", NO_TRACES, "Traces kept of each million."),
+        flag("warning-apply-duration", Duration, "100ms", Supported, "Log a warning when applying a batch of entries takes longer than this."),
+        flag("warning-unary-request-duration", Duration, "300ms", Supported, "Log requests that take longer than this, with where the time went."),
+        flag("enable-distributed-tracing", Bool, "false", Supported, "Export OpenTelemetry traces."),
+        flag("distributed-tracing-address", Text, "localhost:4317", Supported, "The host and port of a receiver of OTLP over gRPC, without TLS."),
+        flag("distributed-tracing-service-name", Text, "etcd", Supported, "Service name in traces."),
+        flag("distributed-tracing-instance-id", Text, "", Supported, "Instance id in traces."),
+        flag("distributed-tracing-sampling-rate", Signed(0, 1_000_000), "0", Supported, "How many of a million calls without a traceparent are traced."),
     ]),
     ("Behaviour", &[
         flag("auto-compaction-mode", Choice(&["periodic", "revision"]), "periodic", Supported, "Whether automatic compaction keeps a period of time (periodic) or a number of revisions (revision)."),

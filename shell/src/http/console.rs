@@ -12,9 +12,19 @@ use tonic::body::Body;
 use super::{Client, method_error, no_sniff, respond, text};
 use crate::config::Console;
 
-const STYLE: &str = include_str!("console/style.css");
+const STYLE: &str = concat!(
+    include_str!("console/vendor/uplot.css"),
+    include_str!("console/style.css")
+);
 const SCRIPT: &str = concat!(
+    "'use strict';\n",
+    include_str!("console/vendor/uplot.js"),
+    include_str!("console/vendor/diff.js"),
+    include_str!("console/vendor/kubernetes.js"),
     include_str!("console/elements.js"),
+    include_str!("console/charts.js"),
+    include_str!("console/decode.js"),
+    include_str!("console/keys.js"),
     include_str!("console/views.js"),
     include_str!("console/main.js")
 );
@@ -54,12 +64,31 @@ pub(super) fn serve<B>(client: &Client, request: &Request<B>) -> Response<Body> 
     }
     // The page finds the gateway beside itself, also behind a proxy that adds to the path.
     if request.uri().path().ends_with('/') {
-        let mut response = text(StatusCode::PERMANENT_REDIRECT, "");
-        response
-            .headers_mut()
-            .insert(header::LOCATION, HeaderValue::from_static("../console"));
-        return response;
+        return redirect("../console");
     }
+    page()
+}
+
+/// Whether a browser asks, and there is a console to send it to.
+pub(super) fn is_wanted<B>(client: &Client, request: &Request<B>) -> bool {
+    let accepted = request
+        .headers()
+        .get(header::ACCEPT)
+        .and_then(|it| it.to_str().ok());
+    client.dispatcher.admin.console != Console::Off
+        && accepted.is_some_and(|it| it.contains("text/html"))
+}
+
+pub(super) fn redirect(location: &'static str) -> Response<Body> {
+    let mut response = text(StatusCode::TEMPORARY_REDIRECT, "");
+    response
+        .headers_mut()
+        .insert(header::LOCATION, HeaderValue::from_static(location));
+    response
+}
+
+/// The page of the console, with its security headers.
+pub fn page() -> Response<Body> {
     let mut response = no_sniff(respond(
         StatusCode::OK,
         "text/html; charset=utf-8",

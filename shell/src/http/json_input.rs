@@ -111,7 +111,7 @@ impl Scanner {
     }
 }
 
-fn transcode(text: &[u8], descriptor: &MessageDescriptor) -> Result<Bytes, Status> {
+pub(super) fn transcode(text: &[u8], descriptor: &MessageDescriptor) -> Result<Bytes, Status> {
     let mut message = Vec::with_capacity(PREFIX_BYTES + text.len());
     message.resize(PREFIX_BYTES, 0);
     let read = serde_json::Deserializer::from_slice(text)

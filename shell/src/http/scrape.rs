@@ -36,6 +36,7 @@ pub(super) async fn serve(dispatcher: &Arc<Dispatcher>, call: &Call) -> Response
         read_state(&dispatcher.context);
         read_members(&dispatcher);
         read_quotas(&dispatcher.context);
+        read_files(&dispatcher);
         TextEncoder::new().encode_to_string(&prometheus::gather())
     });
     match encoded.await {
@@ -115,5 +116,21 @@ fn read_quotas(context: &Context) {
         };
         set(&metrics::PREFIX_BYTES, usage.used_bytes);
         set(&metrics::PREFIX_QUOTA, usage.allowed_bytes);
+    }
+}
+
+fn read_files(dispatcher: &Dispatcher) {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    metrics::FDS_LIMIT.set(limit.map_or(i64::MAX, u64::cast_signed));
+    if let Ok(open) = std::fs::read_dir("/proc/self/fd").or_else(|_| std::fs::read_dir("/dev/fd")) {
+        metrics::FDS_USED.set(open.count() as i64);
+    }
+    let certificates = admin::certificates::list(&dispatcher.admin);
+    metrics::CERTIFICATES_EXPIRING
+        .set(certificates.iter().filter(|it| it.needs_renewal).count() as i64);
+    for it in certificates {
+        metrics::CERTIFICATE_EXPIRY
+            .with_label_values(&[it.flag])
+            .set(it.expires_unix_seconds);
     }
 }

@@ -15,7 +15,10 @@ pub(super) fn format(format: LogFormat, time: DateTime<Utc>, event: &Event<'_>) 
     let mut fields = Fields::default();
     event.record(&mut fields);
     let metadata = event.metadata();
-    let level = level_name(*metadata.level());
+    let level = match metadata.target() {
+        super::FATAL => super::FATAL,
+        _ => level_name(*metadata.level()),
+    };
     let ts = time.to_rfc3339_opts(SecondsFormat::Micros, true);
     let caller = caller(metadata);
     match format {
@@ -103,10 +106,18 @@ impl Fields {
                 return;
             }
             // The keys of the line itself must be unique.
-            name @ ("level" | "ts" | "caller" | "msg") => format!("field_{name}"),
-            name => name.strip_prefix("r#").unwrap_or(name).to_owned(),
+            name @ ("level" | "ts" | "caller" | "msg") => format!("field-{name}"),
+            name => name.strip_prefix("r#").unwrap_or(name).replace('_', "-"),
         };
+        let id = key.strip_suffix("-id").zip(value.as_str());
+        let name = id.and_then(|(role, id)| {
+            Some((
+                format!("{role}-name"),
+                super::member_names::find(id)?.into(),
+            ))
+        });
         self.rest.push((key, value));
+        self.rest.extend(name);
     }
 }
 

@@ -37,6 +37,7 @@ impl Write for Closed {
 
 fn config(level: LogLevel, format: LogFormat) -> LogConfig {
     LogConfig {
+        rotation: None,
         level,
         format,
         outputs: vec![LogOutput::Stderr],
@@ -98,7 +99,7 @@ fn fields_keep_their_types_and_their_order() {
     });
     let line: Value = serde_json::from_str(&lines[0]).unwrap();
     assert_eq!(line["level"], "warn");
-    assert_eq!(line["field_level"], "mine");
+    assert_eq!(line["field-level"], "mine");
     assert_eq!(line["count"], 3);
     assert_eq!(line["delta"], -4);
     assert_eq!(line["ratio"], 0.5);
@@ -214,14 +215,16 @@ fn files_are_appended_to_and_a_missing_folder_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("member.log");
     for _ in 0..2 {
-        let sink = Sink::open(&LogOutput::File(path.clone())).ok().unwrap();
+        let sink = Sink::open(&LogOutput::File(path.clone()), None)
+            .ok()
+            .unwrap();
         let subscriber = subscriber(&config(LogLevel::Info, LogFormat::Json), vec![sink]).0;
         tracing::subscriber::with_default(subscriber, || tracing::info!("started"));
     }
     assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 2);
 
     let missing = folder.path().join("absent").join("member.log");
-    let error = Sink::open(&LogOutput::File(missing))
+    let error = Sink::open(&LogOutput::File(missing), None)
         .err()
         .unwrap()
         .to_string();

@@ -33,7 +33,8 @@ use crate::auth::Tokens;
 use crate::disk::checkpoint_thread::Job;
 use crate::disk::read_threads::ReadThreads;
 use crate::flight_recorder::FlightRecorder;
-use crate::metrics;
+use crate::logging::member_names;
+use crate::metrics::{self, MemberMetrics, timeline};
 use crate::sync::Instant;
 use crate::sync::mpsc::{Sender, SyncSender};
 
@@ -65,6 +66,7 @@ pub(crate) struct Driver {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) membership_log: MembershipLog,
     pub(crate) group_commit: GroupCommit,
+    pub(crate) metrics: MemberMetrics,
     pub(crate) compaction_hasher: CompactionHasher,
     pub(crate) compacted_views: Option<CompactedViews>,
     /// Receives the first view after each compaction, if changes are backed up.
@@ -126,6 +128,8 @@ impl Driver {
         let mut responses: Vec<_> = self.response_queues.iter().map(|_| Vec::new()).collect();
         self.collect_outputs(self.origin.elapsed(), &mut responses);
         self.end_step(started, &mut responses);
+        // What the replay of the WAL has done was counted by an earlier process.
+        self.member.take_activity();
         self.flush(&mut responses);
         loop {
             // Checked before the wait: the log may say from the start that this member was removed, and then no call
@@ -139,6 +143,7 @@ impl Driver {
             }
             if let Some(up_to) = batch.synced_to {
                 self.group_commit.synced(up_to);
+                timeline::synced(up_to);
             }
             if let Some(reason) = batch.wal_failure {
                 return DriverExit::WalFailed(reason);
@@ -154,17 +159,14 @@ impl Driver {
                 self.membership_log.note_request(&request);
                 let _ = sender.send(self.member.answer_join(cluster_id, &request));
             }
-            let (began, applied) = (Instant::now(), self.member.published().applied);
             for inputs in batch.inputs.into_inputs() {
-                for input in inputs {
-                    self.handle(input, &mut responses);
+                let mut inputs = inputs.into_iter().peekable();
+                if inputs.peek().is_some() {
+                    self.metrics.begin_step(&self.member);
+                    inputs.for_each(|it| self.handle(it, &mut responses));
+                    self.metrics.end_step(&mut self.member);
+                    self.flush(&mut responses);
                 }
-                self.flush(&mut responses);
-            }
-            let seconds = began.elapsed().as_secs_f64();
-            metrics::MEMBER_BUSY.inc_by(seconds);
-            if self.member.published().applied > applied {
-                metrics::COMMIT_SECONDS.observe(seconds);
             }
         }
     }
@@ -199,7 +201,15 @@ impl Driver {
         let leads = self.member.published().leader == Some(self.member.id());
         let mode = self.group_commit.proposal_mode(leads, Instant::now());
         let mut batch = CallBatch::default();
-        for call in self.calls.receive(timeout, mode) {
+        let calls = self.calls.receive(timeout, mode);
+        if calls.iter().any(|it| !it.is_urgent()) {
+            timeline::proposals_taken();
+        }
+        if let Some(due) = deadlines[0].filter(|_| leads && self.members.len() > 1) {
+            self.metrics
+                .woke_late(self.origin.elapsed().saturating_sub(due));
+        }
+        for call in calls {
             batch.add(call);
         }
         batch
@@ -251,9 +261,7 @@ impl Driver {
                 Output::Login { .. } if !self.has_published_attributes => {}
                 Output::Login { index, login } => self.tokens.add(index, &login),
                 Output::AttributesPublished => self.attributes_published(),
-                Output::Compacted { revision } => {
-                    tracing::info!(compact_revision = revision, "finished scheduled compaction");
-                }
+                Output::Compacted { revision } => self.metrics.compacted(revision),
                 Output::Send { to, message } => self.outbound.push(OutboundMessage { to, message }),
                 Output::Removed => self.exit = Some(DriverExit::Removed),
                 Output::Diverged { leader, index } => {
@@ -349,18 +357,29 @@ impl Driver {
         }
         metrics::LEADER_CHANGES.inc_by(published.leader.is_some().into());
         let (id, term) = (self.member.id(), published.term);
+        let leader_id = published
+            .leader
+            .or(before.leader)
+            .map(|it| format!("{it:x}"));
         if published.leader == Some(id) {
             tracing::info!("{id:x} became leader at term {term}");
         }
         match (published.leader, before.leader) {
             (Some(leader), None) => {
-                tracing::info!("raft.node: {id:x} elected leader {leader:x} at term {term}");
+                tracing::info!(
+                    leader_id,
+                    "raft.node: {id:x} elected leader {leader:x} at term {term}"
+                );
             }
             (Some(leader), Some(old)) => tracing::info!(
+                leader_id,
                 "raft.node: {id:x} changed leader from {old:x} to {leader:x} at term {term}"
             ),
             (None, Some(old)) => {
-                tracing::warn!("raft.node: {id:x} lost leader {old:x} at term {term}");
+                tracing::warn!(
+                    leader_id,
+                    "raft.node: {id:x} lost leader {old:x} at term {term}"
+                );
             }
             (None, None) => {}
         }
@@ -370,6 +389,7 @@ impl Driver {
     fn update_members(&mut self, members: &Arc<[MemberInfo]>) {
         if !Arc::ptr_eq(members, &self.members) && !members.is_empty() {
             self.members = Arc::clone(members);
+            member_names::learn(members.iter().map(|it| (it.id, &it.name)));
             self.outbound_queue.set_members(Arc::clone(members));
         }
     }
@@ -383,6 +403,7 @@ impl Driver {
             } => {
                 if sync {
                     self.group_commit.fsync_started(ticket, Instant::now());
+                    timeline::fsync_requested(ticket);
                 }
                 if let [Record::TruncateFrom { index }] = records[..] {
                     tracing::warn!(
@@ -449,8 +470,11 @@ fn log_corruption(index: u64, by_majority: bool) {
 }
 
 fn log_promotion(id: u64) {
-    let promoted = format!("{id:x}");
-    tracing::info!(promoted, "promoted a learner that has caught up");
+    metrics::PROMOTIONS.inc();
+    tracing::info!(
+        promoted_member_id = format!("{id:x}"),
+        "promoted a learner that has caught up"
+    );
 }
 
 fn log_failed_cleanup(reason: &RequestError) {
@@ -459,6 +483,8 @@ fn log_failed_cleanup(reason: &RequestError) {
 
 fn log_withheld_snapshot(target: u64, differs: u64) {
     tracing::error!(
+        remote_peer_id = format!("{target:x}"),
+        differing_member_id = format!("{differs:x}"),
         "withholding a snapshot from member {target:x}: the data of member {differs:x} differs from that of another \
          voter, and the snapshot could spread the wrong copy. Start all members so that a majority can decide. If \
          there is still no majority, compare the data of the two members, stop the one that is wrong, and restart the \

@@ -110,7 +110,7 @@ impl MemberHandle {
         call: Option<&Arc<Call>>,
         command: Command,
     ) -> Result<CommandResponse, RequestError> {
-        let mut pending = PendingProposal::begin();
+        let mut pending = PendingProposal::begin(call.and_then(|it| it.rpc.get()));
         let result = self.request(call, ClientRequest::Propose(command))?.await;
         pending.is_applied = is_applied(&result);
         drop(pending);
@@ -126,7 +126,7 @@ impl MemberHandle {
         call: &Arc<Call>,
         request: LockRequest,
     ) -> Result<(LockCall, LockResponse), RequestError> {
-        let (id, mut pending) = (request.call, PendingProposal::begin());
+        let (id, mut pending) = (request.call, PendingProposal::begin(call.rpc.get()));
         let response = self.request(Some(call), ClientRequest::Lock(Box::new(request)))?;
         let (queue, end) = (self.queue.clone(), LockCallEnd::Abandoned);
         let lock_call = LockCall { queue, id, end };
@@ -140,7 +140,7 @@ impl MemberHandle {
 
     /// Returns when the published view holds every write that any member acknowledged before this call.
     pub(crate) async fn read_index(&self, call: Option<&Arc<Call>>) -> Result<(), RequestError> {
-        let _wait = Wait::begin("read_index");
+        let _wait = Wait::begin(Wait::READ_INDEX, call.and_then(|it| it.rpc.get()));
         let result = self.request(call, ClientRequest::ReadIndex)?.await;
         result
             .map(drop)
@@ -153,7 +153,7 @@ impl MemberHandle {
         call: Option<&Arc<Call>>,
         request: LeaseRequestKind,
     ) -> Result<LeaseResponse, RequestError> {
-        let _wait = Wait::begin("lessor");
+        let _wait = Wait::begin(Wait::LESSOR, call.and_then(|it| it.rpc.get()));
         match self.request(call, ClientRequest::Lease(request))?.await? {
             ClientResponse::Lease(response) => Ok(response),
             other => unreachable!("not the response to a lease request: {other:?}"),

@@ -1,17 +1,21 @@
 //! Per-method gRPC metrics. Labels are resolved once per method, so a call only increments counters.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::sync::OnceLock;
+use std::time::Duration;
 
-use http::HeaderMap;
-use prometheus::{Histogram, IntCounter};
+use http::{HeaderMap, HeaderName};
+use prometheus::{Histogram, IntCounter, IntGauge};
 use prost_reflect::MethodDescriptor;
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::{
-    HANDLED, HANDLING_SECONDS, LEVEL, RECEIVED, RECEIVED_BYTES, SENT, SENT_BYTES, STARTED,
+    CLIENT_REQUESTS, DEFRAGMENT_SECONDS, DEFRAGMENTING, HANDLED, HANDLING_SECONDS, HASH_KV_SECONDS,
+    HASH_SECONDS, LEVEL, RECEIVED, REQUEST_SECONDS, SENT, SNAPSHOT_SECONDS, STARTED,
 };
 use crate::config::MetricsLevel;
+
+/// Any other version counts as unknown, because a client could invent any number of them.
+const API_VERSIONS: [&str; 7] = ["unknown", "3.6", "3.7", "3.5", "3.8", "3.4", "3.3"];
 
 /// The codes by their numbers, as Go spells them.
 #[rustfmt::skip]
@@ -27,19 +31,20 @@ pub(crate) fn code_name(code: Code) -> &'static str {
 
 /// The counters of one method.
 pub(crate) struct RpcMetrics {
-    name: String,
+    pub(super) name: String,
+    is_unary: bool,
     started: IntCounter,
-    received: IntCounter,
-    sent: IntCounter,
+    pub(super) received: IntCounter,
+    pub(super) sent: IntCounter,
     handled: [IntCounter; CODES.len()],
-    seconds: Option<Histogram>,
-}
-
-/// Tracks one call. If it is dropped without a status code, it counts as cancelled by the client.
-pub(crate) struct Rpc {
-    metrics: &'static RpcMetrics,
-    began: Option<Instant>,
-    is_finished: AtomicBool,
+    /// The histograms that take every call.
+    seconds: Vec<Histogram>,
+    in_flight: Option<IntGauge>,
+    /// The label in `etcd_server_request_duration_seconds`, if the method is counted there.
+    request_type: Option<String>,
+    /// By whether the request is a read-only transaction, and by its success.
+    request_seconds: [[OnceLock<Histogram>; 2]; 2],
+    by_api_version: [OnceLock<IntCounter>; API_VERSIONS.len()],
 }
 
 impl RpcMetrics {
@@ -51,64 +56,75 @@ impl RpcMetrics {
         };
         let labels @ [_, service, name] =
             [kind, method.parent_service().full_name(), method.name()];
+        let own = match name {
+            "Hash" => Some(HASH_SECONDS.clone()),
+            "HashKV" => Some(HASH_KV_SECONDS.clone()),
+            "Snapshot" => Some(SNAPSHOT_SECONDS.clone()),
+            "Defragment" => Some(DEFRAGMENT_SECONDS.clone()),
+            _ => None,
+        };
+        let extensive = (LEVEL.get() == Some(&MetricsLevel::Extensive))
+            .then(|| HANDLING_SECONDS.with_label_values(&labels));
         Self {
             name: name.into(),
+            is_unary: kind == "unary",
             started: STARTED.with_label_values(&labels),
             received: RECEIVED.with_label_values(&labels),
             sent: SENT.with_label_values(&labels),
             handled: CODES.map(|code| HANDLED.with_label_values(&[kind, service, name, code])),
-            seconds: (LEVEL.get() == Some(&MetricsLevel::Extensive))
-                .then(|| HANDLING_SECONDS.with_label_values(&labels)),
+            seconds: own.into_iter().chain(extensive).collect(),
+            in_flight: (name == "Defragment").then(|| DEFRAGMENTING.clone()),
+            request_type: match (service, name) {
+                (_, "Compact") => Some("Compaction".into()),
+                ("etcdserverpb.Auth", _) => {
+                    Some(format!("Auth{}", name.trim_start_matches("Auth")))
+                }
+                ("etcdserverpb.KV" | "metastorepb.Batch", _)
+                | (_, "LeaseGrant" | "LeaseRevoke" | "Alarm") => Some(name.into()),
+                _ => None,
+            },
+            request_seconds: Default::default(),
+            by_api_version: Default::default(),
         }
     }
 
-    pub(crate) fn start(&'static self) -> Rpc {
+    pub(super) fn start(&self, headers: &HeaderMap) {
         self.started.inc();
-        Rpc {
-            metrics: self,
-            began: self.seconds.is_some().then(Instant::now),
-            is_finished: false.into(),
+        self.in_flight.as_ref().inspect(|it| it.inc());
+        let version = headers.get(const { HeaderName::from_static("client-api-version") });
+        let at = version
+            .and_then(|version| API_VERSIONS.iter().position(|it| version == it))
+            .unwrap_or(0);
+        let labels = || {
+            [
+                if self.is_unary { "unary" } else { "stream" },
+                API_VERSIONS[at],
+            ]
+        };
+        self.by_api_version[at]
+            .get_or_init(|| CLIENT_REQUESTS.with_label_values(&labels()))
+            .inc();
+    }
+
+    pub(super) fn finish(&self, code: Code, took: Duration, is_read_only_txn: bool) {
+        let (seconds, is_ok) = (took.as_secs_f64(), code == Code::Ok);
+        self.handled[code as usize].inc();
+        self.in_flight.as_ref().inspect(|it| it.dec());
+        self.seconds.iter().for_each(|it| it.observe(seconds));
+        if let Some(name) = &self.request_type {
+            let create = || {
+                REQUEST_SECONDS.with_label_values(&[
+                    if is_read_only_txn {
+                        "ReadonlyTxn"
+                    } else {
+                        name
+                    },
+                    &is_ok.to_string(),
+                ])
+            };
+            self.request_seconds[usize::from(is_read_only_txn)][usize::from(is_ok)]
+                .get_or_init(create)
+                .observe(seconds);
         }
-    }
-}
-
-impl Rpc {
-    /// The name of the method, without its service.
-    pub(crate) fn method(&self) -> &'static str {
-        &self.metrics.name
-    }
-
-    pub(crate) fn received(&self, bytes: usize) {
-        self.metrics.received.inc();
-        RECEIVED_BYTES.inc_by(bytes as u64);
-    }
-
-    pub(crate) fn sent(&self, bytes: usize) {
-        self.metrics.sent.inc();
-        SENT_BYTES.inc_by(bytes as u64);
-    }
-
-    /// Finishes the call if these headers or trailers contain a status.
-    pub(crate) fn finish_by(&self, headers: &HeaderMap) {
-        if let Some(code) = headers.get(Status::GRPC_STATUS) {
-            self.finish(Code::from_bytes(code.as_bytes()));
-        }
-    }
-
-    /// Finishes the call with this code. Later codes are ignored.
-    pub(crate) fn finish(&self, code: Code) {
-        if self.is_finished.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        self.metrics.handled[code as usize].inc();
-        if let (Some(seconds), Some(began)) = (&self.metrics.seconds, self.began) {
-            seconds.observe(began.elapsed().as_secs_f64());
-        }
-    }
-}
-
-impl Drop for Rpc {
-    fn drop(&mut self) {
-        self.finish(Code::Cancelled);
     }
 }

@@ -244,7 +244,7 @@ impl Call {
 
     /// Waits for a write permit, after [`Call::try_write_permit`] has failed.
     pub(crate) async fn wait_for_write_permit(&self, cost: usize) {
-        let _wait = Wait::begin("write_turn");
+        let _wait = Wait::begin(Wait::WRITE_PERMIT, self.rpc.get());
         let permit = self
             .connection
             .wait_for_write_permit(self.write_permits(cost))

@@ -249,6 +249,10 @@ impl PeerConnection {
                     self.queue.borrow_mut().disconnect(Instant::now());
                     if !self.bulk {
                         self.peer.connectivity.disconnected(self.peer.id);
+                        let [own] = metrics::id(self.peer.local.member_id);
+                        metrics::PEER_DISCONNECTS
+                            .with_label_values(&[own, self.id()])
+                            .inc();
                     }
                     pause = match failed {
                         true => (pause * 2).clamp(FAILED_PAUSE, FAILED_PAUSE_MAX),

@@ -23,12 +23,10 @@ pub(super) async fn is_etcd(url: &Url, dialer: &Dialer) -> bool {
             .write_all(b"GET /version HTTP/1.0\r\nAccept: application/json\r\n\r\n")
             .await?;
         stream.flush().await?;
-        anyhow::Ok(
-            stream
-                .take(RESPONSE_BYTES_MAX)
-                .read_to_end(&mut response)
-                .await?,
-        )
+        // etcd may leave the connection open.
+        let mut stream = stream.take(RESPONSE_BYTES_MAX);
+        while !response.contains(&b'}') && stream.read_buf(&mut response).await? > 0 {}
+        anyhow::Ok(())
     };
     // Whatever has arrived before an error counts.
     let _ = tokio::time::timeout(TIMEOUT, ask).await;

@@ -378,6 +378,11 @@ async fn receive(
         .await
         .err();
     if let Some(status) = &error {
+        if transport.borrow().is_member(from) {
+            metrics::PEER_RECEIVE_FAILURES
+                .with_label_values(&metrics::id(from))
+                .inc();
+        }
         tracing::warn!(
             remote_peer_id = format!("{from:x}"),
             error = status.message(),

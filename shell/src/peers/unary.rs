@@ -35,9 +35,10 @@ pub(super) async fn call<T: Message + Default>(
     }
 }
 
-/// Older releases of etcd serve gRPC on their peer URLs, and newer ones only HTTP/1.
+/// Older releases of etcd serve gRPC on their peer URLs, and newer ones only HTTP/1, and may reset the connection.
 fn may_be_from_etcd(status: &Status) -> bool {
-    status.message() == SPEAKS_HTTP1 || status.message().starts_with("unknown service")
+    [SPEAKS_HTTP1, "connection error"].contains(&status.message())
+        || status.message().starts_with("unknown service")
 }
 
 /// Like [`call`], on a connection that is open already.

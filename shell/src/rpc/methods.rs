@@ -185,6 +185,7 @@ pub static METHODS: &[Method] = &[
     row("/metastorepb.Admin/ListKeys", &["admin/keys"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/KeyHistory", &["admin/history"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/SpaceHistory", &["admin/space"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
+    row("/metastorepb.Admin/Load", &["admin/load"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/ListWatchers", &["admin/watchers"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/ListLeases", &["admin/leases"], Admin, Unary, ONCE_JOINED, BRIEF, Root),
     row("/metastorepb.Admin/ListAccesses", &["admin/accesses"], Admin, Unary, ONCE_JOINED, BRIEF, Root),

@@ -171,7 +171,7 @@ pub(super) fn connection_options(
 }
 
 /// What is not set follows the memory: all calls together may take about as much as the state.
-fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
+pub(super) fn load_limits(config: &Config, memory: MemoryBudget) -> LoadLimits {
     const GIB: u64 = 1 << 30;
     let available = memory.state_bytes.unwrap_or(GIB).clamp(GIB / 16, GIB);
     let or = |set: Option<u64>, default: u64| set.unwrap_or(default * available / GIB);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use metastore_core::watch::HubConfig;
 
-use crate::admin::{peer_queries, space};
+use crate::admin::{certificates, peer_queries, space};
 use crate::config::Console;
 use crate::dispatch::Dispatcher;
 use crate::member::pending_calls::{self, ResponseQueue};
@@ -43,7 +43,8 @@ pub(super) fn spawn_once(dispatcher: &Dispatcher) {
     let Dispatcher { context, admin, .. } = dispatcher;
     let member = || context.member.clone();
     tokio::spawn(peer_queries::serve(Arc::clone(admin)));
-    tokio::spawn(Arc::clone(&admin.counters).sample());
+    tokio::spawn(Arc::clone(&admin.counters).sample(member()));
+    tokio::spawn(certificates::monitor(Arc::clone(admin)));
     if admin.console != Console::Off {
         tokio::spawn(space::sample(Arc::clone(admin)));
         tokio::spawn(Arc::clone(&admin.renewals).forget_ended(member()));

@@ -217,6 +217,7 @@ impl MemberThread {
             outbound: Vec::new(),
             members: Arc::new([]),
             stepping_down: None,
+            metrics: Default::default(),
             exit: None,
             tokens: self.tokens,
             membership_log: self.membership_log,

@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 use crate::admission::AdmittedRequest;
 use crate::cluster::ids;
 use crate::config::Url;
+use crate::metrics;
 use crate::peers::PeerConnectivity;
 use crate::rpc::status;
 
@@ -155,7 +156,15 @@ impl Cluster for ClusterService {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let id = request.into_inner().id;
-        let members = self.change(MembershipChange::Promote { id }).await?;
+        let members = self
+            .change(MembershipChange::Promote { id })
+            .await
+            .inspect_err(|it| {
+                metrics::PROMOTION_FAILURES
+                    .with_label_values(&[it.message()])
+                    .inc()
+            })?;
+        metrics::PROMOTIONS.inc();
         Ok(Response::new(MemberPromoteResponse {
             header: self.header(),
             members,

@@ -5,6 +5,7 @@ mod range_chunks;
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_util::{Stream, StreamExt, stream};
 use http::HeaderMap;
@@ -30,6 +31,7 @@ use crate::access_log::Entry;
 use crate::admission::values;
 use crate::admission::{AdmittedRequest, blocking_read, txn_of};
 use crate::member::compacted_views::CompactedViews;
+use crate::metrics;
 use crate::rpc::metadata::is_response_compressed;
 use crate::rpc::reply::{self, Reply};
 use crate::rpc::status;
@@ -174,7 +176,10 @@ impl KvService {
                 Some(page) => page.select(&published.view, &request, work)?,
             })
         };
-        let mut selection = blocking_read::run(&self.request, select).await?;
+        let began = Instant::now();
+        let selected = blocking_read::run(&self.request, select).await;
+        metrics::record_range(began.elapsed(), selected.is_ok());
+        let mut selection = selected?;
         self.request.context.complete(&mut selection.header);
         Ok(selection)
     }
@@ -221,6 +226,9 @@ impl KvService {
         let selection = blocking_read::run(&self.request, select).await?;
         let mut selection =
             selection.ok_or_else(|| status::from_kv(&KvError::TooManyOperations))?;
+        let ranges = selection.ranges().len() as u64;
+        metrics::RANGES.inc_by(ranges);
+        metrics::TXNS.inc_by((ranges > 1).into());
         self.request.context.complete(&mut selection.header);
         Ok(selection)
     }
@@ -250,6 +258,7 @@ impl KvService {
                 .counted(work)?)
         };
         let chunks = blocking_read::run(&self.request, open).await?;
+        metrics::RANGES.inc();
         // A client may pause a stream while it makes other calls.
         self.request.call.release_read_permit();
         let context = Arc::clone(&self.request.context);

@@ -22,7 +22,9 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::renewals::Renewals;
 use super::until_stopped::until_stopped;
 use crate::admission::{AdmittedRequest, blocking_read};
+use crate::metrics;
 use crate::rpc::{reply, status};
+use crate::traces::operations;
 
 pub(crate) struct LeaseService {
     pub(crate) request: AdmittedRequest,
@@ -66,6 +68,7 @@ impl LeaseService {
     }
 
     async fn keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+        let _span = self.request.span(|| operations::lease_renew(id));
         // As in etcd, the header is that of the time before the renewal.
         let header = Some(self.request.context.current_header());
         let response = match self.request.authorize(Access::WriteLease(id)).await {
@@ -80,6 +83,7 @@ impl LeaseService {
             return Err(status::unexpected_response("a keep-alive"));
         };
         if ttl > 0 {
+            metrics::LEASES_RENEWED.inc();
             self.renewals.record(id, &self.request);
         }
         Ok(LeaseKeepAliveResponse { header, id, ttl })

@@ -109,6 +109,9 @@ impl WatchCall {
     fn handle_request(&self, request: WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
+                let _span = self
+                    .request
+                    .span(|| crate::traces::operations::watch(&create));
                 let range = requested_range(&create);
                 self.request.context.access_log.watch(
                     &self.request.call,
@@ -246,6 +249,9 @@ impl Stream for WatchCall {
                     Poll::Ready(Ok((response, term))) => {
                         self.responses_in_a_row += 1;
                         self.handover.sends(&response);
+                        if let metastore_core::watch::Content::Events(events) = &response.content {
+                            crate::metrics::EVENTS.inc_by(events.count() as u64);
+                        }
                         let encoded = self.with_header(response, term)?;
                         return self.send(encoded, cx).map(Some);
                     }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use metastore_core::api::auth::Caller;
 use metastore_core::api::error::RequestError;
+use metastore_core::api::key::KeyRange;
 use metastore_core::state::published::Published;
 use metastore_core::watch::{
     HubConfig, Response, StreamKey, StreamsEnded, ViewSource, WatchStreams,
@@ -117,11 +118,25 @@ pub(crate) async fn report(thread: usize) {
     }
 }
 
-/// The watchers of this thread by connection and range: those that lag most first, then the most numerous.
+/// The watchers of this thread by connection and range: those that lag most first, then the busiest.
 pub(crate) fn list(count_max: usize) -> Vec<Watchers> {
     /// Of further watchers only those count that lag, so that the thread is held up for some milliseconds only.
     const GROUPED_MAX: usize = 50_000;
+    const RECENT_CHANGES: usize = 1000;
     with_watches(|watches| {
+        let view = watches.streams.source().newest().view.clone();
+        let revisions = (view.compact_revision().max(2)..=view.revision()).rev();
+        let mut changed = Vec::from_iter(
+            revisions
+                .flat_map(|it| view.records(it))
+                .map(|it| it.key())
+                .take(RECENT_CHANGES),
+        );
+        changed.sort_unstable();
+        let events = |key: &[u8], end: &[u8]| {
+            let later = &changed[changed.partition_point(|it| *it < key)..];
+            later.partition_point(|it| KeyRange::new(key, end).contains(it)) as u64
+        };
         let mut groups = BTreeMap::<_, (i64, u64, &Caller)>::new();
         let all = watches
             .streams
@@ -138,7 +153,9 @@ pub(crate) fn list(count_max: usize) -> Vec<Watchers> {
             (*most, *count) = (lag.max(*most), *count + 1);
         }
         let mut groups = Vec::from_iter(groups);
-        groups.sort_by_key(|(_, (lag, count, _))| std::cmp::Reverse((*lag, *count)));
+        groups.sort_by_cached_key(|((key, end, _), (lag, count, _))| {
+            std::cmp::Reverse((*lag, events(key, end), *count))
+        });
         let describe =
             |((key, end, address), (lag, count, caller)): ((&[u8], &[u8], _), _)| Watchers {
                 key: listed_key(key),
@@ -146,6 +163,7 @@ pub(crate) fn list(count_max: usize) -> Vec<Watchers> {
                 client: Some(describe_client(address, caller)),
                 count,
                 lag,
+                recent_events: events(key, end),
             };
         groups.into_iter().take(count_max).map(describe).collect()
     })

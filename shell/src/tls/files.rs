@@ -3,6 +3,7 @@
 //! An unusable file is an error at startup. On a reload, the last good contents stay in use instead, because a
 //! certificate and its key are never replaced at exactly the same moment.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
@@ -122,6 +123,34 @@ impl Files {
 
     pub(super) fn certificate(&self) -> Option<Vec<u8>> {
         Some(self.server_pair.value.as_ref()?.cert[0].to_vec())
+    }
+
+    /// Each flag with the validity of its certificates. A chain lasts as long as all of them, and a file of CAs as any.
+    pub(super) fn validities(&self) -> Vec<(String, Range<i64>)> {
+        let validity = |der: &CertificateDer<'_>| {
+            let parsed = certificate::parse(der).ok()?;
+            Some(parsed.validity().not_before.timestamp()..parsed.validity().not_after.timestamp())
+        };
+        let chains = [&self.server_pair, &self.client_pair].map(|it| {
+            (
+                &it.paths,
+                it.value
+                    .iter()
+                    .flat_map(|it| &it.cert)
+                    .filter_map(validity)
+                    .min_by_key(|it| it.end),
+            )
+        });
+        let trusted = self
+            .trusted
+            .value
+            .iter()
+            .flatten()
+            .filter_map(validity)
+            .max_by_key(|it| it.end);
+        let all = chains.into_iter().chain([(&self.trusted.paths, trusted)]);
+        all.filter_map(|(paths, it)| Some((paths.first()?.0.clone(), it?)))
+            .collect()
     }
 
     /// The other members will verify this one's certificate as it verifies theirs. A failure is only a warning, because

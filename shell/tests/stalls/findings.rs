@@ -144,8 +144,8 @@ impl Syncs {
         Self {
             batches: number("batches"),
             p50: Duration::from_micros(number("sync_p50_us")),
-            p99: Duration::from_micros(number("sync_p99_us")),
-            max: Duration::from_micros(number("sync_max_us")),
+            p99: Duration::from_micros(number("sync-p99-us")),
+            max: Duration::from_micros(number("sync-max-us")),
         }
     }
 }

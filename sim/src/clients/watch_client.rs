@@ -183,6 +183,8 @@ impl WatchClient {
 
     /// Requests a progress notification, and reads until the stream is silent. Called once the cluster is quiescent.
     pub(crate) async fn request_final_progress(&mut self) {
+        // The last silence may have begun before the last write, and a stream that is behind ignores the request.
+        while let ReadResult::Received = self.read().await {}
         self.notes.final_progress_request = Some(self.responses.len());
         self.request_progress();
         while let ReadResult::Received = self.read().await {}

@@ -1,6 +1,7 @@
 //! `metastore top`. It works with etcd too, by using the status, `/metrics` and a watch. MetaStore's Admin service adds
 //! problems, watchers and reads.
 
+mod keyboard;
 mod metrics;
 mod screen;
 mod writes;
@@ -20,7 +21,8 @@ use self::metrics::Metrics;
 use self::screen::{Answers, Frame};
 use self::writes::WriteCounter;
 use super::connection::ClusterFlags;
-use super::positive_duration;
+use super::{positive_duration, until_signal};
+use crate::snapshot::progress::catch_signals;
 
 /// A call that takes longer than this is left out of the screen.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,7 +36,7 @@ pub(super) struct Top {
     /// The time between updates
     #[arg(long, default_value = "2s", value_parser = positive_duration)]
     interval: Duration,
-    /// Exit after this many updates instead of running until Ctrl-C
+    /// Exit after this many updates instead of running until q or Ctrl-C
     #[arg(long, short = 'n', value_name = "COUNT")]
     iterations: Option<usize>,
     /// One of the member's --listen-metrics-urls, if the endpoint does not serve /metrics
@@ -49,6 +51,15 @@ pub(super) struct Top {
 
 impl Top {
     pub(super) async fn run(self) -> Result<()> {
+        // The terminal has to be restored after a signal too.
+        catch_signals()?;
+        tokio::select! {
+            result = self.show() => result,
+            _ = until_signal(async { keyboard::quit().await; Ok(()) }) => Ok(()),
+        }
+    }
+
+    async fn show(self) -> Result<()> {
         // Stay with one member, because the counters of different members cannot be subtracted from each other.
         let endpoint = self.cluster.connect().await?.endpoint().to_string();
         let client = self.cluster.credentials.client(&endpoint)?;

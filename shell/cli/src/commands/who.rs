@@ -60,7 +60,10 @@ impl Who {
         let is_of_one_key = kind == Kind::Changes && !key.is_empty() && !self.prefix;
         if is_of_one_key {
             history = client
-                .call_once(&KeyHistoryRequest { key: key.clone() })
+                .call_once(&KeyHistoryRequest {
+                    revision: 0,
+                    key: key.clone(),
+                })
                 .await?;
         }
         let request = ListAccessesRequest {

@@ -69,8 +69,10 @@ impl Source {
             "they list no voting member; start etcd until this member has caught up, or add --force-new-cluster"
         );
         // The first election begins term 2.
-        let is_restored = log.last.term == 1 && members.len() > 1;
-        let restored_revision = is_restored.then(|| revision_of(&database)).transpose()?;
+        let is_restored = metadata.term <= 1;
+        let fingerprint = (members.len() > 1)
+            .then(|| fingerprint(&database, is_restored))
+            .transpose()?;
         tracing::info!(
             local_member_id = format!("{id:x}"),
             members = members.len(),
@@ -84,7 +86,8 @@ impl Source {
             member_id: id,
             last: log.last,
             members,
-            restored_revision,
+            applied: metadata.index,
+            fingerprint: fingerprint.unwrap_or(0),
             prepared: None,
         };
         Ok(Self {
@@ -101,6 +104,7 @@ impl Source {
         let mut conversion = Conversion::new(&path.with_file_name(""), Options::default())?;
         let added = conversion.add_with_log(&self.database, Replay::new(&self.metadata, &self.log));
         added.map_err(|error| match error.kind() {
+            _ if error.to_string().contains("CORRUPT alarm") => error.into(),
             io::ErrorKind::InvalidData => with_remedy(error.into()),
             _ => {
                 anyhow!("{error}; a conversion needs free space of twice the size of the database")
@@ -168,12 +172,18 @@ fn read_wal(dir: &EtcdDir, database: &RaftMetadata) -> Result<Log> {
     reader.finish().context("the WAL")
 }
 
-fn revision_of(database: &SnapshotFile) -> Result<i64> {
+/// Members that have run differ in harmless ways, such as the progress of a compaction, so only their revision counts.
+fn fingerprint(database: &SnapshotFile, is_restored: bool) -> Result<u32> {
     let mut chain = FileChain::new(None, false);
     chain
         .read(database, |_| Ok(()))
         .context(database.name.clone())?;
-    Ok(chain.revision())
+    let mut summary = chain.revision().to_le_bytes().to_vec();
+    if let Some(metadata) = chain.into_metadata().filter(|_| is_restored) {
+        summary.extend(metadata.auth.encode());
+        summary.extend(metadata.leases.keys().flat_map(|it| it.to_le_bytes()));
+    }
+    Ok(crc32c::crc32c(&summary))
 }
 
 fn with_remedy(error: anyhow::Error) -> anyhow::Error {

@@ -92,7 +92,7 @@ impl EtcdDir {
             ),
             (true, true) => None,
             (true, false) => Some(
-                "it has etcd's database but no readable WAL, which holds the last writes; give the same --wal-dir as to etcd. \
+                "it has etcd's database but no readable WAL, which holds the last writes; give the same --wal-dir as to etcd or etcdutl. \
                  If the WAL is lost, give member/snap/db to `metastore snapshot restore --skip-hash-check`",
             ),
             (false, true) => Some(

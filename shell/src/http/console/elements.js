@@ -1,10 +1,8 @@
-'use strict';
 // Elements and texts. Data only ever become text nodes, never markup.
 // Keys are strings with one character for each byte. The gateway has them in base64, and 64-bit numbers as strings.
 
 function element(tag, attributes, ...children) {
-  const isSvg = ['svg', 'polyline'].includes(tag);
-  const made = isSvg ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
+  const made = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === 'function') made.addEventListener(name, value);
     else made.setAttribute(name, value);
@@ -16,6 +14,8 @@ function element(tag, attributes, ...children) {
 const flatten = (children) => children.flat(Infinity).filter((it) => it || it === 0);
 const [h1, h2, p, code] = ['h1', 'h2', 'p', 'code'].map((tag) => (...children) => element(tag, {}, children));
 const styled = (name, ...children) => element('span', { class: name }, children);
+const button = (label, click) => element('button', { click }, label);
+const fill = (parent, ...children) => parent.replaceChildren(...flatten(children));
 const note = (...children) => element('p', { class: 'dim' }, children);
 
 /** A column is its head and a function of the row. A head that ends in a space is one of numbers. */
@@ -40,29 +40,32 @@ function form(submit, label, ...fields) {
 
 const raw = (base64 = '') => atob(base64);
 const count = (number = 0) => Number(number).toLocaleString('en');
+const counted = (number, noun) => `${count(number)} ${noun}${Number(number) === 1 ? '' : 's'}`;
+const byteArray = (bytes) => Uint8Array.from(bytes, (it) => it.charCodeAt(0));
+const utf8 = (bytes) => new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(byteArray(bytes));
 const hex = (id = 0) => BigInt(id).toString(16);
 const bytesOf = (text) => String.fromCharCode(...new TextEncoder().encode(text));
 const escaped = (letter) => (letter > '\xff' ? `\\u{${letter.codePointAt(0).toString(16)}}` : `\\x${letter.charCodeAt(0).toString(16).padStart(2, '0')}`);
 
 /** UTF-8 stays readable. What is invisible or no text is escaped. */
-function readable(bytes, hidden = /\p{C}/gu) {
+function readable(bytes) {
   try {
-    const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
-    return decoder.decode(Uint8Array.from(bytes, (it) => it.charCodeAt(0))).replace(hidden, escaped);
+    return utf8(bytes).replace(/\p{C}/gu, escaped);
   } catch {
     return bytes.replace(/[^ -~]/g, escaped);
   }
 }
 
-function size(bytes = 0) {
-  const power = Math.max(0, Math.min(4, Math.floor(Math.log2(Math.abs(bytes)) / 10)));
-  return `${(bytes / 1024 ** power).toFixed(power ? 1 : 0)} ${['B', 'KiB', 'MiB', 'GiB', 'TiB'][power]}`;
+function size(bytes = 0, isDecimal = false) {
+  const [base, units] = isDecimal ? [1000, ['B', 'kB', 'MB', 'GB', 'TB']] : [1024, ['B', 'KiB', 'MiB', 'GiB', 'TiB']];
+  const power = Math.max(0, units.findLastIndex((_, it) => Math.abs(bytes) >= base ** it));
+  return `${(bytes / base ** power).toFixed(power ? 1 : 0)} ${units[power]}`;
 }
 
 function duration(seconds) {
   const units = [[172800, 86400, 'days'], [7200, 3600, 'h'], [120, 60, 'min'], [1, 1, 's'], [0, 0.001, 'ms']];
   const [, unit, name] = units.find(([from]) => seconds >= from) ?? units[4];
-  return `${Number((seconds / unit).toFixed(seconds / unit < 10 ? 1 : 0))} ${name}`;
+  return `${Number((seconds / unit).toFixed(seconds / unit < 1 ? 2 : seconds / unit < 10 ? 1 : 0))} ${name}`;
 }
 
 const clock = (millis) => new Date(millis).toLocaleString('sv');
@@ -90,5 +93,7 @@ const missing = (members = []) => members.map((it) => element('p', { class: 'war
 
 function usage(used = 0, allowed) {
   const bar = allowed && element('meter', { value: used, max: allowed, high: allowed * 0.8, 'aria-hidden': true });
-  return [bar, size(used), allowed && styled('dim', ` of ${size(allowed)}`)];
+  // The units are those in which the limit was probably set.
+  const isDecimal = allowed % 1e5 === 0 || (allowed % 1000 === 0 && allowed % 1024 !== 0);
+  return [bar, size(used, isDecimal), allowed && styled('dim', ` of ${size(allowed, isDecimal)}`)];
 }

@@ -7,6 +7,9 @@ const PAGES = {
   watchers: { title: 'Watchers', render: watchersPage },
   leases: { title: 'Leases', render: leasesPage },
   requests: { title: 'Requests', render: requestsPage },
+  users: { title: 'Users', render: usersPage },
+  search: { under: 'keys', render: searchPage },
+  diff: { under: 'keys', render: diffPage },
   key: { under: 'keys', render: keyPage },
 };
 const TABS = Object.keys(PAGES).filter((name) => PAGES[name].title);
@@ -44,7 +47,7 @@ function replace(children, isNew) {
   const focusable = () => [...main.querySelectorAll('a, button, input')];
   const focused = focusable().indexOf(document.activeElement);
   if (!isNew && !getSelection().isCollapsed) return;
-  main.replaceChildren(...flatten(children));
+  fill(main, children);
   const input = main.querySelector(wantsSearch ? 'input' : 'input[required]');
   (isNew ? input ?? main : focusable()[focused])?.focus({ preventScroll: true });
   if (isNew) scrollTo(0, 0);
@@ -77,6 +80,7 @@ async function show(isNew = false) {
   warn(failure && !isNew && main.firstChild ? `${failure} The data below is out of date.` : failure);
   main.classList.toggle('stale', Boolean(failure));
   if (children || isNew) replace(children ?? [], isNew || Boolean(reason));
+  dropOldCharts();
   if (!reason && (page.isLive || failure)) timer = setTimeout(refresh, REFRESH_MILLIS);
 }
 

@@ -6,7 +6,7 @@ let isWritable;
 /** A button that asks before it changes something. Nothing in a console that only shows. */
 function action(label, question, path, request) {
   const click = () => confirm(question) && call(path, request).then(() => show(), (error) => warn(error.message));
-  return isWritable && element('button', { click }, label);
+  return isWritable && button(label, click);
 }
 
 async function getOverview() {
@@ -17,6 +17,7 @@ async function getOverview() {
 
 async function overviewPage() {
   const { header, problems = [], members = [], alarms = [], keys, compact_revision: compacted, desired_members: desired, membership_events: events } = await getOverview();
+  const { samples } = await call('admin/load');
   const critical = problems.filter((it) => it.is_critical).length;
   const [kind, verdict] = critical ? ['critical', 'Clients are failing.']
     : problems.length ? ['warning', `The cluster works, but ${problems.length > 1 ? `${problems.length} problems need` : 'one problem needs'} attention.`]
@@ -25,16 +26,17 @@ async function overviewPage() {
   const known = (show) => (member) => !member.error && show(member);
   const role = (it) => (it.error ? styled('critical', 'no answer') : it.is_learner ? 'learner'
     : it.leader === it.id ? element('strong', {}, 'leader') : it.leader ? 'follower' : styled('critical', 'no leader'));
+  const addresses = (side, urls = []) => urls.map((url) => element('div', { class: 'dim small whole' }, `${side} ${url}`));
   const mayLead = (it) => it !== own && !it.is_learner;
   return [
     element('h1', { class: kind }, verdict),
     problems.map((it) => element('div', { class: `problem ${it.is_critical ? 'critical' : 'warning'}` }, p(it.what), p(withCommands(it.remedy)))),
     alarms.filter((it) => it.is_manual).map((it) => action(`Disarm ${it.kind}`, `Disarm ${it.kind}? Writes resume immediately.`,
       'maintenance/alarm', { action: 'DEACTIVATE', memberID: it.member_id, alarm: it.kind })),
-    note(`${count(keys)} keys at revision ${header.revision}, ${compacted > 0 ? `compacted to ${compacted}` : 'never compacted'}. Reported by ${own?.name ?? hex(header.member_id)}.`),
+    note(`${counted(keys, 'key')} at revision ${header.revision}, ${compacted > 0 ? `compacted to ${compacted}` : 'never compacted'}. Reported by ${own?.name ?? hex(header.member_id)}.`),
     h2('Members'),
     table(members, '', [
-      ['Name', (it) => [it.name, ' ', styled('dim', code(hex(it.id)))]],
+      ['Name', (it) => [it.name, ' ', styled('dim', code(hex(it.id))), addresses('clients', it.client_urls), addresses('peers', it.peer_urls)]],
       ['Role', (it) => [role(it), it.is_draining && ', draining']],
       ['Term ', known((it) => count(it.term))],
       ['Lag ', known((it) => count(it.lag))],
@@ -46,65 +48,12 @@ async function overviewPage() {
       isWritable && own?.leader === header.member_id && ['Change', known((it) => mayLead(it)
         && action('Make leader', `Make ${it.name} the leader?`, 'maintenance/transfer-leadership', { targetID: it.id }))],
     ]),
+    samples && [h2(`The last hour on ${own?.name ?? 'this member'}`), loadCharts(samples)],
     desired && note(`The cluster manages its own membership. The desired members are ${desired.join(', ')}.`),
     events && [h2('Membership changes'), table(events.reverse(), '', [
       ['Time ', (it) => clock(Number(it.unix_millis))],
       ['Step', (it) => withCommands(it.what)],
     ])],
-  ];
-}
-
-/** Links to all prefixes of a key that end in a slash. */
-function path(key) {
-  let prefix = '';
-  const parts = key.match(/^[^][^/]*\/?|[^/]*\/|[^/]+/g) ?? [];
-  const part = (it, index) => (index < parts.length - 1 ? link(route('keys', prefix += it), readable(it)) : readable(it));
-  return key ? [link(route('keys'), 'Keys'), ' ', code(parts.map(part))] : 'Keys';
-}
-
-async function keysPage(prefix = '', after = '') {
-  const { entries = [], more } = await call('admin/keys', { prefix: btoa(prefix), after: btoa(after) });
-  const find = ({ key }) => { location.hash = route('keys', bytesOf(key)); };
-  const name = (it) => link(route(it.is_prefix ? 'keys' : 'key', raw(it.name)), code(readable(raw(it.name).slice(prefix.lastIndexOf('/') + 1) || raw(it.name))));
-  return [
-    h1(path(prefix)),
-    form(find, 'Find', ['Keys that begin with', { name: 'key', type: 'search', spellcheck: false }]),
-    element('div', { class: 'names' }, table(entries, 'There is no such key.', [
-      ['Name', (it) => [name(it), !it.keys && styled('dim', ' deleted')]],
-      ['Keys ', (it) => it.is_prefix && count(it.keys)],
-      ['Size ', (it) => size(it.bytes)],
-      ['History ', (it) => size(it.history_bytes)],
-      ['Last revision ', (it) => it.mod_revision],
-      ['Lease', (it) => leaseLink(it.lease)],
-    ])),
-    more && p(link(route('keys', prefix, raw(entries.at(-1).name)), 'Next page')),
-  ];
-}
-
-async function keyPage(key = '') {
-  const request = { key: btoa(key) };
-  const [{ versions = [], more }, changes] = await Promise.all([call('admin/history', request), call('admin/accesses', request)]);
-  const [newest] = versions;
-  const { leases: [lease] = [] } = newest?.lease ? await call('admin/leases', { id: newest.lease }) : {};
-  const exists = newest && !newest.is_deleted;
-  const author = (version) => changes.accesses?.find((it) => it.revision === version.revision);
-  const value = (it) => (it.is_deleted ? styled('dim', 'deleted') : [
-    element('pre', {}, readable(raw(it.value), /[^\P{C}\n\t]/gu)), it.value_bytes > raw(it.value).length && styled('dim', 'and more')]);
-  return [
-    h1(path(key)),
-    !exists && p('This key does not exist now.'),
-    lease && p('It is attached to the lease ', leaseLink(lease.id), ` of ${duration(Number(lease.ttl_seconds))}. Held by `, renewal(lease.renewal), '.'),
-    exists && action('Delete', `Delete ${readable(key)}?`, 'kv/deleterange', request),
-    h2('History since the last compaction'),
-    table(versions, 'There is no history.', [
-      ['Revision ', (it) => it.revision],
-      ['Size ', (it) => !it.is_deleted && size(it.value_bytes)],
-      ['By', (it) => author(it) && client(author(it).client)],
-      ['Value', value],
-    ]),
-    more && note('Older versions are not shown.'),
-    h2('Who changed it'),
-    accesses(changes, 'The access logs contain no changes to this key.'),
   ];
 }
 
@@ -128,10 +77,19 @@ function accesses(response, whenEmpty) {
 
 async function requestsPage() {
   const [slow, changes] = await Promise.all(['SLOW', 'CHANGES'].map((kind) => call('admin/accesses', { kind, limit: 25 })));
+  const load = await call('admin/load', { with_clients: true });
   return [
     h1('Slow and expensive requests'),
     note('These requests took longer than --warning-unary-request-duration, scanned 10,000 keys, or returned 1 MiB. Without --access-log, only requests for a range of keys are listed.'),
     accesses(slow, 'There were none.'),
+    h2('The busiest connections'),
+    table(load.clients?.slice(0, 10), 'There are none.', [
+      ['Who', (it) => client(it.client)],
+      ['Calls per second ', (it) => count(it.calls_per_second)],
+      ['Streams ', (it) => count(it.streams)],
+    ]),
+    note('The rates are means since somebody last looked, so refresh the page for current ones.'),
+    missing(load.missing),
     h2('Recent changes'),
     accesses(changes, 'The access logs contain no changes.'),
   ];
@@ -140,25 +98,17 @@ async function requestsPage() {
 async function spacePage() {
   const [{ samples }, { quotas = {}, header }] = await Promise.all([call('admin/space'), getOverview()]);
   const [first, last] = [samples[0], samples.at(-1)];
-  const [LINES, seconds] = [6, last.unix_seconds - first.unix_seconds];
+  const seconds = last.unix_seconds - first.unix_seconds;
   const bytesIn = (sample, { prefix }) => Number(sample.prefixes?.find((it) => it.prefix === prefix)?.bytes ?? 0);
   const prefixes = last.prefixes ?? [];
-  const most = Math.max(1, ...samples.flatMap((sample) => prefixes.map((it) => bytesIn(sample, it))));
-  const points = (it) => samples.map((sample) => `${(sample.unix_seconds - first.unix_seconds) / seconds * 100},${98 - bytesIn(sample, it) / most * 96}`);
-  const line = (index, points) => index < LINES && element('polyline', { class: `line${index}`, points });
+  const lines = prefixes.slice(0, COLORS.length).map((it) => [readable(raw(it.prefix)).slice(0, 24) || 'no slash', (sample) => bytesIn(sample, it)]);
   const growth = (bytes) => (bytes > 0 ? '+' : '') + size(bytes);
   return [
     h1(`The store uses ${size(last.bytes)}.`),
-    seconds > 0 ? [
-      element('div', { class: 'axis' }, size(most)),
-      element('svg', { class: 'chart', viewBox: '0 0 100 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': 'The sizes of the largest prefixes over time' },
-        prefixes.map((it, index) => line(index, points(it).join(' ')))),
-      element('div', { class: 'axis' }, styled('', clock(first.unix_seconds * 1000)), styled('', 'now')),
-    ] : note('The member has just started, so there is no chart yet.'),
+    seconds > 0 ? lines.length > 0 && chart('The sizes of the largest prefixes', samples, lines, size, 220) : note('The member has just started, so there is no chart yet.'),
     h2('The largest prefixes, with history'),
     table(prefixes, 'There are no keys.', [
-      ['Prefix', (it) => [element('svg', { class: 'swatch', 'aria-hidden': true }, line(prefixes.indexOf(it), '0,6 40,6')),
-        it.prefix ? prefixLink(raw(it.prefix)) : 'keys without a slash']],
+      ['Prefix', (it) => (it.prefix ? prefixLink(raw(it.prefix)) : 'keys without a slash')],
       ['Size ', (it) => size(it.bytes)],
       seconds > 0 && [`In ${duration(seconds)} `, (it) => growth(it.bytes - bytesIn(first, it))],
     ]),
@@ -207,6 +157,26 @@ async function leasesPage(id) {
       isWritable && ['Change', (it) => action('Revoke', `Revoke ${hex(it.id)} and delete all its keys (${count(it.key_count)})?`, 'lease/revoke', { ID: it.id })],
     ]),
     missing(response.missing),
+  ];
+}
+
+async function usersPage(first = 0) {
+  const PAGE = 100;
+  const [{ enabled }, { users = [] }, { roles = [] }] = await Promise.all(['status', 'user/list', 'role/list'].map((it) => call(`auth/${it}`)));
+  const next = Number(first) + PAGE;
+  const describe = (names, path, field) => Promise.all(names.slice(first, next).map(async (name) => ({ name, ...await call(path, { [field]: name }) })));
+  const permission = (it) => element('div', {}, { WRITE: 'write ', READWRITE: 'read and write ' }[it.permType] ?? 'read ', range(it));
+  return [
+    h1('Users and roles'),
+    enabled ? p('Authentication is enabled.') : element('p', { class: 'warning' }, 'Authentication is disabled, so every client that can connect may do everything.'),
+    h2(counted(users.length, 'user')),
+    table(await describe(users, 'auth/user/get', 'name'), '', [['User', (it) => it.name], ['Roles', (it) => it.roles?.join(', ')]]),
+    h2(counted(roles.length, 'role')),
+    table(await describe(roles, 'auth/role/get', 'role'), '', [
+      ['Role', (it) => it.name],
+      ['Permissions', (it) => (it.name === 'root' ? 'everything' : it.perm?.map(permission))],
+    ]),
+    Math.max(users.length, roles.length) > next && p(link(route('users', next), 'Next page')),
   ];
 }
 

@@ -17,8 +17,8 @@ use crate::commands::text;
 
 const HANDLED: &str = "grpc_server_handled_total";
 
-/// The latency histograms, each with its label for the method. The first needs `--metrics=extensive`. etcd 3.7 also
-/// has the second.
+/// The latency histograms, each with its label for the method. The first needs `--metrics=extensive`. etcd has the
+/// second since 3.7.
 const LATENCIES: [(&str, &str); 2] = [
     ("grpc_server_handling_seconds", "grpc_method"),
     ("etcd_server_request_duration_seconds", "type"),
