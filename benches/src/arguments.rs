@@ -279,6 +279,8 @@ pub(crate) enum SuiteName {
     Storage,
     /// Clusters behind distant, narrow and one-way links; fails if a leader changes or a request fails
     Network,
+    /// Clusters of three members that are idle, lightly loaded, or have a single client
+    Light,
 }
 
 impl LoadArgs {

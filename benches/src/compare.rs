@@ -23,6 +23,7 @@ pub(crate) mod cluster;
 mod cluster_suite;
 mod kubernetes_suite;
 pub(crate) mod kv_suite;
+mod light_suite;
 mod network_suite;
 pub(crate) mod server;
 mod storage_suite;
@@ -58,6 +59,9 @@ pub(crate) fn compare(options: &Compare) -> io::Result<bool> {
     }
     if options.suite == SuiteName::Network {
         comparison.network_suite(options, directory.path(), selected)?;
+    }
+    if options.suite == SuiteName::Light {
+        comparison.light_suite(options, directory.path(), selected)?;
     }
     if options.suite == SuiteName::Storage {
         comparison.storage_suite(options, directory.path(), selected)?;
@@ -300,7 +304,7 @@ fn notes(options: &Compare, directory: &Path) -> io::Result<Vec<String>> {
     let load = std::fs::read_to_string("/proc/loadavg")?;
     let load = load.split_whitespace().next().unwrap_or_default();
     let members = match options.suite {
-        SuiteName::Cluster => "three members each, all on this machine",
+        SuiteName::Cluster | SuiteName::Light => "three members each, all on this machine",
         SuiteName::Network => "three or five members each, behind proxies",
         _ => "one member each",
     };

@@ -72,3 +72,18 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} cannot write its backups. Its log says why."}
+      - alert: MetaStoreCertificateExpiring
+        expr: metastore_certificates_expiring > 0
+        for: 0m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has a certificate that expires soon or has expired. Its log names the file's flag."}
+      - alert: MetaStoreStalledWAL
+        expr: max_over_time(metastore_wal_stall_seconds[1m]) > 1
+        for: 0m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} waits for a disk that hangs. See docs/operating/slow-disks.md."}
+      - alert: MetaStorePrefixNearlyFull
+        expr: metastore_prefix_used_bytes / metastore_prefix_quota_bytes > 0.85
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has a prefix near its quota: {{ $labels.prefix }}. Delete keys and compact, or raise the quota."}

@@ -73,10 +73,7 @@ impl AccessLog {
     /// Opens the files if there are to be any, and starts their thread.
     pub(crate) fn start(config: &Config, member_id: u64) -> io::Result<Self> {
         let slow = SlowCalls {
-            after: match config.warning_unary_request_duration {
-                Duration::ZERO => Duration::MAX,
-                after => after,
-            },
+            after: config.warning_unary_request_duration,
             records: Mutex::default(),
         };
         let files = config.access_log.as_ref();

@@ -151,7 +151,7 @@ pub struct Config {
     pub log: LogConfig,
     /// Which metrics are recorded.
     pub metrics: MetricsLevel,
-    /// Requests that take longer than this are logged. Zero turns that off.
+    /// Requests that take longer than this are logged.
     pub warning_unary_request_duration: Duration,
     /// A batch of entries that takes longer than this to apply is logged.
     pub warning_apply_duration: Duration,

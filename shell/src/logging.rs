@@ -49,13 +49,17 @@ pub enum LoggingError {
 
 /// Opens the outputs and installs the global logger. Call it once. Returns a function that changes the log level.
 pub fn init(config: &LogConfig) -> Result<impl Fn(LogLevel) + use<>, LoggingError> {
-    let outputs = config
-        .outputs
-        .iter()
-        .map(|it| Sink::open(it, config.rotation))
-        .collect::<Result<Vec<_>, _>>()?;
+    // The outputs that work get the error of one that does not.
+    let mut opened = Ok(());
+    let open = |it| {
+        Sink::open(it, config.rotation)
+            .map_err(|error| opened = Err(error))
+            .ok()
+    };
+    let outputs = config.outputs.iter().filter_map(open).collect();
     let (subscriber, levels) = subscriber(config, outputs);
     tracing::subscriber::set_global_default(subscriber)?;
+    opened?;
     Ok(move |level| {
         levels
             .reload(filter(level))

@@ -12,5 +12,6 @@ pub(crate) mod pending_calls;
 pub(crate) mod queue;
 mod space_alarm;
 pub(crate) mod view_feed;
+pub(crate) mod waiter;
 pub(crate) mod wal_queue;
 mod wal_stall;

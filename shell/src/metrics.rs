@@ -162,6 +162,8 @@ metrics! {
         "Defragment calls in progress.");
 
     // The disk.
+    WAL_WRITE_SECONDS: Histogram = register_histogram!("etcd_disk_wal_write_duration_seconds",
+        "Duration of writes to the WAL, without their fsync.", doubling(0.001, 14));
     FSYNC_SECONDS: Histogram = register_histogram!("etcd_disk_wal_fsync_duration_seconds",
         "Duration of the fsyncs of the WAL.", doubling(0.001, 14));
     WAL_BYTES: IntGauge = register_int_gauge!("etcd_disk_wal_write_bytes_total",
@@ -246,6 +248,8 @@ metrics! {
         "Bytes of messages from clients.");
     SENT_BYTES: IntCounter = register_int_counter!("etcd_network_client_grpc_sent_bytes_total",
         "Bytes of messages to clients.");
+    REJECTED_CALLS: IntCounter = register_int_counter!("metastore_overload_rejections_total",
+        "Calls that were rejected on arrival, because their connection had too many.");
     OVER_QUOTA: IntCounterVec = register_int_counter_vec!("metastore_quota_rejections_total",
         "Calls rejected by the quota of a prefix or the rate limit of a user.", &["quota"]);
     LOST_ACCESS_RECORDS: IntCounter = register_int_counter!("metastore_access_log_lost_records_total",
@@ -276,9 +280,7 @@ static HEARTBEAT_INTERVAL: OnceLock<Duration> = OnceLock::new();
 /// Registers all metrics, so that those without labels are exported as 0 from the start.
 pub(crate) fn start(config: &Config) {
     LEVEL.get_or_init(|| config.metrics);
-    if !config.warning_unary_request_duration.is_zero() {
-        SLOW_AFTER.get_or_init(|| config.warning_unary_request_duration);
-    }
+    SLOW_AFTER.get_or_init(|| config.warning_unary_request_duration);
     SLOW_APPLY_AFTER.get_or_init(|| config.warning_apply_duration);
     HEARTBEAT_INTERVAL.get_or_init(|| config.heartbeat_interval);
     register_all();

@@ -1,4 +1,5 @@
-//! The connections between members, all of which run on the peer thread.
+//! The connections between members, which run on the member thread. A hand-off to another thread would cost more
+//! than a small message does.
 //!
 //! A member opens two connections to each other member and only sends on them. It receives on the connections that the
 //! other member opened. One connection carries urgent messages (heartbeats, votes, replies) and the other carries bulk
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use metastore_core::api::response::MemberInfo;
 use metastore_core::member::DirectoryCheck;
 use metastore_core::raft::PeerMessage;
@@ -73,8 +75,12 @@ pub(crate) struct LocalMember {
     pub(crate) admin: admin::AdminQueue,
 }
 
-/// The running thread.
+/// Creates the future that runs the member, which cannot leave its thread.
+pub(crate) type MemberTask = Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>;
+
+/// The member thread. It serves peers before the member runs, and after it has ended.
 pub(crate) struct PeerThread {
+    member: mpsc::UnboundedSender<MemberTask>,
     thread: JoinHandle<()>,
     outbound: OutboundQueue,
     connectivity: PeerConnectivity,
@@ -129,28 +135,45 @@ impl PeerThread {
         outbound.set_members(initial);
         let connectivity = PeerConnectivity::default();
         let (queue, status) = (outbound.clone(), connectivity.clone());
-        let thread = thread::Builder::new().name("peers".into()).spawn(move || {
-            let (tunnels, opened) = mpsc::unbounded_channel();
-            let transport = PeerTransport::new(local, limits, calls, status, tunnels);
-            let transport = Rc::new(RefCell::new(transport));
-            LocalSet::new().block_on(&runtime, async move {
-                let inbound_max = limits.inbound / listeners.len().max(1);
-                for listener in listeners {
-                    let accepting = server::accept(listener, inbound_max, Rc::clone(&transport));
-                    tokio::task::spawn_local(accepting);
-                }
-                tokio::task::spawn_local(server::serve_tunnels(opened, Rc::clone(&transport)));
-                tokio::task::spawn_local(close_expired(Rc::clone(&transport)));
-                send_outbound(&transport, &queue).await;
-            });
-            // A DNS lookup may hang; nothing waits for its end.
-            runtime.shutdown_background();
-        })?;
+        let (member, mut tasks) = mpsc::unbounded_channel::<MemberTask>();
+        let thread = thread::Builder::new()
+            .name("member".into())
+            .spawn(move || {
+                let (tunnels, opened) = mpsc::unbounded_channel();
+                let transport = PeerTransport::new(local, limits, calls, status, tunnels);
+                let transport = Rc::new(RefCell::new(transport));
+                LocalSet::new().block_on(&runtime, async move {
+                    let inbound_max = limits.inbound / listeners.len().max(1);
+                    for listener in listeners {
+                        let accepting =
+                            server::accept(listener, inbound_max, Rc::clone(&transport));
+                        tokio::task::spawn_local(accepting);
+                    }
+                    tokio::task::spawn_local(server::serve_tunnels(opened, Rc::clone(&transport)));
+                    tokio::task::spawn_local(close_expired(Rc::clone(&transport)));
+                    let sending =
+                        tokio::task::spawn_local(
+                            async move { send_outbound(&transport, &queue).await },
+                        );
+                    if let Some(task) = tasks.recv().await {
+                        task().await;
+                    }
+                    let _ = sending.await;
+                });
+                // A DNS lookup may hang; nothing waits for its end.
+                runtime.shutdown_background();
+            })?;
         Ok(Self {
+            member,
             thread,
             outbound,
             connectivity,
         })
+    }
+
+    /// Runs the member beside the connections. Call it once.
+    pub(crate) fn run_member(&self, task: MemberTask) {
+        drop(self.member.send(task));
     }
 
     /// Which members this one is connected to.
@@ -163,11 +186,12 @@ impl PeerThread {
         self.outbound.clone()
     }
 
-    /// Closes all connections. Messages that are still queued are lost.
+    /// Waits for the end of the member, and closes all connections. Messages that are still queued are lost.
     pub(crate) fn stop(self) {
+        drop(self.member);
         self.outbound.close();
         if self.thread.join().is_err() {
-            tracing::error!("the peer connection thread panicked");
+            tracing::error!("the member thread panicked");
         }
     }
 }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | main | waits for a signal, or for a thread that cannot go on |
 //! | `recovery` | loads the checkpoint at a start, see `shell/disk/src/recovery.rs` |
-//! | `member` | runs the core, see `member/driver.rs` |
+//! | `member` | runs the core and the connections to other members, see `member/driver.rs` and `peers.rs` |
 //! | `wal` | writes the WAL, see `disk/wal_thread.rs` |
 //! | `wal-segments` | prepares and removes WAL segments, see `disk/segment_thread.rs` |
 //! | `checkpoint` | writes checkpoints, see `disk/checkpoint_thread.rs` |
@@ -22,7 +22,6 @@
 //! | `flight-recorder` | writes the flight recording, see `flight_recorder.rs` |
 //! | `conn-N` | serve the connections of clients, see `server/connections.rs` |
 //! | tokio's own | run expensive reads, see `admission/blocking_read.rs`, and DNS lookups |
-//! | `peers` | has the connections from and to other members, see `peers.rs` |
 //! | `tls-client`, `tls-peer` | do the TLS handshakes, see `tls.rs` |
 //! | `bcrypt`, `jwt` | hash one password, or sign one token, see `auth/worker.rs` |
 //! | `traces`, and one of the SDK | export spans, see `traces.rs` |
@@ -91,7 +90,6 @@ use crate::peers::{Dialer, LocalMember, PeerConnectivity, PeerThread};
 use crate::sync::Instant;
 use crate::sync::mpsc::Sender;
 use crate::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
-use crate::sync::thread::JoinHandle;
 use crate::tls::Tls;
 use crate::transport::connection_limits::ConnectionLimits;
 use crate::transport::connection_limits::{self, TooFewFiles};
@@ -172,7 +170,6 @@ pub struct Server {
     connections: Connections,
     peers: PeerThread,
     calls: CallQueue,
-    member: JoinHandle<()>,
     wal: WalThread,
     access_log: AccessLog,
     stopped: Receiver<Stopped>,
@@ -244,13 +241,10 @@ impl Server {
         let identity = &bootstrap.identity;
         let backups = open_backups(config, identity, &data)?;
         let (calls, receiver) = queue::new();
-        let peers = PeerThread::start(
-            shared.local_member(config, identity),
-            listeners.take_peers(config)?,
-            limits.peers,
-            calls.clone(),
-            Arc::clone(&bootstrap.known_members),
-        )?;
+        let local = shared.local_member(config, identity);
+        let sockets = listeners.take_peers(config)?;
+        let known = Arc::clone(&bootstrap.known_members);
+        let peers = PeerThread::start(local, sockets, limits.peers, calls.clone(), known)?;
         let (wal, reads) = threads::spawn_wal(opened.wal, calls.clone())?;
         let queues = ThreadQueues::for_threads(options::connection_threads());
         let (ready, readiness) = sync_channel(2);
@@ -272,8 +266,8 @@ impl Server {
             tokens: Arc::clone(&shared.auth.tokens),
             membership_log: shared.membership_log.clone(),
             ready,
-        }
-        .spawn(stop.clone())?;
+        };
+        member.start_on(&peers, stop.clone());
         let published = readiness.recv().map_err(|_| first_failure(&stopped))??;
         let handle = MemberHandle::new(calls.clone(), published);
         let _disk_monitor = disk_monitor::spawn(handle.clone(), data.snap_dir(), config, memory)?;
@@ -291,7 +285,6 @@ impl Server {
             connections,
             peers,
             calls,
-            member,
             wal,
             access_log: context.access_log.clone(),
             stopped,
@@ -317,8 +310,6 @@ impl Server {
         self.connections.stop();
         // An error means that the member thread has ended already, because the log failed.
         let _ = self.calls.send(MemberCall::Stop);
-        // A panic is reported already, in the log and as the reason why the server stopped.
-        let _ = self.member.join();
         self.peers.stop();
         self.wal.stop();
         metrics::log_wal_summary();
@@ -370,6 +361,7 @@ fn prepare(
     limits: ConnectionLimits,
 ) -> Result<(Shared, Bootstrap, OpenedData<RealFiles>), StartError> {
     traces::start(config);
+    disk_monitor::prepare_memory(&dir.snap_dir());
     let disk_bytes = disk_monitor::space(&config.data_dir).map_or(u64::MAX, |it| it.total_bytes);
     let memory = MemoryBudget::find(config.value_memory_bytes).on_disk(disk_bytes);
     let (auth, client_tls, dialer) = load_keys(config).map_err(StartError::Security)?;

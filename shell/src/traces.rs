@@ -179,7 +179,11 @@ impl Span {
             SpanBuilder::from_name(name).with_start_time(wall_time(began)),
             &self.0,
         );
-        child.0.span().end_with_timestamp(wall_time(ended));
+        child.end_at(ended);
+    }
+
+    pub(crate) fn end_at(&self, at: Instant) {
+        self.0.span().end_with_timestamp(wall_time(at));
     }
 
     pub(crate) fn event(&self, name: &'static str, at: Instant) {

@@ -84,7 +84,7 @@ export async function shows(page, ...texts) {
 }
 
 /** With METASTORE_TEST_PICTURES, writes a picture for the guide into that folder. */
-export async function picture(page, name) {
+export async function picture(page, name, fullPage = false) {
   const folder = process.env.METASTORE_TEST_PICTURES;
-  if (folder) await page.screenshot({ path: join(folder, `${name}.png`) });
+  if (folder) await page.screenshot({ path: join(folder, `${name}.png`), fullPage });
 }

@@ -1,10 +1,13 @@
 import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { base64, cluster, launch, open, picture, shows } from './cluster.mjs';
 
 const PHONE = { viewport: { width: 360, height: 700 }, colorScheme: 'dark' };
-const TABS = ['Overview', 'Keys', 'Space', 'Watchers', 'Leases', 'Requests'];
+const TABS = ['Overview', 'Keys', 'Space', 'Watchers', 'Leases', 'Requests', 'Users'];
+/** Keys and base64 values that kube-apiserver 1.34 has stored. */
+const OBJECTS = JSON.parse(readFileSync(new URL('objects.json', import.meta.url)));
 
 let browser;
 before(async () => { browser = await launch(); });
@@ -37,7 +40,9 @@ test('the first screen says what is wrong, and follows the cluster as it fails',
   await members[0].call('admin/quotas', { prefixes: [{ prefix: base64('/registry/events/'), bytes: 650_000 }] });
   await members[2].kill();
   await shows(page, 'The cluster works, but 2 problems need attention.', /m3 does not answer.*If one more fails/, 'etcdctl member remove', '/registry/events/ has');
-  await picture(page, 'console-overview');
+  if (process.env.METASTORE_TEST_PICTURES) await sleep(30_000);
+  await shows(page, 'The last hour on m1', members[1].url);
+  await picture(page, 'console-overview', true);
   await members[1].kill();
   await shows(page, 'Clients are failing.', 'reaches 1 of 3 voters', '--force-new-cluster');
   await members[0].kill();
@@ -57,8 +62,8 @@ test('keys are a tree, with history, authors and who holds the lease', async (t)
   await shows(page, /It is attached to the lease a1 of 10 min. Held by 127.0.0.1:\d+ via m2/);
   assert.match(await row(page, 'db-1'), /via m1/);
   assert.match(await row(page, 'db-2'), /via m2/);
-  assert.equal(await page.getByRole('button').count(), 0, 'nothing can be changed');
-  await picture(page, 'console-key');
+  assert.equal(await page.getByRole('button', { name: 'Delete' }).count(), 0, 'nothing can be changed');
+  await picture(page, 'console-key', true);
 
   await follow(page, 'Watchers');
   await shows(page, 'Revisions behind');
@@ -83,7 +88,7 @@ test('space shows which prefix grows', async (t) => {
   await sleep(1000);
   await member.put('/registry/events/default/last', 'v'.repeat(9000));
   await follow(page, 'Space');
-  await page.getByRole('img', { name: 'over time' }).waitFor();
+  await page.getByRole('img', { name: 'The sizes of the largest prefixes' }).waitFor();
   assert.match(await row(page, '/registry/events/'), /\+\d/);
   assert.match(await row(page, '/registry/pods/'), /\s0 B$/);
   await picture(page, 'console-space');
@@ -111,6 +116,8 @@ test('with TLS and auth only root sees anything, also where --cors names other p
   await shows(page, 'Nothing is wrong.');
   await follow(page, 'Keys');
   await shows(page, 'secret');
+  await follow(page, 'Users');
+  await shows(page, 'Authentication is enabled.', '2 users', /^app$/);
   await follow(page, 'Watchers');
   await shows(page, 'No data from m2: with auth enabled, it answers only peers that present a certificate');
   await other.kill();
@@ -152,8 +159,8 @@ test('a keyboard is enough, and keys are only ever text', async (t) => {
   await page.keyboard.press('/');
   await shows(page, '\\xff\\x00');
   await page.keyboard.type('<b>café</b\n');
-  await page.getByRole('link', { name: 'b>', exact: true }).waitFor();
-  while (await page.evaluate('document.activeElement.textContent') !== 'b>') await page.keyboard.press('Tab');
+  await page.getByRole('link', { name: '<b>café</b>', exact: true }).waitFor();
+  while (await page.evaluate('document.activeElement.textContent') !== '<b>café</b>') await page.keyboard.press('Tab');
   await page.keyboard.press('Enter');
   await shows(page, '<i>value</i>', '<b>café</b>', 'the member was started without --access-log');
   assert.equal(await page.locator('main b, main i').count(), 0);
@@ -176,4 +183,46 @@ test('a console for changes asks first', async (t) => {
   assert.equal((await member.call('kv/range', { key: base64('key') })).count, '1');
   await press('Delete', 'accept');
   await shows(page, 'This key does not exist now.');
+});
+
+test('objects of Kubernetes are readable, also on a phone', async (t) => {
+  const [member] = await cluster(t);
+  for (const [key, value] of Object.entries(OBJECTS)) await member.call('kv/put', { key: base64(key), value });
+  for (const options of [PHONE, {}]) {
+    const page = await open(t, browser, member, options);
+    for (const [part, ...texts] of [['apiservices', 'APIService v2.autoscaling'], ['pods', 'Pod default/web-', 'phase: Pending'], ['deployments', 'Deployment default/web', 'maxSurge: 25%']]) {
+      await page.goto(`${member.url}/#key/${encodeURIComponent(Object.keys(OBJECTS).find((it) => it.includes(part)))}`);
+      await shows(page, ...texts);
+      assert.doesNotMatch(await page.innerText('main'), /\\x0a|#\d+:/);
+      assert.equal(await page.evaluate('document.documentElement.scrollWidth'), page.viewportSize().width);
+    }
+    await picture(page, 'console-object');
+    const [download] = await Promise.all([page.waitForEvent('download'), page.getByRole('button', { name: 'Download' }).click()]);
+    assert.equal(readFileSync(await download.path(), 'base64'), OBJECTS['/registry/deployments/default/web']);
+    await page.getByRole('button', { name: 'Hex' }).click();
+    await shows(page, '6b 38 73 00');
+  }
+});
+
+test('values are searched, sorted, compared and copied, and secrets stay masked until asked for', async (t) => {
+  const [member] = await cluster(t);
+  await member.put('a', 'small');
+  for (const pool of [5, 6]) await member.put('db', JSON.stringify({ pool, password: 'hidden-word' }));
+  const page = await open(t, browser, member, { permissions: ['clipboard-read'] });
+  for (const name of ['Keys', 'Sort by size']) await follow(page, name);
+  await shows(page, 'Sort by name');
+  assert.match(await page.getByRole('row').nth(1).innerText(), /^db/);
+  await page.getByLabel('Values too').check();
+  await page.getByRole('searchbox').fill('pool');
+  await page.keyboard.press('Enter');
+  await shows(page, 'Found 1 key.');
+  await follow(page, 'db');
+  await page.getByRole('button', { name: 'Copy' }).click();
+  assert.equal(JSON.parse(await page.evaluate('navigator.clipboard.readText()')).pool, 6);
+  assert.doesNotMatch(await page.content(), /hidden-word/);
+  await follow(page, 'Compare with 4');
+  assert.match(await page.innerText('del') + await page.innerText('ins'), /"pool": 5.*"pool": 6/);
+  assert.doesNotMatch(await page.content(), /hidden-word/);
+  await page.getByRole('button', { name: 'Show secrets' }).click();
+  await shows(page, 'hidden-word');
 });

@@ -51,7 +51,7 @@ const PUT: Row = Row {
     connections: 10,
     members: Members::Leader,
 };
-const GET: RequestKind = RequestKind::Range {
+pub(super) const GET: RequestKind = RequestKind::Range {
     keys: 1,
     options: LINEARIZABLE,
 };
@@ -292,7 +292,7 @@ fn fill(cluster: &mut Cluster, keys: u64) -> io::Result<Measurement> {
     driver::run(&plan, &mut workload(kind, keys, true, 1)?)
 }
 
-fn target(endpoint: SocketAddr) -> Target {
+pub(super) fn target(endpoint: SocketAddr) -> Target {
     Target {
         endpoint,
         server_pid: None,
@@ -310,7 +310,12 @@ fn space(keys: u64, sequential: bool, seed: u64) -> KeySpace {
     }
 }
 
-fn workload(kind: RequestKind, keys: u64, sequential: bool, seed: u64) -> io::Result<Workload> {
+pub(super) fn workload(
+    kind: RequestKind,
+    keys: u64,
+    sequential: bool,
+    seed: u64,
+) -> io::Result<Workload> {
     Workload::new("localhost", kind, space(keys, sequential, seed))
         .map_err(|error| io::Error::other(error.to_string()))
 }

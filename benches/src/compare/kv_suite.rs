@@ -32,6 +32,7 @@ pub(crate) fn rows(name: SuiteName) -> &'static [Row] {
         | SuiteName::Streams
         | SuiteName::Cluster
         | SuiteName::Kubernetes
+        | SuiteName::Light
         | SuiteName::Storage
         | SuiteName::Network => &[],
     }

@@ -59,6 +59,7 @@ pub(super) fn of(name: SuiteName) -> Vec<Scenario> {
         SuiteName::Kv
         | SuiteName::Cluster
         | SuiteName::Kubernetes
+        | SuiteName::Light
         | SuiteName::Storage
         | SuiteName::Network => Vec::new(),
         SuiteName::Watch => WATCH.to_vec(),

@@ -10,7 +10,7 @@ use rustix::time::ClockId;
 /// Resources that a process uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// User and system time of all threads so far. Its resolution is the kernel's clock tick, usually 10 ms.
+    /// User and system time of all threads so far.
     pub(crate) cpu: Duration,
     /// Resident memory, bytes.
     pub(crate) rss_bytes: u64,
@@ -34,7 +34,6 @@ impl Sum for Usage {
 
 /// Reads the resources that the process `pid` uses.
 pub(crate) fn usage(pid: u32) -> io::Result<Usage> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let malformed = || {
         io::Error::new(
@@ -42,9 +41,8 @@ pub(crate) fn usage(pid: u32) -> io::Result<Usage> {
             format!("/proc/{pid}: not as expected"),
         )
     };
-    let ticks = cpu_ticks(&stat).ok_or_else(malformed)?;
     Ok(Usage {
-        cpu: Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second()),
+        cpu: cpu_time(pid)?,
         rss_bytes: memory_bytes(&status, "VmRSS:").ok_or_else(malformed)?,
         anonymous_bytes: memory_bytes(&status, "RssAnon:").ok_or_else(malformed)?,
         rss_peak_bytes: memory_bytes(&status, "VmHWM:").ok_or_else(malformed)?,
@@ -96,13 +94,25 @@ pub(crate) fn end(pid: u32, force: bool) -> io::Result<()> {
     Ok(rustix::process::kill_process(pid, signal)?)
 }
 
-/// User plus system ticks. The process name before them is in parentheses and may itself contain spaces and
-/// parentheses.
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    let (_, after_name) = stat.rsplit_once(')')?;
-    let mut fields = after_name.split_whitespace().skip(11);
-    let (user, system) = (fields.next()?, fields.next()?);
-    Some(user.parse::<u64>().ok()? + system.parse::<u64>().ok()?)
+/// `/proc` counts only whole clock ticks, which is too coarse for an idle server.
+fn cpu_time(pid: u32) -> io::Result<Duration> {
+    let (mut clock, mut time) = (
+        0,
+        libc::timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        },
+    );
+    // SAFETY: each call writes only to the variable that it is given.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) == 0
+            && libc::clock_gettime(clock, &raw mut time) == 0
+    };
+    let time = Duration::from_secs(time.tv_sec.unsigned_abs())
+        + Duration::from_nanos(time.tv_nsec.unsigned_abs());
+    is_read
+        .then_some(time)
+        .ok_or_else(|| io::Error::other(format!("process {pid} has ended")))
 }
 
 fn memory_bytes(status: &str, field: &str) -> Option<u64> {
@@ -113,14 +123,7 @@ fn memory_bytes(status: &str, field: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{BatchScheduling, cpu_ticks, memory_bytes, own_cpu, usage};
-
-    #[test]
-    fn processor_ticks_are_found_behind_a_name_with_parentheses() {
-        let stat = "42 (a (b) c) S 1 42 42 0 -1 4194304 5 0 0 0 70 30 0 0 20 0 1 0 99 1000 10";
-        assert_eq!(cpu_ticks(stat), Some(100));
-        assert_eq!(cpu_ticks("42 (a) S 1"), None);
-    }
+    use super::{BatchScheduling, memory_bytes, own_cpu, usage};
 
     #[test]
     fn memory_is_read_in_bytes() {
@@ -133,6 +136,7 @@ mod tests {
     fn this_process_uses_memory_and_its_peak_is_no_less() {
         let usage = usage(std::process::id()).expect("this process is there");
         assert!(usage.rss_bytes > 0 && usage.rss_peak_bytes >= usage.rss_bytes);
+        assert!(!usage.cpu.is_zero());
         assert!(usage.anonymous_bytes < usage.rss_bytes);
     }
 

@@ -42,7 +42,7 @@ struct EncodedRole {
 
 impl AuthStore {
     /// Encodes the store, or returns `None` if it has never been changed.
-    pub fn encode(&self) -> Option<EncodedAuth> {
+    pub(crate) fn encode(&self) -> Option<EncodedAuth> {
         let users = self.users.iter().map(|(name, user)| EncodedUser {
             password: UserPassword {
                 name: name.to_string(),

@@ -3,8 +3,8 @@
 //! The first attempt comes soon after the leader has fallen silent. Later ones leave time for the measured round trip.
 //!
 //! If messages take longer than the timers of two members differ, both would win their pre-votes and then split the vote. So a
-//! member yields to a rival's pre-vote, unless it is already campaigning and ranks higher. It yields only once until it hears
-//! from a leader, because the rival may be unable to win.
+//! member yields to a rival's pre-vote, unless it is already campaigning and ranks higher. It yields only once until there is a new
+//! leader, because the rival may be unable to win, and an old leader without a quorum is silent only for a short time.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub(super) struct ElectionTimer {
     since: Duration,
     /// Whether this member was allowed to campaign at the last poll.
     is_armed: bool,
-    /// Whether it has yielded to a rival since it last heard from a leader.
+    /// Whether it has yielded to a rival since the current leader was elected.
     has_yielded: bool,
     /// The durable vote at the last poll.
     vote: Option<Vote>,
@@ -73,7 +73,7 @@ impl ElectionTimer {
 
     /// Records a message from the current leader.
     pub(super) fn handle_leader_message(&mut self, cx: &Context) {
-        (self.state, self.since, self.has_yielded) = (State::Following, cx.now, false);
+        (self.state, self.since) = (State::Following, cx.now);
     }
 
     /// Records that the leader is handing over, and sends no more heartbeats.
@@ -119,6 +119,7 @@ impl ElectionTimer {
         }
         let vote = metrics::vote(&cx.raft);
         if self.vote.replace(vote).is_some_and(|it| it != vote) {
+            self.has_yielded &= !vote.committed;
             self.restart(
                 cx,
                 match self.state {

@@ -90,6 +90,9 @@ struct Leader {
     id: u64,
 }
 
+/// The cluster version from which every follower checks its vote before it uses a read index.
+const FOLLOWERS_CONFIRM_SINCE: u32 = 6;
+
 /// The pause after a failed request. It doubles with every failure in a row, up to the second value.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(160);
@@ -170,6 +173,8 @@ impl ReadIndex {
             return;
         }
         let error = RequestError::NotLeader { leader: None };
+        // The leader may have counted this member in its quorum check.
+        let response = response.filter(|(term, _)| cx.log.voted_term() <= *term);
         let result = response.map(|(_, index)| index).ok_or(error);
         self.results.borrow_mut().push_back((number, result));
     }
@@ -336,6 +341,7 @@ impl ReadIndex {
     }
 
     fn handle_result(&mut self, cx: &mut Context, number: u64, result: Result<u64, RequestError>) {
+        let is_oldest = self.requests.front().is_some_and(|it| it.number == number);
         let Some(request) = self.requests.iter_mut().find(|it| it.number == number) else {
             return;
         };
@@ -344,6 +350,10 @@ impl ReadIndex {
                 let check = QuorumCheck::new(cx, request.leader.term, index);
                 if check.has_quorum() {
                     return self.wait_for_apply(cx, number, index);
+                }
+                request.answer_followers(cx, &check);
+                if request.waiters.is_empty() && is_oldest {
+                    return self.drop_unneeded();
                 }
                 check.send(cx, request.leader.term, number);
                 request.resend_at = cx.now + cx.config.heartbeat;
@@ -479,6 +489,23 @@ impl ReadIndex {
                 cx.respond_to_lease_request(request.client, Err(error))
             }
         }
+    }
+}
+
+impl ReadIndexRequest {
+    /// Answers the followers that make a quorum together with this leader.
+    fn answer_followers(&mut self, cx: &mut Context, check: &QuorumCheck) {
+        let (term, index) = (self.leader.term, check.index);
+        let is_enabled = cx.published.cluster.version >= FOLLOWERS_CONFIRM_SINCE;
+        self.waiters.retain(|waiter| match waiter.client {
+            ReadClient::Member { member, number }
+                if is_enabled && check.has_quorum_with(Some(member)) =>
+            {
+                cx.send(member, number, Forwarded::ReadIndex { term, index });
+                false
+            }
+            _ => true,
+        });
     }
 }
 

@@ -138,6 +138,8 @@ struct Cluster {
     in_flight: VecDeque<(Duration, u64, u64, PeerMessage)>,
     /// The number of appends, including heartbeats.
     appends: usize,
+    /// The number of all messages.
+    messages: usize,
     /// The longest message with results of proposals, and the messages with responses to lease requests.
     result_bytes_max: usize,
     lease_responses: Vec<PeerMessage>,
@@ -204,6 +206,7 @@ impl Cluster {
             latency: Duration::ZERO,
             in_flight: VecDeque::new(),
             appends: 0,
+            messages: 0,
             result_bytes_max: 0,
             lease_responses: Vec::new(),
             reorders: false,
@@ -402,6 +405,7 @@ impl Cluster {
     }
 
     fn send(&mut self, from: u64, to: u64, message: PeerMessage) {
+        self.messages += 1;
         if self.lost_snapshot_replies > 0 && matches!(message.body, Body::Reply(Reply::Snapshot(_)))
         {
             self.lost_snapshot_replies -= 1;

@@ -205,7 +205,7 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         is_suspect: bool,
     ) -> Health {
         let Some(first) = self.in_flight.front() else {
-            if is_suspect || now - self.sent_at >= election_timeout / 4 {
+            if is_suspect || now - self.sent_at >= ping_interval(election_timeout, is_bulk) {
                 self.ping();
             }
             return Health::Good;
@@ -220,6 +220,24 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
             silence if silence >= dead_after + 4 * round_trip => Health::Dead,
             silence if silence >= suspect_after + 2 * round_trip => Health::Suspect,
             _ => Health::Good,
+        }
+    }
+
+    /// For how long a connection that [`SendQueue::check_health`] has just found good needs no further check, even if frames
+    /// are sent meanwhile.
+    pub fn next_check(
+        &self,
+        now: T,
+        election_timeout: Duration,
+        is_bulk: bool,
+        is_suspect: bool,
+    ) -> Duration {
+        let suspect_after = election_timeout / if is_bulk && !is_suspect { 1 } else { 4 };
+        match self.in_flight.front() {
+            Some(first) => suspect_after.saturating_sub(now - first.at.max(self.acknowledged_at)),
+            None if self.ping => suspect_after,
+            None => suspect_after
+                .min(ping_interval(election_timeout, is_bulk).saturating_sub(now - self.sent_at)),
         }
     }
 
@@ -300,6 +318,15 @@ impl<T: Copy + Ord + Sub<Output = Duration>> SendQueue<T> {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
+    }
+}
+
+/// A fault of the network shows on the urgent connection, whose loss makes the bulk one suspect.
+fn ping_interval(election_timeout: Duration, is_bulk: bool) -> Duration {
+    if is_bulk {
+        election_timeout * 4
+    } else {
+        election_timeout / 4
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) fn openraft_config(member: &MemberConfig) -> Config {
         enable_heartbeat: false,
         // openraft's own timer would wait for the sum of these two, so the member starts elections (`election_timer.rs`).
         enable_elect: false,
+        // Its tick serves only those two timers, and would wake an idle member 20 times a second.
+        enable_tick: false,
         election_timeout_min: lease - 1,
         election_timeout_max: lease,
         install_snapshot_timeout: INSTALL_TIMEOUT_MS,

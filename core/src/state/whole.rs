@@ -43,6 +43,7 @@ impl State {
     /// here or marked as local.
     pub fn whole(&self) -> WholeState {
         let Self {
+            activity: _,
             kv,
             auth,
             cluster,
@@ -57,6 +58,7 @@ impl State {
             compared: _,
         } = self;
         let Store {
+            operations: _,
             view,
             leases,
             // Its totals are copied below, and `Store::validate` recomputes the rest.

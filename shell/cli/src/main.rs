@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, Result, bail};
+use metastore_allocator::{Allocator, allow_huge_pages, avoid_huge_pages};
 use metastore_server::config::{
     self, Action, Config, ConfigError, LogConfig, LogFormat, LogLevel, LogOutput, Startup,
 };
@@ -30,12 +31,13 @@ use metastore_server::server::{Server, StartError, Stopped};
 use metastore_server::{logging, notify, signals};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 /// The variable in which a process tells its successor the member id that it has given up.
 const RETIRED: &str = "_METASTORE_RETIRED_MEMBER";
 
 fn main() -> ExitCode {
+    avoid_huge_pages();
     let Err(error) = run() else {
         return ExitCode::SUCCESS;
     };
@@ -49,6 +51,7 @@ fn run() -> Result<()> {
         .nth(1)
         .is_some_and(|it| commands::is_command(&it))
     {
+        allow_huge_pages();
         return commands::run();
     }
     let mut log = None;
@@ -168,6 +171,8 @@ fn rejoin(id: u64) -> Result<()> {
         member_id = format!("{id:x}"),
         "giving up this member id; restarting to rejoin under a new one once this member is listed"
     );
+    // The successor would take the setting for the operator's.
+    allow_huge_pages();
     let mut arguments = env::args_os();
     let name = arguments.next().unwrap_or_default();
     // An upgrade may have replaced the file.

@@ -76,6 +76,8 @@ pub struct WrittenBatch {
     pub records: u32,
     /// The size in bytes, including framing and padding.
     pub bytes: usize,
+    /// How long the write took.
+    pub write: Duration,
     /// How long the fsync took; `None` if fsync is turned off.
     pub fsync: Option<Duration>,
 }
@@ -476,6 +478,7 @@ impl<F: Files> Wal<F> {
     }
 
     fn write_batch(&mut self) -> Result<(), WalError> {
+        let writing = self.observer.as_ref().map(|_| Instant::now());
         let current = &mut self.current;
         let bytes = self
             .encoder
@@ -504,6 +507,7 @@ impl<F: Files> Wal<F> {
             observer(WrittenBatch {
                 records: self.encoder.records(),
                 bytes: self.encoder.sealed_len(),
+                write: began - writing.unwrap_or(began),
                 fsync: self.options.sync.then(|| began.elapsed()),
             });
         }

@@ -30,6 +30,7 @@ struct Counters {
     leader_changes: u64,
     slow_requests: u64,
     failed_proposals: u64,
+    rejected_calls: u64,
     failed_backups: u64,
     lost_access_records: u64,
 }
@@ -49,10 +50,13 @@ impl Counters {
             requests: by_type.clone().map(|it| it.get_sample_count()).sum(),
             request_seconds: by_type.map(|it| it.get_sample_sum()).sum(),
             syncs: metrics::FSYNC_SECONDS.get_sample_count(),
-            sync_seconds: metrics::FSYNC_SECONDS.get_sample_sum(),
+            // A throttled or frozen disk blocks in the write.
+            sync_seconds: metrics::FSYNC_SECONDS.get_sample_sum()
+                + metrics::WAL_WRITE_SECONDS.get_sample_sum(),
             leader_changes: metrics::LEADER_CHANGES.get(),
             slow_requests: whole(by_cause.map(|it| it.get_counter().get_value()).sum()),
             failed_proposals: metrics::PROPOSALS_FAILED.get(),
+            rejected_calls: metrics::REJECTED_CALLS.get(),
             failed_backups: metrics::BACKUP_FAILURES.get(),
             lost_access_records: metrics::LOST_ACCESS_RECORDS.get(),
         }
@@ -114,6 +118,7 @@ impl RecentCounters {
             leader_changes: now.leader_changes - before.leader_changes,
             slow_requests: now.slow_requests - before.slow_requests,
             failed_proposals: now.failed_proposals - before.failed_proposals,
+            rejected_calls: now.rejected_calls - before.rejected_calls,
             failed_backups: now.failed_backups - before.failed_backups,
             lost_access_records: now.lost_access_records - before.lost_access_records,
             ..MemberStatus::default()

@@ -170,7 +170,7 @@ fn of_member(member: &MemberStatus, overview: &OverviewResponse) -> Option<Probl
                 "{name} is {} entries behind. Its reads wait, or are stale.",
                 member.lag
             ),
-            "After a restart it catches up by itself. Otherwise check its disk, its CPU usage and its network.",
+            "If it has just restarted, it catches up by itself. Otherwise check its disk, its CPU usage and its network.",
         )
     } else if !member.list_problem.is_empty() {
         warning(
@@ -302,7 +302,15 @@ fn of_last_minutes(member: &MemberStatus) -> Vec<Problem> {
         (
             bad_requests > SLOW_REQUESTS_MAX,
             format!("{bad_requests} requests were slow or have failed on {name} in five minutes."),
-            "The Requests page shows which clients sent them.",
+            "The lines `request stats` in its log name the clients, and say where the time went.",
+        ),
+        (
+            member.rejected_calls > SLOW_REQUESTS_MAX,
+            format!(
+                "{name} has rejected {} calls for overload in five minutes.",
+                member.rejected_calls
+            ),
+            "Its log names the client and the limit. Slow that client down, or raise the limit.",
         ),
         (
             member.slow_watchers > 0,

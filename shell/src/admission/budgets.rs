@@ -5,17 +5,19 @@
 //! the call starts in the budgets of its likely caller, and moves when the caller is known, before its request is read.
 //! Only a valid token or certificate makes a user the likely caller.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use http::HeaderMap;
 use metastore_core::api::auth::Caller;
 use metastore_core::auth::Access;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use super::context::Context;
 use super::request::AdmittedRequest;
 use crate::auth::ConnectionAuth;
-use crate::metrics::Rpc;
+use crate::logging::rate_limit::LogRateLimit;
+use crate::metrics::{REJECTED_CALLS, Rpc};
 use crate::overload::{Call, CallKind, ConnectionLoad, Overloaded, Pool};
 use crate::rpc::methods::{Method, Permission};
 use crate::rpc::{deadline, metadata, status};
@@ -64,6 +66,7 @@ pub(super) fn charge<B>(
             request,
         )
     };
+    connection.call_rate.count();
     let backpressure = match method.is_some_and(|it| it.waits.for_write_permit) {
         true => connection.admit_write(),
         false => Ok(()),
@@ -80,7 +83,23 @@ pub(super) fn charge<B>(
         (Err(Overloaded), Some(it)) => start(it).finish(status::overloaded(method).code()),
         (_, None) => {}
     }
-    call
+    call.inspect_err(|_| report_rejection(connection))
+}
+
+/// Names the client. The budget has logged which limit it is.
+#[cold]
+fn report_rejection(connection: &ConnectionLoad) {
+    static LOG_LIMIT: LazyLock<Mutex<LogRateLimit>> = LazyLock::new(Mutex::default);
+    REJECTED_CALLS.inc();
+    if LOG_LIMIT
+        .try_lock()
+        .is_some_and(|mut it| it.allows("client", tokio::time::Instant::now()))
+    {
+        tracing::warn!(
+            remote = connection.address.map(|it| it.to_string()),
+            "a client sends too many requests"
+        );
+    }
 }
 
 /// Moves a call to the pool of its caller.

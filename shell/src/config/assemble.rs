@@ -63,7 +63,11 @@ pub(super) fn assemble(
         tracing: super::monitoring::tracing(settings),
         warning_apply_duration: settings.duration("warning-apply-duration"),
         metrics: metrics(settings),
-        warning_unary_request_duration: settings.duration("warning-unary-request-duration"),
+        warning_unary_request_duration: match settings.duration("warning-unary-request-duration") {
+            // As in etcd, zero stands for the default.
+            Duration::ZERO => Duration::from_millis(300),
+            other => other,
+        },
         backup: backup::read(settings)?,
         flight_recorder: flight_recorder(settings),
         access_log: access_log(settings),

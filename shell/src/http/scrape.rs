@@ -37,7 +37,9 @@ pub(super) async fn serve(dispatcher: &Arc<Dispatcher>, call: &Call) -> Response
         read_members(&dispatcher);
         read_quotas(&dispatcher.context);
         read_files(&dispatcher);
-        TextEncoder::new().encode_to_string(&prometheus::gather())
+        TextEncoder::new()
+            .encode_to_string(&prometheus::gather())
+            .map(with_go_bounds)
     });
     match encoded.await {
         Ok(Ok(body)) => respond(
@@ -133,4 +135,18 @@ fn read_files(dispatcher: &Dispatcher) {
             .with_label_values(&[it.flag])
             .set(it.expires_unix_seconds);
     }
+}
+
+/// Go writes numbers from a million with an exponent, and queries match the bound of a bucket as text.
+fn with_go_bounds(text: String) -> String {
+    let start = "etcd_debugging_lease_ttl_total_bucket{le=\"";
+    (20..24)
+        .map(|it| f64::from(1 << it))
+        .fold(text, |text, it| {
+            text.replacen(
+                &format!("{start}{it}"),
+                &format!("{start}{}e+06", it / 1e6),
+                1,
+            )
+        })
 }

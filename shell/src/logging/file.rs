@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use chrono::{Local, NaiveDateTime, TimeDelta, Utc};
@@ -27,8 +28,11 @@ impl LogFile {
             fs::create_dir_all(folder)?;
         }
         let file = File::options().create(true).append(true).open(path)?;
-        // A path such as /dev/stdout must never be renamed.
-        let rotation = rotation.filter(|_| path.symlink_metadata().is_ok_and(|it| it.is_file()));
+        // /dev/stdout must never be renamed, even if it leads to a file.
+        let is_stream = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"]
+            .iter()
+            .any(|it| path.starts_with(it));
+        let rotation = rotation.filter(|_| path.is_file() && !is_stream);
         Ok(Self {
             path: std::path::absolute(path)?,
             bytes: file.metadata()?.len(),
@@ -70,6 +74,7 @@ impl LogFile {
                     .with_file_name(format!("{start}{}{end}", now.format(TIME_FORMAT))),
             )?;
         }
+        create_like(&self.path, &self.file)?;
         *self = Self::open(&self.path, self.rotation)?;
         let path = self.path.clone();
         std::thread::Builder::new()
@@ -81,6 +86,16 @@ impl LogFile {
             })?;
         Ok(())
     }
+}
+
+/// Creates a file that is as private as `old`.
+fn create_like(path: &Path, old: &File) -> io::Result<File> {
+    File::options()
+        .create(true)
+        .write(true)
+        .truncate(true)
+        .mode(old.metadata()?.mode())
+        .open(path)
 }
 
 /// What comes before and after the time in the name of an old file.
@@ -118,11 +133,12 @@ fn clean_up(path: &Path, rotation: LogRotation, now: NaiveDateTime) -> io::Resul
         if has_expired || (1..=newer).contains(&rotation.maxbackups) {
             fs::remove_file(path)?;
         } else if rotation.compress && path.extension() != Some("gz".as_ref()) {
+            let mut plain = File::open(&path)?;
             let mut packed = GzEncoder::new(
-                File::create(path.with_added_extension("gz"))?,
+                create_like(&path.with_added_extension("gz"), &plain)?,
                 Compression::fast(),
             );
-            io::copy(&mut File::open(&path)?, &mut packed)?;
+            io::copy(&mut plain, &mut packed)?;
             packed.finish()?.sync_all()?;
             fs::remove_file(path)?;
         }
@@ -147,6 +163,12 @@ mod tests {
             compress: true,
             ..LogRotation::default()
         };
+        File::options()
+            .create_new(true)
+            .write(true)
+            .mode(0o600)
+            .open(&path)
+            .unwrap();
         let mut file = LogFile::open(&path, Some(rotation)).unwrap();
         for _ in 0..4 {
             file.write_line(&vec![b'x'; 600_000]).unwrap();
@@ -167,6 +189,10 @@ mod tests {
             let (packed, others): (Vec<_>, Vec<_>) =
                 paths.partition(|it| it.extension().unwrap() == "gz");
             assert_eq!((packed.len(), others.len()), (kept, 2));
+            assert_eq!(
+                [&path, &packed[0]].map(|it| it.metadata().unwrap().mode() & 0o777),
+                [0o600; 2]
+            );
         }
     }
 }

@@ -116,6 +116,7 @@ impl Fields {
                 super::member_names::find(id)?.into(),
             ))
         });
+        self.rest.retain(|it| it.0 != key);
         self.rest.push((key, value));
         self.rest.extend(name);
     }

@@ -27,6 +27,7 @@ use super::pending_calls::{MemberResponse, ResponseQueue, Token};
 use super::queue::CallReceiver;
 use super::space_alarm;
 use super::view_feed::ViewFeed;
+use super::waiter::Waiter;
 use super::wal_queue::WalQueue;
 use super::wal_stall;
 use crate::auth::Tokens;
@@ -57,7 +58,7 @@ pub(crate) struct Driver {
     pub(crate) outbound_queue: OutboundQueue,
     /// Messages to other members that are not queued yet.
     pub(crate) outbound: Vec<OutboundMessage>,
-    /// The member list that was last sent to the peer thread.
+    /// The member list that was last sent to the peer connections.
     pub(crate) members: Arc<[MemberInfo]>,
     /// Notified when the leadership transfer has succeeded or failed.
     pub(crate) stepping_down: Option<Sender<()>>,
@@ -124,7 +125,7 @@ type Responses = [Vec<(Token, MemberResponse)>];
 impl Driver {
     /// Runs until the server shuts down, the disk fails, or the member must stop.
     /// `started` is the time that was passed to [`Member::new`].
-    pub(crate) fn run(mut self, started: Duration) -> DriverExit {
+    pub(crate) async fn run(mut self, started: Duration, mut waiter: impl Waiter) -> DriverExit {
         let mut responses: Vec<_> = self.response_queues.iter().map(|_| Vec::new()).collect();
         self.collect_outputs(self.origin.elapsed(), &mut responses);
         self.end_step(started, &mut responses);
@@ -137,7 +138,7 @@ impl Driver {
             if let Some(exit) = self.exit.take() {
                 return exit;
             }
-            let mut batch = self.receive();
+            let mut batch = self.receive(&mut waiter).await;
             if let Some(done) = batch.stepping_down.take() {
                 self.stepping_down = Some(done);
             }
@@ -159,12 +160,17 @@ impl Driver {
                 self.membership_log.note_request(&request);
                 let _ = sender.send(self.member.answer_join(cluster_id, &request));
             }
+            let mut has_sent = false;
             for inputs in batch.inputs.into_inputs() {
                 let mut inputs = inputs.into_iter().peekable();
                 if inputs.peek().is_some() {
+                    if has_sent {
+                        waiter.yield_now().await;
+                    }
                     self.metrics.begin_step(&self.member);
                     inputs.for_each(|it| self.handle(it, &mut responses));
                     self.metrics.end_step(&mut self.member);
+                    has_sent = !self.outbound.is_empty();
                     self.flush(&mut responses);
                 }
             }
@@ -190,7 +196,7 @@ impl Driver {
     }
 
     /// Waits for calls, or for the member's next timeout.
-    fn receive(&mut self) -> CallBatch {
+    async fn receive(&mut self, waiter: &mut impl Waiter) -> CallBatch {
         let now = self.origin.elapsed();
         let deadlines = [self.member.poll_timeout(), self.wal.handle_timeout(now)];
         let timeout = deadlines
@@ -201,7 +207,7 @@ impl Driver {
         let leads = self.member.published().leader == Some(self.member.id());
         let mode = self.group_commit.proposal_mode(leads, Instant::now());
         let mut batch = CallBatch::default();
-        let calls = self.calls.receive(timeout, mode);
+        let calls = waiter.receive(&self.calls, timeout, mode).await;
         if calls.iter().any(|it| !it.is_urgent()) {
             timeline::proposals_taken();
         }
@@ -385,7 +391,7 @@ impl Driver {
         }
     }
 
-    /// Tells the thread of the peer connections when the members have changed.
+    /// Tells the peer connections when the members have changed.
     fn update_members(&mut self, members: &Arc<[MemberInfo]>) {
         if !Arc::ptr_eq(members, &self.members) && !members.is_empty() {
             self.members = Arc::clone(members);

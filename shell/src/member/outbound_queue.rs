@@ -1,4 +1,4 @@
-//! Carries messages for other members from the member thread to the peer thread.
+//! Carries messages for other members from the driver to the task of the peer connections.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ pub(crate) struct OutboundMessage {
     pub(crate) message: PeerMessage,
 }
 
-/// The queue to the peer thread. Clones share the same queue.
+/// The queue to that task. Clones share the same queue.
 ///
-/// It needs no bound, because the peer thread empties it immediately and returns what it cannot send.
+/// It needs no bound, because that task empties it immediately and returns what it cannot send.
 #[derive(Clone, Default)]
 pub(crate) struct OutboundQueue(Arc<Mutex<OutboundBatch>>);
 
@@ -38,7 +38,7 @@ pub(crate) struct OutboundBatch {
 }
 
 impl OutboundQueue {
-    /// Queues messages and wakes the thread once.
+    /// Queues messages and wakes the task once.
     pub(crate) fn push(&self, messages: &mut Vec<OutboundMessage>) {
         if messages.is_empty() {
             return;
@@ -46,17 +46,17 @@ impl OutboundQueue {
         self.update(|batch| batch.messages.append(messages));
     }
 
-    /// Tells the thread who the members are and at which URLs they listen.
+    /// Tells the task who the members are and at which URLs they listen.
     pub(crate) fn set_members(&self, members: Arc<[MemberInfo]>) {
         self.update(|batch| batch.members = Some(members));
     }
 
-    /// Tells the thread the ids of the members' data directories.
+    /// Tells the task the ids of the members' data directories.
     pub(crate) fn set_directories(&self, directories: Arc<DirectoryCheck>) {
         self.update(|batch| batch.directories = Some(directories));
     }
 
-    /// Makes the thread exit.
+    /// Makes the task exit.
     pub(crate) fn close(&self) {
         self.update(|batch| batch.closed = true);
     }

@@ -6,15 +6,14 @@
 //! woken for something else, because each batch costs every member an fsync and a few messages.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::task::{Poll, Waker};
 
 use metastore_core::raft::PeerMessage;
 use metastore_core::storage::directories::Directories;
 
 use super::handle::MemberCall;
 use crate::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use crate::sync::thread::{self, Thread};
-use crate::sync::{Instant, Mutex, MutexGuard};
+use crate::sync::{Mutex, MutexGuard};
 
 #[cfg(test)]
 mod interleavings;
@@ -61,7 +60,7 @@ struct QueueState {
     queued: Mutex<QueuedCalls>,
     /// [`AWAKE`], or what the receiver sleeps for.
     sleep_state: AtomicU8,
-    receiver: OnceLock<Thread>,
+    receiver: OnceLock<Waker>,
     /// How often the receiver has taken calls.
     receive_count: AtomicU64,
     /// Bytes of the peer messages that came since the receiver last took calls.
@@ -157,40 +156,38 @@ impl CallQueue {
             && self.0.sleep_state.swap(AWAKE, Ordering::SeqCst) != AWAKE
             && let Some(receiver) = self.0.receiver.get()
         {
-            receiver.unpark();
+            receiver.wake_by_ref();
         }
         Ok(())
     }
 }
 
 impl CallReceiver {
-    /// Waits for calls and takes all of them, except for proposals in [`ProposalMode::Defer`]. After `timeout` it takes
-    /// whatever is queued, which may be nothing.
-    pub(crate) fn receive(&self, timeout: Option<Duration>, mode: ProposalMode) -> Vec<MemberCall> {
-        let receiver = self.0.receiver.get_or_init(thread::current);
-        debug_assert_eq!(receiver.id(), thread::current().id(), "one thread receives");
-        let deadline = timeout.map(|timeout| Instant::now() + timeout);
+    /// Takes all calls, except for proposals in [`ProposalMode::Defer`], once there is one that `mode` waits for. Every
+    /// call must pass a waker of the same task.
+    pub(crate) fn poll_receive(&self, waker: &Waker, mode: ProposalMode) -> Poll<Vec<MemberCall>> {
+        self.0.receiver.get_or_init(|| waker.clone());
         let sleep_state = match mode {
             ProposalMode::Wake => FOR_ANY_CALL,
             ProposalMode::Piggyback | ProposalMode::Defer => FOR_URGENT_CALL,
         };
-        loop {
-            // The state is stored before the queue is checked: either a sender sees the state, or its call is seen
-            // here.
-            self.0.sleep_state.store(sleep_state, Ordering::SeqCst);
-            let mut queued = self.0.lock();
-            if queued.wakes_receiver(mode) {
-                return self.0.take(&mut queued, mode);
-            }
-            drop(queued);
-            match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
-                None => thread::park(),
-                Some(left) if left.is_zero() => {
-                    return self.0.take(&mut self.0.lock(), ProposalMode::Wake);
-                }
-                Some(left) => thread::park_timeout(left),
-            }
+        // The state is stored before the queue is checked: either a sender sees the state, or its call is seen here.
+        self.0.sleep_state.store(sleep_state, Ordering::SeqCst);
+        let mut queued = self.0.lock();
+        match queued.wakes_receiver(mode) {
+            true => Poll::Ready(self.0.take(&mut queued, mode)),
+            false => Poll::Pending,
         }
+    }
+
+    /// Whether [`CallReceiver::poll_receive`] would return calls.
+    pub(crate) fn is_ready(&self, mode: ProposalMode) -> bool {
+        self.0.lock().wakes_receiver(mode)
+    }
+
+    /// Takes whatever is queued.
+    pub(crate) fn take_all(&self) -> Vec<MemberCall> {
+        self.0.take(&mut self.0.lock(), ProposalMode::Wake)
     }
 }
 
@@ -234,11 +231,46 @@ impl QueueState {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use metastore_core::api::command::{MemberAttributes, Request};
     use metastore_core::api::request::ClientRequest;
 
     use super::super::pending_calls::Token;
     use super::*;
+    use crate::sync::{Instant, thread};
+
+    struct Unpark(thread::Thread);
+
+    impl std::task::Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+
+    impl CallReceiver {
+        /// Blocks until there are calls. After `timeout` it takes whatever is queued.
+        pub(crate) fn receive(
+            &self,
+            timeout: Option<Duration>,
+            mode: ProposalMode,
+        ) -> Vec<MemberCall> {
+            let (waker, deadline) = (
+                Arc::new(Unpark(thread::current())).into(),
+                timeout.map(|it| Instant::now() + it),
+            );
+            loop {
+                if let Poll::Ready(calls) = self.poll_receive(&waker, mode) {
+                    return calls;
+                }
+                match deadline.map(|it| it.saturating_duration_since(Instant::now())) {
+                    None => thread::park(),
+                    Some(Duration::ZERO) => return self.take_all(),
+                    Some(left) => thread::park_timeout(left),
+                }
+            }
+        }
+    }
 
     fn proposal() -> MemberCall {
         MemberCall::Request(

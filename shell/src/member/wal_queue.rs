@@ -18,7 +18,7 @@ use crate::sync::mpsc::{SyncSender, TrySendError};
 mod interleavings;
 
 /// How long records wait for such a write.
-const HOLD_MAX: Duration = Duration::from_millis(20);
+const HOLD_MAX: Duration = Duration::from_millis(50);
 
 /// The member thread's end of the queue. Times are on the member's clock. Dropping it sends the writes that it holds.
 pub(crate) struct WalQueue {

@@ -52,6 +52,8 @@ struct Progress {
     stages: Vec<(&'static str, Duration)>,
     /// When the response began to be sent, if that was before the status.
     responded: Option<Duration>,
+    /// When the last wait ended. The member keeps a cancelled call for longer than that.
+    waited_until: Option<Instant>,
     finished: Option<(Code, Duration)>,
     operation: Option<Span>,
 }
@@ -230,10 +232,25 @@ impl Rpc {
 
 impl Drop for Rpc {
     fn drop(&mut self) {
-        if self.progress.get_mut().finished.is_none() {
+        let progress = self.progress.get_mut();
+        let is_unanswered = self.is_brief && progress.response_bytes == 0;
+        let ended = progress
+            .finished
+            .map(|it| self.began + it.1)
+            .or(progress.waited_until)
+            .filter(|_| is_unanswered);
+        let took = ended.unwrap_or_else(Instant::now) - self.began;
+        if progress.finished.is_none() {
+            progress.responded = Some(took);
+            progress
+                .operation
+                .as_ref()
+                .inspect(|it| it.end_at(self.began + took));
             self.finish(Code::Cancelled);
         }
-        let took = self.began.elapsed();
+        self.span
+            .as_ref()
+            .inspect(|it| it.end_at(self.began + took));
         if self.is_brief && SLOW_AFTER.get().is_some_and(|limit| took > *limit) {
             self.log_slow(took);
         }
@@ -262,6 +279,8 @@ impl Drop for Wait<'_> {
             self.began.elapsed(),
             *SLOW_AFTER.get().unwrap_or(&Duration::MAX),
         );
+        self.rpc
+            .inspect(|it| it.progress.lock().waited_until = Some(self.began + took));
         if took > limit {
             SLOW_REQUESTS.with_label_values(&[self.cause]).inc();
         }

@@ -14,6 +14,7 @@ static FSYNC_MICROS_MAX: AtomicU64 = AtomicU64::new(0);
 pub(crate) fn record_wal_batch(batch: WrittenBatch) {
     WAL_BATCH_RECORDS.observe(batch.records.into());
     WAL_BYTES.add(batch.bytes as i64);
+    super::WAL_WRITE_SECONDS.observe(batch.write.as_secs_f64());
     if let Some(took) = batch.fsync {
         FSYNC_SECONDS.observe(took.as_secs_f64());
         FSYNC_MICROS_MAX.fetch_max(took.as_micros().try_into().unwrap_or(u64::MAX), Relaxed);

@@ -99,7 +99,6 @@ impl Call {
         timeout: Option<Duration>,
     ) -> Result<Arc<Self>, Overloaded> {
         count(connection.shares(pool), kind).take(1)?;
-        connection.call_rate.count();
         let call = Self {
             kind,
             connection: Arc::clone(connection),

@@ -21,7 +21,7 @@ impl CallRate {
         }
     }
 
-    pub(super) fn count(&self) {
+    pub(crate) fn count(&self) {
         self.calls.fetch_add(1, Relaxed);
     }
 

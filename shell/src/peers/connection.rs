@@ -26,7 +26,8 @@ use metastore_proto::peer::Receipt;
 use prost::Message;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connectivity::PeerConnectivity;
 use super::dial::{self, AcceptedStream, SharedSendQueue};
@@ -318,12 +319,18 @@ impl PeerConnection {
     /// Reads acknowledgements until the connection ends or another one replaces it.
     async fn supervise(&self, mut stream: AcceptedStream, mut losses: u64) -> ConnectionEnd {
         let mut frames = FrameDecoder::default();
-        let tick = self.peer.local.election_timeout / 16;
-        let mut ticks = interval(tick.max(Duration::from_millis(5)));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut replacement, mut tunnel) = (None, None);
         loop {
+            let (health, next_check) = self.check_health(losses);
+            match health {
+                Health::Good => replacement = None,
+                Health::Suspect => _ = replacement.get_or_insert_with(|| Box::pin(self.dial())),
+                Health::Dead => {
+                    return ConnectionEnd::Lost("the member does not acknowledge messages".into());
+                }
+            }
             tokio::select! {
+                biased;
                 ack = next_ack(&mut stream.acks, &mut frames) => match ack {
                     Ok(receipt) => {
                         if receipt.wants_tunnel {
@@ -335,16 +342,9 @@ impl PeerConnection {
                     Err(error) => return ConnectionEnd::Lost(error.to_string()),
                 },
                 () = async { tunnel.as_mut().expect("checked").await }, if tunnel.is_some() => tunnel = None,
-                () = self.peer.lost.notified(), if self.bulk => ticks.reset_immediately(),
-                _ = ticks.tick() => match self.check_health(losses) {
-                    Health::Good => replacement = None,
-                    Health::Suspect => {
-                        replacement.get_or_insert_with(|| Box::pin(self.dial()));
-                    }
-                    Health::Dead => {
-                        return ConnectionEnd::Lost("the member does not acknowledge messages".into());
-                    }
-                },
+                () = self.peer.lost.notified(), if self.bulk => {}
+                // After a long step of the member, acknowledgements may be waiting in the socket.
+                () = async { sleep(next_check).await; yield_now().await } => {}
                 accepted = async { replacement.as_mut().expect("checked").await }, if replacement.is_some() => {
                     return ConnectionEnd::Replaced(accepted);
                 }
@@ -389,11 +389,15 @@ impl PeerConnection {
         }
     }
 
-    fn check_health(&self, losses: u64) -> Health {
+    /// Also returns the time until the next check.
+    fn check_health(&self, losses: u64) -> (Health, Duration) {
         let is_suspect = self.peer.losses.get() != losses;
         let election_timeout = self.peer.local.election_timeout;
         let mut queue = self.queue.borrow_mut();
-        queue.check_health(Instant::now(), election_timeout, self.bulk, is_suspect)
+        let now = Instant::now();
+        let health = queue.check_health(now, election_timeout, self.bulk, is_suspect);
+        let next_check = queue.next_check(now, election_timeout, self.bulk, is_suspect);
+        (health, next_check.max(election_timeout / 16))
     }
 }
 

@@ -21,6 +21,8 @@ pub(super) struct Handshake {
     pub(super) directory: u64,
     /// The data directory ids that the sender has recorded for the other members.
     pub(super) known: Directories,
+    /// How long the receiver may delay an acknowledgement, in milliseconds.
+    pub(super) ack_delay_ms: u64,
 }
 
 /// Why a receiver rejects a sender. Each message says what to change.
@@ -52,6 +54,10 @@ const PEER_URLS: HeaderName = HeaderName::from_static("metastore-peer-urls");
 const DIRECTORY: HeaderName = HeaderName::from_static("metastore-directory");
 /// Pairs of a member id and a directory id, such as `2=20,3=30`.
 const KNOWN: HeaderName = HeaderName::from_static("metastore-known-directories");
+const ACK_DELAY: HeaderName = HeaderName::from_static("metastore-ack-delay-ms");
+
+/// What the releases before cluster version 6 expect.
+const DEFAULT_ACK_DELAY_MS: u64 = 10;
 
 /// The most pairs that are written and read. No real cluster has so many members.
 const KNOWN_MAX: usize = 64;
@@ -63,6 +69,7 @@ impl Handshake {
         headers.insert(FROM, HeaderValue::from(self.from));
         headers.insert(TO, HeaderValue::from(self.to));
         headers.insert(DIRECTORY, HeaderValue::from(self.directory));
+        headers.insert(ACK_DELAY, HeaderValue::from(self.ack_delay_ms));
         let known = self.known.iter().take(KNOWN_MAX);
         let known: Vec<String> = known.map(|(member, id)| format!("{member}={id}")).collect();
         let known = HeaderValue::from_str(&known.join(",")).expect("digits and separators");
@@ -86,6 +93,7 @@ impl Handshake {
         });
         Ok(Self {
             cluster_id: number(headers, &CLUSTER)?,
+            ack_delay_ms: number(headers, &ACK_DELAY).unwrap_or(DEFAULT_ACK_DELAY_MS),
             from: number(headers, &FROM)?,
             to: number(headers, &TO)?,
             peer_urls: list(headers, &PEER_URLS).map(str::to_owned).collect(),
@@ -204,6 +212,7 @@ mod tests {
             to: 3,
             peer_urls: vec!["http://a:1".into(), "http://b:2".into()],
             directory: 20,
+            ack_delay_ms: 30,
             known: Directories::from([(3, 30), (4, u64::MAX)]),
         }
     }

@@ -1,4 +1,4 @@
-//! Tasks that stay on the peer thread and are cancelled when their owner is dropped.
+//! Tasks that stay on their thread and are cancelled when their owner is dropped.
 
 use std::future::Future;
 

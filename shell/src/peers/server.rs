@@ -5,7 +5,7 @@ use std::cell::{LazyCell, RefCell};
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -55,8 +55,11 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The pause in reading while the member thread has too many messages.
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long an acknowledgement waits for further frames.
-const ACK_DELAY: Duration = Duration::from_millis(10);
+/// The longest time that an acknowledgement waits for further frames. The sender may ask for less.
+const ACK_DELAY_MAX: Duration = Duration::from_millis(100);
+
+/// This many bytes are acknowledged at once. They are an eighth of what a sender may have in flight.
+const ACK_BYTES: usize = 1 << 20;
 
 /// Accepts connections for as long as the thread runs, with at most `inbound_max` open at a time.
 pub(super) async fn accept(
@@ -342,6 +345,8 @@ fn deliver(
         received,
         transport: Rc::clone(shared),
         delay: None,
+        acknowledged_at: None,
+        delay_max: ACK_DELAY_MAX.min(Duration::from_millis(handshake.ack_delay_ms)),
         _receiving: LocalTask::spawn(receiving),
     }))
 }
@@ -446,7 +451,10 @@ async fn receive_messages(
         }
         let mut progress = received.borrow_mut();
         progress.frames += frames;
-        progress.has_new_bytes = true;
+        progress
+            .unacknowledged
+            .get_or_insert_with(|| (Instant::now(), 0))
+            .1 += data.len();
         progress.wake();
     }
     Ok(())
@@ -456,8 +464,8 @@ async fn receive_messages(
 #[derive(Default)]
 struct Progress {
     frames: u64,
-    /// Whether anything has arrived since the last acknowledgement.
-    has_new_bytes: bool,
+    /// When the first bytes since the last acknowledgement arrived, and how many there are.
+    unacknowledged: Option<(Instant, usize)>,
     ended: Option<Status>,
     waker: Option<Waker>,
 }
@@ -489,6 +497,8 @@ pub(super) struct AckStream {
     received: SharedProgress,
     transport: Rc<RefCell<PeerTransport>>,
     delay: Option<Pin<Box<Sleep>>>,
+    acknowledged_at: Option<Instant>,
+    delay_max: Duration,
     _receiving: LocalTask,
 }
 
@@ -502,16 +512,25 @@ impl AckStream {
             return Poll::Ready(Some(Frame::trailers(trailers)));
         }
         progress.waker = Some(cx.waker().clone());
-        if !progress.has_new_bytes {
+        let Some((since, bytes)) = progress.unacknowledged else {
+            return Poll::Pending;
+        };
+        let (now, delay) = (Instant::now(), self.delay_max);
+        // An acknowledgement that leaves when a frame arrives needs no wake-up of its own. The timer is for the last frames.
+        let is_early = bytes < ACK_BYTES
+            && self
+                .acknowledged_at
+                .is_some_and(|at| now - at < delay * 3 / 4);
+        if is_early
+            && self
+                .delay
+                .get_or_insert_with(|| Box::pin(sleep(delay)))
+                .poll_unpin(cx)
+                .is_pending()
+        {
             return Poll::Pending;
         }
-        let delay = self.delay.get_or_insert_with(|| Box::pin(sleep(ACK_DELAY)));
-        let waited = (delay.deadline() - ACK_DELAY).elapsed();
-        if pin!(delay).poll(cx).is_pending() {
-            return Poll::Pending;
-        }
-        self.delay = None;
-        progress.has_new_bytes = false;
+        (self.delay, self.acknowledged_at, progress.unacknowledged) = (None, Some(now), None);
         let wants_tunnel = self
             .transport
             .borrow()
@@ -519,7 +538,7 @@ impl AckStream {
             .get(&self.from)
             .is_some_and(|it| it.wanted_tunnels().is_any_wanted());
         let messages = progress.frames;
-        let delay_micros = u64::try_from(waited.as_micros()).unwrap_or(u64::MAX);
+        let delay_micros = u64::try_from((now - since).as_micros()).unwrap_or(u64::MAX);
         Poll::Ready(Some(Frame::data(frame::encode(&Receipt {
             messages,
             delay_micros,

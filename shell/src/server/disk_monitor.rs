@@ -1,4 +1,5 @@
-//! The thread that scrubs the value files, and lowers this member's quota when its disk has no room for it.
+//! The thread that scrubs the value files, and lowers this member's quota when its disk has no room for it. It also
+//! returns free memory to the system.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,6 +29,10 @@ const SCRUB_RECORDS: usize = 1024;
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 
+/// Free memory is returned after this long with at most so many entries between two checks.
+const QUIET_TIME: Duration = Duration::from_secs(5);
+const QUIET_ENTRIES: u64 = 100;
+
 /// Starts the thread, which exits when the result is dropped. `dir` is on the disk of the checkpoints.
 pub(super) fn spawn(
     member: MemberHandle,
@@ -42,6 +47,7 @@ pub(super) fn spawn(
         let (mut scrub, mut pass_at, mut has_warned) =
             (Scrub::default(), Instant::now() + IDLE_INTERVAL, false);
         let (mut log_room, mut applied) = (quota.log_room(0), 0);
+        let mut quiet_since = Instant::now();
         loop {
             let published = Arc::clone(&member.published());
             mark(&mut unmarked, &published);
@@ -49,8 +55,11 @@ pub(super) fn spawn(
             if std::mem::replace(&mut log_room, quota.log_room(published.usage.bytes)) != log_room {
                 member.report(Input::LogRoom(log_room));
             }
-            let is_filling =
-                std::mem::replace(&mut applied, published.applied) != applied && quota.is_lowered();
+            let entries = published
+                .applied
+                .saturating_sub(std::mem::replace(&mut applied, published.applied));
+            let is_filling = entries > 0 && quota.is_lowered();
+            manage_memory(entries, &mut quiet_since);
             has_warned = has_warned || warn_of_index_limit(&published);
             let is_scrubbing = pass_at <= Instant::now();
             if is_scrubbing
@@ -82,6 +91,31 @@ pub(super) fn spawn(
         }
     })?;
     Ok(running)
+}
+
+fn manage_memory(new_entries: u64, quiet_since: &mut Instant) {
+    if new_entries > 0 {
+        metastore_allocator::follow_growth();
+    }
+    if new_entries > QUIET_ENTRIES {
+        *quiet_since = Instant::now();
+    } else if quiet_since.elapsed() >= QUIET_TIME {
+        metastore_allocator::release_free_memory();
+        *quiet_since = Instant::now();
+    }
+}
+
+/// Lets a large store load into huge pages. `dir` has its checkpoint.
+pub(super) fn prepare_memory(dir: &Path) {
+    let files = dir.read_dir().into_iter().flatten().flatten();
+    if files
+        .flat_map(|it| it.metadata())
+        .map(|it| it.len())
+        .sum::<u64>()
+        >= metastore_allocator::HUGE_PAGES_FROM_BYTES
+    {
+        metastore_allocator::allow_huge_pages();
+    }
 }
 
 /// Writes the marker into the data directory, once no older release can return to it.

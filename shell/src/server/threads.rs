@@ -36,17 +36,21 @@ use crate::member::handle::MemberCall;
 use crate::member::membership_log::MembershipLog;
 use crate::member::outbound_queue::OutboundQueue;
 use crate::member::queue::{CallQueue, CallReceiver};
+use crate::member::waiter::{EventLoop, Waiter};
 use crate::member::wal_queue::WalQueue;
+use crate::peers::PeerThread;
 use crate::signals;
 use crate::sync::Instant;
 use crate::sync::mpsc::{Sender, SyncSender, channel};
-use crate::sync::thread::{self, JoinHandle};
+use crate::sync::thread;
 
 #[cfg(test)]
 mod interleavings;
 
-/// How long replaced views are collected before they are dropped.
-const DROP_PAUSE: Duration = Duration::from_millis(5);
+/// Replaced views are collected until there are about this many, within these bounds on the time.
+const DROP_BATCH: u32 = 8;
+const DROP_PAUSE_MIN: Duration = Duration::from_millis(5);
+const DROP_PAUSE_MAX: Duration = Duration::from_millis(80);
 
 /// How long a process that ends at once waits until its last message is written.
 const LAST_WORDS_TIMEOUT: Duration = Duration::from_millis(100);
@@ -123,70 +127,74 @@ pub(super) struct MemberThread {
 }
 
 impl MemberThread {
-    pub(super) fn spawn(self, stopped: Sender<Stopped>) -> io::Result<JoinHandle<()>> {
-        thread::Builder::new().name("member".into()).spawn(move || {
-            let guard = PanicGuard(stopped);
-            let stopped = &guard.0;
-            let (id, queues) = (self.settings.id, self.queues.clone());
-            let is_managed = self
-                .settings
-                .attributes
-                .iter()
-                .any(|it| !it.member_list.is_empty());
-            let exit = self.run();
-            // The queue of calls is closed by now, so no call begins to wait after this.
-            queues.iter().for_each(|it| it.responses.close());
-            match exit {
-                None | Some(DriverExit::Stopped) => {}
-                Some(DriverExit::WalFailed(reason)) => {
-                    tracing::error!(error = %reason, "{WAL_FAILED}");
-                    let _ = stopped.send(Stopped::DiskFailed(reason));
-                }
-                Some(DriverExit::TooOld(version)) => {
-                    let reason = format!(
-                        "the cluster has version {version}, which this release does not know; \
-                         upgrade this member"
-                    );
-                    let _ = stopped.send(Stopped::Diverged(reason));
-                }
-                Some(DriverExit::Removed) if is_managed => {
-                    tracing::info!("this member was removed from the cluster");
-                    let _ = stopped.send(Stopped::Rejoins(id));
-                }
-                Some(DriverExit::Removed) => {
-                    tracing::warn!("{REMOVED}");
-                    let _ = stopped.send(Stopped::Removed);
-                }
-                Some(DriverExit::Diverged { leader, index }) => {
-                    let reason = diverged(leader, index);
-                    tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
-                    let _ = stopped.send(Stopped::Diverged(reason));
-                }
-                Some(DriverExit::Disputed {
-                    leader,
-                    index,
-                    member,
-                }) => {
-                    let reason = disputed(leader, index, member);
-                    tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
-                    let _ = stopped.send(Stopped::Diverged(reason));
-                }
-                Some(DriverExit::ValueLost { index, revision }) => {
-                    let reason = lost_value(index, revision);
-                    tracing::error!("{reason}");
-                    let _ = stopped.send(Stopped::Diverged(reason));
-                }
-                Some(DriverExit::LostDirectory { known, peer }) => {
-                    let reason = lost_directory(id, known, peer);
-                    tracing::error!("{reason}");
-                    let _ = stopped.send(Stopped::Diverged(reason));
-                }
+    pub(super) fn start_on(self, thread: &PeerThread, stopped: Sender<Stopped>) {
+        thread.run_member(Box::new(|| {
+            Box::pin(self.run_and_report(EventLoop::default(), stopped))
+        }));
+    }
+
+    async fn run_and_report(self, waiter: impl Waiter, stopped: Sender<Stopped>) {
+        let guard = PanicGuard(stopped);
+        let stopped = &guard.0;
+        let (id, queues) = (self.settings.id, self.queues.clone());
+        let is_managed = self
+            .settings
+            .attributes
+            .iter()
+            .any(|it| !it.member_list.is_empty());
+        let exit = self.run(waiter).await;
+        // The queue of calls is closed by now, so no call begins to wait after this.
+        queues.iter().for_each(|it| it.responses.close());
+        match exit {
+            None | Some(DriverExit::Stopped) => {}
+            Some(DriverExit::WalFailed(reason)) => {
+                tracing::error!(error = %reason, "{WAL_FAILED}");
+                let _ = stopped.send(Stopped::DiskFailed(reason));
             }
-        })
+            Some(DriverExit::TooOld(version)) => {
+                let reason = format!(
+                    "the cluster has version {version}, which this release does not know; \
+                         upgrade this member"
+                );
+                let _ = stopped.send(Stopped::Diverged(reason));
+            }
+            Some(DriverExit::Removed) if is_managed => {
+                tracing::info!("this member was removed from the cluster");
+                let _ = stopped.send(Stopped::Rejoins(id));
+            }
+            Some(DriverExit::Removed) => {
+                tracing::warn!("{REMOVED}");
+                let _ = stopped.send(Stopped::Removed);
+            }
+            Some(DriverExit::Diverged { leader, index }) => {
+                let reason = diverged(leader, index);
+                tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
+                let _ = stopped.send(Stopped::Diverged(reason));
+            }
+            Some(DriverExit::Disputed {
+                leader,
+                index,
+                member,
+            }) => {
+                let reason = disputed(leader, index, member);
+                tracing::error!(index, leader = format!("{leader:x}"), "{reason}");
+                let _ = stopped.send(Stopped::Diverged(reason));
+            }
+            Some(DriverExit::ValueLost { index, revision }) => {
+                let reason = lost_value(index, revision);
+                tracing::error!("{reason}");
+                let _ = stopped.send(Stopped::Diverged(reason));
+            }
+            Some(DriverExit::LostDirectory { known, peer }) => {
+                let reason = lost_directory(id, known, peer);
+                tracing::error!("{reason}");
+                let _ = stopped.send(Stopped::Diverged(reason));
+            }
+        }
     }
 
     /// Runs the member to its end; `None` if it cannot start. Then `ready` gets the error.
-    fn run(mut self) -> Option<DriverExit> {
+    async fn run(mut self, waiter: impl Waiter) -> Option<DriverExit> {
         let now = self.origin.elapsed();
         if let Some(recorder) = &mut self.recorder {
             recorder.begin_segment(Base::at_start(&self.settings, &mut self.recovered, now));
@@ -230,7 +238,7 @@ impl MemberThread {
             has_published_attributes: false,
             ready: Some(self.ready),
         };
-        Some(driver.run(now))
+        Some(driver.run(now, waiter).await)
     }
 }
 
@@ -290,10 +298,14 @@ pub(super) fn spawn_checkpoints(
 pub(super) fn spawn_dropper() -> io::Result<Sender<Arc<Published>>> {
     let (sender, receiver) = channel();
     background::spawn("drop", move || {
+        let mut pause = DROP_PAUSE_MIN;
         while let Ok(first) = receiver.recv() {
             drop(first);
-            thread::sleep(DROP_PAUSE);
-            receiver.try_iter().for_each(drop);
+            thread::sleep(pause);
+            let count = receiver
+                .try_iter()
+                .fold(1, |count: u32, _| count.saturating_add(1));
+            pause = (pause * DROP_BATCH / count).clamp(DROP_PAUSE_MIN, DROP_PAUSE_MAX);
         }
     })?;
     Ok(sender)

@@ -21,13 +21,7 @@ pub(crate) enum JoinHandle<T> {
 
 pub(crate) enum Thread {
     Real(std::thread::Thread),
-    Scheduled(shuttle::thread::ThreadId, SyncSender<()>),
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ThreadId {
-    Real(std::thread::ThreadId),
-    Scheduled(shuttle::thread::ThreadId),
+    Scheduled(SyncSender<()>),
 }
 
 shuttle::thread_local! {
@@ -75,18 +69,11 @@ impl<T> JoinHandle<T> {
 }
 
 impl Thread {
-    pub(crate) fn id(&self) -> ThreadId {
-        match self {
-            Self::Real(thread) => ThreadId::Real(thread.id()),
-            Self::Scheduled(id, _) => ThreadId::Scheduled(*id),
-        }
-    }
-
     pub(crate) fn unpark(&self) {
         match self {
             Self::Real(thread) => thread.unpark(),
             // An error means that the thread has a token already, or has ended.
-            Self::Scheduled(_, token) => drop(token.try_send(())),
+            Self::Scheduled(token) => drop(token.try_send(())),
         }
     }
 }
@@ -101,7 +88,7 @@ pub(crate) fn current() -> Thread {
         return Thread::Real(std::thread::current());
     }
     let token = TOKEN.with(|(token, _)| token.clone());
-    Thread::Scheduled(shuttle::thread::current().id(), token)
+    Thread::Scheduled(token)
 }
 
 pub(crate) fn park() {

@@ -2,7 +2,7 @@
 
 mod bootstrap;
 mod full_disk;
-mod hung_disk;
+pub(crate) mod hung_disk;
 mod lost_disk;
 mod managed;
 mod membership;

@@ -4,20 +4,27 @@ mod access_log;
 mod compatibility;
 mod configuration;
 mod console;
+mod counters;
 mod documents;
 mod drain;
+mod incidents;
+mod logs;
 mod metrics;
 mod prefix_quota;
 mod quota;
 mod top;
+mod traces;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use metastore_test_support::eventually::eventually;
+use metastore_test_support::http_client::get;
 use metastore_test_support::server_process::{
     ProcessOutput, ServerProcess, program_under_test, run_to_exit,
 };
+use serde_json::Value;
 
 /// A file of the repository.
 fn at_root(path: &str) -> PathBuf {
@@ -61,4 +68,27 @@ fn expect_line(text: &str, parts: &[&str]) {
         text.lines().any(|it| has_all(it).is_some()),
         "no line with {parts:?} in\n{text}"
     );
+}
+
+/// The sum of all series of a metric.
+async fn metric(address: std::net::SocketAddr, name: &str) -> f64 {
+    let text = get(address, "/metrics").await.1;
+    let series = text
+        .lines()
+        .filter(|it| it.split([' ', '{']).next() == Some(name));
+    series
+        .map(|it| it.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
+        .sum()
+}
+
+/// Waits for a line of the log that has all these parts.
+async fn logged(member: &ServerProcess, parts: &[&str]) -> Value {
+    eventually(parts[0], async || {
+        let log = member.stderr();
+        let line = log
+            .lines()
+            .find(|line| parts.iter().all(|it| line.contains(it)));
+        line.and_then(|it| serde_json::from_str(it).ok()).ok_or(log)
+    })
+    .await
 }

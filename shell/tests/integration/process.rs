@@ -2,6 +2,7 @@
 
 mod cost;
 mod determinism;
+mod footprint;
 mod idle_connections;
 mod memory_limit;
 mod open_files;

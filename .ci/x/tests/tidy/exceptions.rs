@@ -33,6 +33,11 @@ pub(crate) const IMPORTS: &[Exception] = &[
         why: "a record says when its call ended; nothing is decided by it",
     },
     Exception {
+        file: "shell/src/traces.rs",
+        path: "std::time::SystemTime",
+        why: "spans are dated by the wall clock; nothing is decided by it",
+    },
+    Exception {
         file: "shell/src/auth/jwt.rs",
         path: "std::time::SystemTime",
         why: "a JWT names its end by the wall clock",
@@ -69,6 +74,10 @@ pub(crate) const UNSAFE_CRATES: &[(&str, &str)] = &[
     (
         ".ci/links/src/lib.rs",
         "asks the kernel which process owns a socket",
+    ),
+    (
+        "shell/allocator/src/lib.rs",
+        "makes mimalloc return free memory, which has no safe binding",
     ),
     (
         "shell/x509/src/lib.rs",

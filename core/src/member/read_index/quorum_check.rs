@@ -5,6 +5,9 @@
 //! leader had been elected when the first voter responded, and the asking leader knew of every entry committed until
 //! then. The argument depends neither on clocks nor on message delays. It holds even if the leader has been deposed by
 //! the time the responses arrive.
+//!
+//! A follower that asks for a read index counts as having responded, but only for its own clients. They were waiting before
+//! it asked, and it uses the index only if it has still not voted in a later term. With three voters, that saves the check.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,8 +51,14 @@ impl QuorumCheck {
 
     /// Whether a majority of the voters has responded. In a joint configuration, both voter sets need a majority.
     pub(super) fn has_quorum(&self) -> bool {
+        self.has_quorum_with(None)
+    }
+
+    /// Like [`QuorumCheck::has_quorum`], if `follower` is counted too.
+    pub(super) fn has_quorum_with(&self, follower: Option<u64>) -> bool {
+        let counts = |id: &&u64| self.responded.contains(id) || follower == Some(**id);
         let mut configs = self.membership.membership().get_joint_config().iter();
-        configs.all(|voters| 2 * voters.intersection(&self.responded).count() > voters.len())
+        configs.all(|voters| 2 * voters.iter().filter(counts).count() > voters.len())
     }
 
     /// The voters that have not responded.

@@ -205,3 +205,26 @@ fn the_log_in_memory_is_bounded_in_bytes() {
     }
     assert!(cluster.members[&1].log_bytes() > 0);
 }
+
+#[test]
+fn an_idle_cluster_wakes_only_for_its_heartbeats() {
+    let mut cluster = Cluster::new(3);
+    cluster.pass(Duration::from_secs(20));
+    let (end, before, mut wakeups) = (cluster.now + Duration::from_secs(60), cluster.messages, 0);
+    while let Some(at) = cluster
+        .members
+        .values()
+        .filter_map(Member::poll_timeout)
+        .min()
+        .filter(|at| *at <= end)
+    {
+        wakeups += cluster
+            .members
+            .values()
+            .filter(|it| it.poll_timeout() == Some(at))
+            .count();
+        cluster.pass(at - cluster.now);
+    }
+    // A minute has 600 heartbeats, each with two requests and two replies. The other messages are periodic checks.
+    assert_eq!((wakeups, cluster.messages - before), (600, 2472));
+}

@@ -94,3 +94,33 @@ fn replication_resumes_at_once_after_nobody_received_from_a_follower() {
 fn replication_resumes_at_once_after_only_the_leader_was_cut_off() {
     heals_soon(Cut::FromLeader, &LENGTHS);
 }
+
+/// Only the bridge has both the newest log and a majority. It can campaign only while the old leader is silent.
+#[test]
+fn a_hopeless_rival_does_not_keep_the_only_electable_member_from_campaigning() {
+    for seed in 0..150 {
+        let mut cluster = Cluster::new(0);
+        (1..=6).for_each(|id| {
+            cluster.start_with(MemberConfig {
+                seed: seed * 10 + id,
+                ..settings(id, 6, 0)
+            })
+        });
+        cluster.pass(Duration::from_secs(3));
+        let old = cluster.leader().expect("a leader");
+        let others = Vec::from_iter((1..=6).filter(|it| *it != old));
+        let (rival, bridge) = (others[0], others[1]);
+        cluster.cut_links = others[2..]
+            .iter()
+            .flat_map(|&it| [(old, it), (it, old), (rival, it), (it, rival)])
+            .collect();
+        cluster.latency = Duration::from_millis(30);
+        cluster.put(old, 1, "k");
+        cluster.pass(Duration::from_secs(11));
+        assert_eq!(
+            cluster.members[&bridge].published().leader,
+            Some(bridge),
+            "seed {seed}"
+        );
+    }
+}

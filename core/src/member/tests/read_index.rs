@@ -1,6 +1,8 @@
 //! Linearizable reads on any member.
 
 use super::*;
+use crate::api::command::MemberAttributes;
+use crate::state::cluster::VERSION;
 
 impl Cluster {
     fn read(&mut self, at: u64, token: u64) {
@@ -316,4 +318,34 @@ fn a_lost_quorum_check_request_is_sent_again() {
     cluster.wire.clear();
     cluster.pass(Duration::from_millis(101));
     assert!(cluster.may_read(1));
+}
+
+#[test]
+fn a_follower_confirms_its_own_read_only_if_it_makes_a_quorum_with_the_leader() {
+    for (size, is_enough) in [(3, true), (4, false), (5, false)] {
+        let mut cluster = Cluster::new(0);
+        for member_id in 1..=size {
+            let attributes = MemberAttributes {
+                member_id,
+                version: VERSION,
+                ..MemberAttributes::default()
+            };
+            cluster.start_with(MemberConfig {
+                attributes: Some(attributes),
+                ..settings(member_id, size, 0)
+            });
+        }
+        cluster.pass(Duration::from_secs(5));
+        let leader = cluster.leader().expect("a leader");
+        let (follower, before) = (leader % size + 1, cluster.messages);
+        cluster.cut_off = (1..=size)
+            .filter(|it| ![leader, follower].contains(it))
+            .collect();
+        cluster.read(follower, 1);
+        assert_eq!(
+            (cluster.may_read(1), cluster.messages - before == 2),
+            (is_enough, is_enough),
+            "{size}"
+        );
+    }
 }

@@ -53,10 +53,8 @@ impl Check {
             format!("{path}/identity is missing, so this is not the data directory of a member")
         })?;
         let (id, cluster) = (identity.member_id, identity.cluster_id);
-        say!(
-            "member      {} ({id:x}) of cluster {cluster:x}",
-            identity.name
-        );
+        let name = &identity.name;
+        say!("member      {name} ({id:x}) of cluster {cluster:x}");
 
         let checkpoints = Checkpoints::at(Arc::new(RealFiles), &self.data_dir.join(SNAP_DIR));
         let files = checkpoints.list()?;
@@ -98,9 +96,8 @@ impl Check {
             .map_err(|it| anyhow!("the WAL is damaged: {it}"))?;
         let (term, index) = log.last_position();
         say!("last entry  term {term}, index {index}");
-        let state = raft::replay(checkpoint, log)
-            .map_err(|it| anyhow!(it))?
-            .view();
+        let replayed = raft::replay(checkpoint, log);
+        let state = replayed.map_err(|it| anyhow!(it))?.view();
         ensure!(
             state.cluster.version <= VERSION,
             "{path} was written by a newer release; check it with that release"

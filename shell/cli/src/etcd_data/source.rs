@@ -180,7 +180,7 @@ fn fingerprint(database: &SnapshotFile, is_restored: bool) -> Result<u32> {
         .context(database.name.clone())?;
     let mut summary = chain.revision().to_le_bytes().to_vec();
     if let Some(metadata) = chain.into_metadata().filter(|_| is_restored) {
-        summary.extend(metadata.auth.encode());
+        summary.extend(metadata.auth.revision().to_le_bytes());
         summary.extend(metadata.leases.keys().flat_map(|it| it.to_le_bytes()));
     }
     Ok(crc32c::crc32c(&summary))

@@ -37,7 +37,7 @@ function chart(title, samples, lines, format, height = 130) {
     cursor: { drag: { x: false }, y: false },
     scales: { x: { range: [from, to] }, y: { range: (_, __, max) => [0, max * 1.1 || 1] } },
     axes: [{ ...axis, size: 26, space: 70, incrs: [1, 2, 5, 10, 20, 30, 60, 180, 720, 1440, 4320].map((it) => it * 60), values: (_, all) => all.map(time) },
-      { ...axis, size: 68, values: (_, all) => all.map((it) => format(it)) }],
+      { ...axis, size: 68, ...(format === size && { incrs: Array.from({ length: 50 }, (_, it) => 2 ** it) }), values: (_, all) => all.map((it) => format(it)) }],
     series: [{ label: 'At', value: shown((it) => clock(it * 1000).slice(11)) },
       ...lines.map(([label], index) => ({ label, stroke: COLORS[index], dash: DASHES[index % 3], width: 2, value: shown(format) }))],
   };

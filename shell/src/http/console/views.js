@@ -39,7 +39,7 @@ async function overviewPage() {
       ['Name', (it) => [it.name, ' ', styled('dim', code(hex(it.id))), addresses('clients', it.client_urls), addresses('peers', it.peer_urls)]],
       ['Role', (it) => [role(it), it.is_draining && ', draining']],
       ['Term ', known((it) => count(it.term))],
-      ['Lag ', known((it) => count(it.lag))],
+      ['Lag ', known((it) => styled(it.lag > 1000 ? 'warning' : '', count(it.lag)))],
       ['Version', (it) => it.version],
       ['Size', known((it) => usage(it.bytes_in_use, it.quota_bytes))],
       ['WAL fsync ', known((it) => (it.sync_micros ? duration(it.sync_micros / 1e6) : '–'))],
@@ -61,7 +61,7 @@ function accesses(response, whenEmpty) {
   const what = (it) => [it.action && `${it.action === 'MANY' ? 'change some of' : it.action.toLowerCase()} `, range(it), it.is_truncated && '…',
     it.lease && [' lease ', leaseLink(it.lease)], it.code !== 'OK' && styled('critical', ` ${it.code}`)];
   return [
-    table(response.accesses, whenEmpty, [
+    table(response.accesses, response.missing ? '' : whenEmpty, [
       ['Time ', (it) => clock(it.unix_micros / 1000)],
       ['Who', (it) => client(it.client)],
       ['Method', (it) => it.method],
@@ -88,7 +88,7 @@ async function requestsPage() {
       ['Calls per second ', (it) => count(it.calls_per_second)],
       ['Streams ', (it) => count(it.streams)],
     ]),
-    note('The rates are means since somebody last looked, so refresh the page for current ones.'),
+    note('The rates are averages since this page was last loaded. Reload it for current ones.'),
     missing(load.missing),
     h2('Recent changes'),
     accesses(changes, 'The access logs contain no changes.'),
@@ -110,7 +110,7 @@ async function spacePage() {
     table(prefixes, 'There are no keys.', [
       ['Prefix', (it) => (it.prefix ? prefixLink(raw(it.prefix)) : 'keys without a slash')],
       ['Size ', (it) => size(it.bytes)],
-      seconds > 0 && [`In ${duration(seconds)} `, (it) => growth(it.bytes - bytesIn(first, it))],
+      seconds > 0 && [`Growth in ${duration(seconds)} `, (it) => growth(it.bytes - bytesIn(first, it))],
     ]),
     p(action('Compact', `Remove all history before revision ${header.revision}? Watchers that still need that history are canceled.`, 'kv/compaction', { revision: header.revision })),
     h2('Quotas'),

@@ -1,5 +1,7 @@
 //! Models of the threads that call the member thread.
 
+use std::time::Duration;
+
 use metastore_core::api::command::{MemberAttributes, Request};
 use metastore_core::api::request::ClientRequest;
 
@@ -7,6 +9,7 @@ use super::*;
 use crate::member::pending_calls::Token;
 use crate::sync::model::{check, draw};
 use crate::sync::mpsc::channel;
+use crate::sync::{Instant, thread};
 
 fn proposal(number: u64) -> MemberCall {
     let command = Request::Publish(MemberAttributes::default()).into();

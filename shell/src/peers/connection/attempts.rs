@@ -181,6 +181,10 @@ impl PeerConnection {
             to: self.peer.id,
             peer_urls: local.peer_urls.clone(),
             directory: local.directory_id,
+            ack_delay_ms: (local.election_timeout / 10)
+                .as_millis()
+                .try_into()
+                .unwrap_or(u64::MAX),
             known: self.peer.directories.borrow().known.clone(),
         }
     }

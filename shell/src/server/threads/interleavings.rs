@@ -27,11 +27,13 @@ use super::*;
 use crate::disk::scheduled_files::ScheduledFiles;
 use crate::member::compaction_hashes::CompactionHashes;
 use crate::member::handle::MemberHandle;
+use crate::member::waiter::Parking;
 use crate::member::{pending_calls, queue};
 use crate::services::watch_streams::{self, WatchStream};
 use crate::sync::model::{block_on, check, draw, run_tasks};
 use crate::sync::mpsc::Receiver;
 use crate::sync::mpsc::sync_channel;
+use crate::sync::thread::JoinHandle;
 
 const KEY: &[u8] = b"key";
 /// Longer than the timeouts that expire in one schedule.
@@ -114,8 +116,14 @@ impl Threads {
             outbound: OutboundQueue::default(),
             tokens: Arc::new(Tokens::new(LONG)),
             ready,
-        }
-        .spawn(stop)?;
+        };
+        let run = move || {
+            member
+                .run_and_report(Parking, stop)
+                .now_or_never()
+                .expect("it blocks instead of yielding")
+        };
+        let member = thread::Builder::new().name("member".into()).spawn(run)?;
         let [_, published] = [(); 2].map(|()| readiness.recv().expect("the member runs"));
         let handle = MemberHandle::new(calls.clone(), published.expect("there is no bad data"));
         Ok(Self {

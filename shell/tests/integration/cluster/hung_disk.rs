@@ -21,10 +21,10 @@ const FLAGS: &[&str] = &["--election-timeout=2000"];
 const REFUSED: &str = "Unavailable: etcdserver: no leader";
 
 /// The folder with the library and the flag that makes it hang.
-struct Disk(TempDir);
+pub(crate) struct Disk(TempDir);
 
 impl Disk {
-    fn of(member: &mut ServerProcess) -> Self {
+    pub(crate) fn of(member: &mut ServerProcess) -> Self {
         let folder = TempDir::new().expect("a temporary folder");
         let path = |name: &str| folder.path().join(name).display().to_string();
         fs::write(path("hang.c"), include_str!("hung_disk.c")).expect("a file");
@@ -46,11 +46,11 @@ impl Disk {
         Self(folder)
     }
 
-    fn hang(&self) {
+    pub(crate) fn hang(&self) {
         fs::write(self.0.path().join("hangs"), "").expect("a file");
     }
 
-    fn resume(&self) {
+    pub(crate) fn resume(&self) {
         fs::remove_file(self.0.path().join("hangs")).expect("it hangs");
     }
 }

@@ -99,6 +99,10 @@ fn the_commands_of_the_pages_on_migration_and_backups_work() {
             "etcdctl get greeting | grep 'hello again'",
         ),
         (
+            "docs/operating/conversion.md",
+            "etcdctl get greeting | grep 'hello again'",
+        ),
+        (
             "docs/operating/backups.md",
             "etcdctl get greeting | grep hello",
         ),

@@ -111,6 +111,7 @@ async fn every_metric_of_dashboard_and_alerts_exists_and_moves() {
     for number in 0..20 {
         client.ok("Put", key(&format!("{number:500}"))).await;
     }
+    super::output(&cluster.members[second], "quota set /tenant/ 1MB").await;
     client.call("Put", key("")).await.unwrap_err();
     client
         .ok("Alarm", json!({"action": "ACTIVATE", "alarm": "NOSPACE"}))

@@ -27,13 +27,15 @@ const BATCH: usize = 10;
 const OPTIONS_MAX: f64 = 1.03;
 /// In the debug build their many small copies weigh more.
 const OPTIONS_DEBUG_MAX: f64 = 1.04;
+/// What tracing may add to calls that are not sampled.
+const TRACING_MAX: f64 = 1.01;
 
 #[test]
 #[ignore = "needs valgrind"]
 fn a_get_and_a_put_cost_what_is_recorded_and_little_more_with_all_options() {
-    let [plain, full] = [false, true].map(measure);
+    let [plain, full, traced] = [(false, false), (true, false), (false, true)].map(measure);
     println!(
-        "instructions and allocations of a put, and of a get: {plain:.1?}; with all options: {full:.1?}"
+        "instructions and allocations of a put, and of a get: {plain:.1?}; with all options: {full:.1?}; traced: {traced:.1?}"
     );
     let is_release = std::env::var_os("METASTORE_TEST_PROGRAM").is_some();
     let options_max = if is_release {
@@ -47,13 +49,19 @@ fn a_get_and_a_put_cost_what_is_recorded_and_little_more_with_all_options() {
         "{plain:.1?}, but {RECORDED:?} is recorded"
     );
     assert!(
+        traced
+            .iter()
+            .zip(plain)
+            .all(|(traced, plain)| traced[0] / plain[0] <= TRACING_MAX)
+    );
+    assert!(
         full.iter()
             .zip(plain)
             .all(|(full, plain)| full[0] / plain[0] <= options_max)
     );
 }
 
-fn measure(with_options: bool) -> [[f64; 2]; 2] {
+fn measure((with_options, with_tracing): (bool, bool)) -> [[f64; 2]; 2] {
     let folder = tempfile::tempdir().expect("a folder");
     let (script, profile) = (folder.path().join("run"), folder.path().join("profile"));
     // valgrind would take long to read the debug information.
@@ -67,6 +75,7 @@ fn measure(with_options: bool) -> [[f64; 2]; 2] {
     fs::set_permissions(&script, Permissions::from_mode(0o700)).expect("a file");
     // The work of timers grows with the time that the test takes, so they are slow.
     let mut flags = vec!["--heartbeat-interval=5000", "--election-timeout=50000"];
+    flags.extend(with_tracing.then_some("--enable-distributed-tracing"));
     let access_log = format!("--access-log={}", folder.path().join("access").display());
     if with_options {
         flags.extend([

@@ -70,7 +70,7 @@ pub(super) async fn run(replay: &mut Replay, folder: &Path, is_bumped: bool) -> 
         _ => {}
     }
     say!(
-        "cut over at revision {revision} in {:.1?}; now stop the source, and point the clients at the target unless it takes over their addresses",
+        "cut over at revision {revision} in {:.1?}; now stop the source unless --after-cut-over does, and point the clients at the target unless it takes over their addresses",
         began.elapsed()
     );
     say!("{UNDO}");

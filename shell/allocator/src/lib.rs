@@ -1,0 +1,51 @@
+//! The memory allocator, and the calls that make it use less memory.
+//!
+//! mimalloc asks for huge pages. They make a large store faster, but add 27 MiB to an empty one. So a server begins without
+//! them, and allows them once it has grown.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+pub use mimalloc::MiMalloc as Allocator;
+
+/// The memory of a process, in bytes, from which huge pages are worth their waste.
+pub const HUGE_PAGES_FROM_BYTES: u64 = 48 << 20;
+
+/// Whether this crate has turned huge pages off. If the parent process has done that, they stay off.
+static IS_AVOIDING: AtomicBool = AtomicBool::new(false);
+
+/// Turns transparent huge pages off for this process and its children. Call it before the first allocation.
+pub fn avoid_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if rustix::thread::transparent_huge_pages_are_disabled() == Ok(false) {
+        IS_AVOIDING.store(
+            rustix::thread::disable_transparent_huge_pages(true).is_ok(),
+            Relaxed,
+        );
+    }
+}
+
+/// Undoes [`avoid_huge_pages`].
+pub fn allow_huge_pages() {
+    if IS_AVOIDING.swap(false, Relaxed) {
+        #[cfg(target_os = "linux")]
+        let _ = rustix::thread::disable_transparent_huge_pages(false);
+    }
+}
+
+/// Allows huge pages if the process has grown enough.
+pub fn follow_growth() {
+    let anonymous_bytes = || {
+        let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
+        let field = |at| pages.split(' ').nth(at)?.parse::<u64>().ok();
+        Some(field(1)?.saturating_sub(field(2)?) * rustix::param::page_size() as u64)
+    };
+    if IS_AVOIDING.load(Relaxed) && anonymous_bytes().is_none_or(|it| it >= HUGE_PAGES_FROM_BYTES) {
+        allow_huge_pages();
+    }
+}
+
+/// Returns free pages to the system. mimalloc does that by itself only while some thread allocates.
+pub fn release_free_memory() {
+    // SAFETY: any thread may call this at any time, and it touches no block that is in use.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
