@@ -14,7 +14,7 @@ before(async () => { browser = await launch(); });
 after(() => browser.close());
 
 const follow = (page, name) => page.getByRole('link', { name, exact: true }).first().click();
-const row = (page, text) => page.getByRole('row').filter({ hasText: text }).first().innerText();
+const row = (page, text) => page.locator('tr:not(.u-series)').filter({ hasText: text }).first().innerText();
 
 /** Keys, a watcher, a lock with a queue and an expensive range, through several members. */
 async function populate([first, second = first]) {
@@ -40,7 +40,7 @@ test('the first screen says what is wrong, and follows the cluster as it fails',
   await members[0].call('admin/quotas', { prefixes: [{ prefix: base64('/registry/events/'), bytes: 650_000 }] });
   await members[2].kill();
   await shows(page, 'The cluster works, but 2 problems need attention.', /m3 does not answer.*If one more fails/, 'etcdctl member remove', '/registry/events/ has');
-  if (process.env.METASTORE_TEST_PICTURES) await sleep(30_000);
+  for (let left = process.env.METASTORE_TEST_PICTURES ? 100 : 0; left > 0; left -= 1) await sleep(20 * left).then(() => members[0].put('/load', 'v'.repeat(9000)).catch(() => {}));
   await shows(page, 'The last hour on m1', members[1].url);
   await picture(page, 'console-overview', true);
   await members[1].kill();

@@ -35,9 +35,9 @@ pub fn allow_huge_pages() {
 /// Allows huge pages if the process has grown enough.
 pub fn follow_growth() {
     let anonymous_bytes = || {
-        let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
-        let field = |at| pages.split(' ').nth(at)?.parse::<u64>().ok();
-        Some(field(1)?.saturating_sub(field(2)?) * rustix::param::page_size() as u64)
+        let status = std::fs::read_to_string("/proc/self/status").ok()?;
+        let kib = status.split_once("RssAnon:")?.1.split_whitespace().next()?;
+        Some(kib.parse::<u64>().ok()? << 10)
     };
     if IS_AVOIDING.load(Relaxed) && anonymous_bytes().is_none_or(|it| it >= HUGE_PAGES_FROM_BYTES) {
         allow_huge_pages();

@@ -49,7 +49,7 @@ impl Counters {
             bytes_in_use: member.published().bytes_in_use,
             requests: by_type.clone().map(|it| it.get_sample_count()).sum(),
             request_seconds: by_type.map(|it| it.get_sample_sum()).sum(),
-            syncs: metrics::FSYNC_SECONDS.get_sample_count(),
+            syncs: metrics::WAL_WRITE_SECONDS.get_sample_count(),
             // A throttled or frozen disk blocks in the write.
             sync_seconds: metrics::FSYNC_SECONDS.get_sample_sum()
                 + metrics::WAL_WRITE_SECONDS.get_sample_sum(),

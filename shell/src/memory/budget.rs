@@ -50,6 +50,13 @@ impl MemoryBudget {
         budget
     }
 
+    /// Like [`MemoryBudget::find`], without logging.
+    pub(crate) fn find_quietly(value_bytes: Option<u64>) -> Self {
+        find_limit()
+            .map_or_else(Self::unlimited, |it| Self::within(&it))
+            .with_value_bytes(value_bytes)
+    }
+
     /// Shrinks the WAL and the unwritten values, so that they leave most of a small disk to the store.
     pub(crate) fn on_disk(self, total_bytes: u64) -> Self {
         let share = (total_bytes / 32).max(1 << 20).next_multiple_of(1 << 20);

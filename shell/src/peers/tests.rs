@@ -164,6 +164,8 @@ impl Proxy {
                 for (from, to) in [(&incoming, &outgoing), (&outgoing, &incoming)] {
                     let from = from.try_clone().expect("a socket");
                     let to = to.try_clone().expect("a socket");
+                    // Nagle's algorithm would add 40 ms to the measured round trip.
+                    to.set_nodelay(true).expect("a socket");
                     let state = Arc::clone(&shared);
                     thread::spawn(move || pass(from, to, &state, period));
                 }

@@ -24,9 +24,7 @@ impl Server {
             _ => None,
         };
         // The start finds the budget again, and logs its details then.
-        let memory = tracing::dispatcher::with_default(&tracing::Dispatch::none(), || {
-            MemoryBudget::find(config.value_memory_bytes)
-        });
+        let memory = MemoryBudget::find_quietly(config.value_memory_bytes);
         let limits = options::load_limits(config, memory);
         let list = |urls: &[Url]| Vec::from_iter(urls.iter().map(Url::to_string)).join(",");
         tracing::info!(

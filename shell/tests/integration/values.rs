@@ -374,7 +374,8 @@ async fn the_scrub_replaces_files_that_would_stop_the_next_start() {
     let paths = fs::read_dir(server.data_dir().join("member/snap"))
         .unwrap()
         .map(|it| it.unwrap().path());
-    let broken = Vec::from_iter(paths.filter(|it| it.extension() != Some("checkpoint".as_ref())));
+    let broken =
+        Vec::from_iter(paths.filter(|it| it.extension().is_some_and(|it| it != "checkpoint")));
     for file in broken
         .iter()
         .flat_map(|it| fs::File::options().write(true).open(it))

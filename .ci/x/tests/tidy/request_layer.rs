@@ -15,6 +15,7 @@ const LAYERS: &[&str] = &[
     "admin",
     "dispatch",
     "http",
+    "tooling",
     "server",
 ];
 

@@ -39,7 +39,7 @@ function chart(title, samples, lines, format, height = 130) {
     axes: [{ ...axis, size: 26, space: 70, incrs: [1, 2, 5, 10, 20, 30, 60, 180, 720, 1440, 4320].map((it) => it * 60), values: (_, all) => all.map(time) },
       { ...axis, size: 68, ...(format === size && { incrs: Array.from({ length: 50 }, (_, it) => 2 ** it) }), values: (_, all) => all.map((it) => format(it)) }],
     series: [{ label: 'At', value: shown((it) => clock(it * 1000).slice(11)) },
-      ...lines.map(([label], index) => ({ label, stroke: COLORS[index], dash: DASHES[index % 3], width: 2, value: shown(format) }))],
+      ...lines.map(([label], index) => ({ label, stroke: COLORS[index], dash: DASHES[index % 3], width: 2, points: { show: true, size: 3, fill: COLORS[index] }, value: shown(format) }))],
   };
   plots.set(box, new uPlot(options, [times, ...lines.map(([, value]) => samples.map(value))], box));
   resized.observe(box);

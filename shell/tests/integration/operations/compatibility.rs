@@ -177,6 +177,14 @@ async fn the_reference_pages_say_what_works() {
     let api = calls(&client).await + &http_paths(&server, &reference).await;
     check_page("docs/reference/api.md", &api);
     check_page("docs/reference/flags.md", &flag_tables());
+    // Some metrics appear only after such calls.
+    for client in [client, JsonClient::new(&reference.client_url())] {
+        client.ok("Range", serde_json::json!({"key": "aw=="})).await;
+        client
+            .call("MemberPromote", serde_json::json!({}))
+            .await
+            .unwrap_err();
+    }
     let metrics = metric_tables(&server, &reference).await;
     check_page("docs/reference/metrics.md", &metrics);
 }
