@@ -119,6 +119,9 @@ pub(crate) enum DriverExit {
 /// A tenth of the time after which a WAL write counts as stalled with default flags.
 const LONG_STEP: Duration = Duration::from_millis(50);
 
+/// The connection threads take a member that never wakes for one that hangs; see `pending_calls.rs`.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+
 /// Responses that are not queued yet, by connection thread.
 type Responses = [Vec<(Token, MemberResponse)>];
 
@@ -199,11 +202,11 @@ impl Driver {
     async fn receive(&mut self, waiter: &mut impl Waiter) -> CallBatch {
         let now = self.origin.elapsed();
         let deadlines = [self.member.poll_timeout(), self.wal.handle_timeout(now)];
-        let timeout = deadlines
+        let until = deadlines
             .into_iter()
             .flatten()
-            .min()
-            .map(|at| at.saturating_sub(now));
+            .fold(now + SLEEP_MAX, Duration::min);
+        let timeout = Some(until.saturating_sub(now));
         let leads = self.member.published().leader == Some(self.member.id());
         let mode = self.group_commit.proposal_mode(leads, Instant::now());
         let mut batch = CallBatch::default();

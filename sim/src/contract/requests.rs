@@ -33,6 +33,8 @@ pub(super) struct Requests {
     /// When it asked this leader for a read index that it still lacks, and when it last sent lease requests.
     read_index_asked: Option<Duration>,
     leases_asked: Duration,
+    /// Whether this step brings an answer. A request that is repeated in the same step may be needless, and is then dropped.
+    is_answered: bool,
 }
 
 impl Requests {
@@ -107,21 +109,12 @@ impl Requests {
 
 impl Monitor for Requests {
     fn input(&mut self, step: &Step<'_>, input: &Input) {
-        match input {
-            Input::Requests(requests) => {
-                let requests = requests.iter().cloned();
-                self.pending
-                    .extend(requests.map(|(token, it)| (token, (it, step.now))));
-            }
-            Input::Peer { message, .. }
-                if matches!(
-                    message.kind(),
-                    MessageKind::ReadIndex | MessageKind::NoReadIndex
-                ) =>
-            {
-                self.read_index_asked = None
-            }
-            _ => {}
+        self.is_answered = matches!(input, Input::Peer { message, .. } if matches!(message.kind(), MessageKind::ReadIndex | MessageKind::NoReadIndex));
+        self.read_index_asked.take_if(|_| self.is_answered);
+        if let Input::Requests(requests) = input {
+            let requests = requests.iter().cloned();
+            self.pending
+                .extend(requests.map(|(token, it)| (token, (it, step.now))));
         }
     }
 
@@ -160,7 +153,8 @@ impl Monitor for Requests {
             }
             Output::Send { message, .. } => match message.kind() {
                 MessageKind::ReadIndexRequest => {
-                    self.read_index_asked = Some(step.now).filter(|_| self.reads() > 0)
+                    self.read_index_asked =
+                        Some(step.now).filter(|_| self.reads() > 0 && !self.is_answered)
                 }
                 MessageKind::LeaseRequests => self.leases_asked = step.now,
                 _ => {}

@@ -198,3 +198,23 @@ async fn a_stop_waits_for_a_slow_call() {
     assert_eq!(tokio::join!(put(&member, "k", "v"), stop).0, Ok(()));
     member.wait_for_exit();
 }
+
+#[tokio::test]
+async fn a_single_member_that_waits_for_a_long_defragmentation_is_not_taken_for_a_hung_one() {
+    let mut server = ServerProcess::metastore(&[]);
+    let disk = Disk::of(&mut server);
+    server.start();
+    put(&server, "k", "v").await.expect("a put");
+    let mut maintenance = server.connect().await.maintenance;
+    // Once the WAL is complete, the member has no timer left.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    disk.hang();
+    let (done, ()) = tokio::join!(
+        maintenance.defragment(metastore_proto::etcdserverpb::DefragmentRequest {}),
+        async {
+            tokio::time::sleep(Duration::from_secs(13)).await;
+            disk.resume();
+        }
+    );
+    done.expect("it waits for the disk");
+}
