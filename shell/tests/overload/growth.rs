@@ -20,11 +20,13 @@ fn memory_after(server: &ServerProcess, keys: std::ops::Range<u64>) -> u64 {
 
 #[test]
 fn a_key_takes_at_most_150_bytes_beyond_key_and_value() {
+    // A growing server turns to huge pages. That costs about 20 MiB once, at a moment that depends on the clock.
     let mut server = ServerProcess::metastore(&["--unsafe-no-fsync", "--election-timeout=3000"]);
+    server.set_variable("MIMALLOC_ALLOW_THP", "0");
     server.start();
-    // The first keys also fill the buffers and the log in memory, and make the server turn to huge pages.
-    let before = memory_after(&server, 0..150_000);
-    let after = memory_after(&server, 150_000..150_000 + KEYS);
+    // The first keys also fill the buffers and the log in memory.
+    let before = memory_after(&server, 0..50_000);
+    let after = memory_after(&server, 50_000..50_000 + KEYS);
     let bytes = (after - before) / KEYS;
     assert!(bytes <= 16 + 256 + 150, "{bytes} bytes a key");
 }

@@ -29,6 +29,7 @@ pub struct ServerProcess {
     open_files_max: Option<u64>,
     /// Limit of its memory, in bytes.
     memory_max: Option<u64>,
+    variables: Vec<(&'static str, &'static str)>,
     starts: u32,
     process: Option<Process>,
 }
@@ -56,6 +57,7 @@ impl ServerProcess {
             file_size_max: None,
             open_files_max: None,
             memory_max: None,
+            variables: Vec::new(),
             starts: 0,
             process: None,
         };
@@ -99,6 +101,11 @@ impl ServerProcess {
     /// Replaces the extra flags for its next start.
     pub fn set_extra_flags(&mut self, extra_flags: &[&str]) {
         self.member.flags = extra_flags.iter().map(|flag| (*flag).to_owned()).collect();
+    }
+
+    /// Sets an environment variable from the next start on.
+    pub fn set_variable(&mut self, name: &'static str, value: &'static str) {
+        self.variables.push((name, value));
     }
 
     /// Limits the size of its files from its next start on; `None` for no limit.
@@ -279,6 +286,7 @@ impl ServerProcess {
     /// The command that starts this server. The child is killed when the thread that spawned it exits.
     pub fn command(&self) -> Command {
         let mut command = self.member.command();
+        command.envs(self.variables.iter().copied());
         kill_with_parent_thread(&mut command);
         // A write beyond this size fails, as on a full disk. It also sends SIGXFSZ, which ends a process that does
         // not handle it.
