@@ -85,6 +85,9 @@ enum Task {
         name: String,
         /// Run only this seed
         seed: Option<u64>,
+        /// Stop each scenario after the first worlds in which its situation occurred
+        #[arg(long, conflicts_with = "seed")]
+        quick: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -154,10 +157,15 @@ impl Task {
             Task::Shrink(OneSeed { seed, options }) => shrink::shrink(seed, &options),
             Task::Pr => seeds::pull_request(),
             Task::Perf { seed } => Ok(perf::perf(seed)),
-            Task::Scenario { name, seed, output } => match (scenarios::named(&name), seed) {
+            Task::Scenario {
+                name,
+                seed,
+                quick,
+                output,
+            } => match (scenarios::named(&name), seed) {
                 (Some(scenario), Some(seed)) => Ok(scenario.run(seed, output.telling())),
-                (Some(scenario), None) => seeds::scenario(scenario),
-                (None, None) if output.telling() == Telling::Brief => seeds::scenarios(),
+                (Some(scenario), None) => seeds::scenario(scenario, quick),
+                (None, None) if output.telling() == Telling::Brief => seeds::scenarios(quick),
                 (None, _) => CommandLine::command()
                     .error(ErrorKind::ArgumentConflict, "`all` takes no arguments")
                     .exit(),

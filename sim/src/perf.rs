@@ -227,6 +227,23 @@ mod tests {
     }
 
     #[test]
+    fn an_idle_minute_costs_little_more_than_its_heartbeats() {
+        for members in [3, 5, 7] {
+            let mut cluster = Cluster::new(Topology::ThreeZones, members, 1);
+            cluster.run_until(cluster.now() + Duration::from_secs(20));
+            (cluster.wakeups, cluster.messages) = (0, 0);
+            cluster.run_until(cluster.now() + Duration::from_secs(60));
+            // Each follower answers 600 heartbeats and 18 periodic checks. Only the leader's timer fires.
+            let messages_max = (members - 1) * 2 * 618;
+            let (wakeups, messages) = (cluster.wakeups, cluster.messages);
+            assert!(
+                (1..=messages_max).contains(&messages) && (1..=messages + 600).contains(&wakeups),
+                "{members} members: {wakeups} wake-ups and {messages} messages"
+            );
+        }
+    }
+
+    #[test]
     fn equal_seeds_give_equal_times() {
         let run = |seed| failover(Topology::ThreeZones, 3, seed);
         assert_eq!(run(3), run(3));

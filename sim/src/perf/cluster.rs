@@ -99,6 +99,10 @@ pub(crate) struct Cluster {
     clients: Vec<(u64, Duration)>,
     done: Vec<Done>,
     puts: u64,
+    /// How often the members' threads have woken up.
+    pub(crate) wakeups: u64,
+    /// How many messages the members have sent to each other.
+    pub(crate) messages: u64,
 }
 
 impl Cluster {
@@ -116,6 +120,8 @@ impl Cluster {
             clients: Vec::new(),
             done: Vec::new(),
             puts: 0,
+            wakeups: 0,
+            messages: 0,
         };
         for id in 1..=members {
             let settings = settings(id, members, cluster.rng.next_u64());
@@ -268,6 +274,7 @@ impl Cluster {
         let Some(node) = self.nodes.get_mut(&id) else {
             return;
         };
+        self.wakeups += 1;
         node.step_at = None;
         let calls = std::mem::take(&mut node.inbox);
         let takes = STEP + PER_CALL * u32::try_from(calls.len()).unwrap_or(u32::MAX);
@@ -323,6 +330,7 @@ impl Cluster {
     }
 
     fn send(&mut self, from: u64, to: u64, ready: Duration, message: PeerMessage) {
+        self.messages += 1;
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         let length = bytes.len() as u64 + ENVELOPE;

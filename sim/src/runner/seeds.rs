@@ -16,6 +16,8 @@ use crate::scenarios::{self, Scenario};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limit {
     Seeds(u64),
+    /// At most this many, and no more once a scenario's situation has occurred.
+    UntilCovered(u64),
     Time(Duration),
 }
 
@@ -38,7 +40,9 @@ pub(crate) fn swarm(
     (meets_all, tells): (bool, bool),
 ) -> io::Result<bool> {
     match limit {
-        Limit::Seeds(count) => println!("from seed {first}, {count} in all"),
+        Limit::Seeds(count) | Limit::UntilCovered(count) => {
+            println!("from seed {first}, {count} in all")
+        }
         Limit::Time(time) => println!("from seed {first}, for {} seconds", time.as_secs()),
     }
     let words = |seed: u64| child::words(seed, options, &["--brief", "--counts"]);
@@ -118,14 +122,17 @@ pub(crate) fn meta(seed: u64, options: &Options) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Runs all worlds of a scenario.
-pub(crate) fn scenario(scenario: &Scenario) -> io::Result<bool> {
+/// Runs the worlds of a scenario. With `is_quick`, it stops once the scenario's situation has occurred.
+pub(crate) fn scenario(scenario: &Scenario, is_quick: bool) -> io::Result<bool> {
     let words = |seed: u64| {
         let name = scenario.name.to_owned();
         vec!["scenario".to_owned(), name, seed.to_string()]
     };
     let (first, last) = (*scenario.seeds.start(), *scenario.seeds.end());
-    let limit = Limit::Seeds(last + 1 - first);
+    let limit = match is_quick {
+        true => Limit::UntilCovered(last + 1 - first),
+        false => Limit::Seeds(last + 1 - first),
+    };
     let swarm = SeedRuns::run(first, limit, &words, false)?;
     if let Some((seed, report)) = swarm.found {
         println!("{}: FAILED in world {seed}", scenario.name);
@@ -147,10 +154,10 @@ pub(crate) fn scenario(scenario: &Scenario) -> io::Result<bool> {
 }
 
 /// Runs all scenarios.
-pub(crate) fn scenarios() -> io::Result<bool> {
+pub(crate) fn scenarios(is_quick: bool) -> io::Result<bool> {
     let mut all = true;
     for one in scenarios::all() {
-        all &= scenario(one)?;
+        all &= scenario(one, is_quick)?;
     }
     Ok(all)
 }
@@ -194,7 +201,9 @@ impl SeedRuns {
             while !stop.load(Ordering::Relaxed) {
                 let seed = next.fetch_add(1, Ordering::Relaxed);
                 let over = match limit {
-                    Limit::Seeds(count) => seed >= first.saturating_add(count),
+                    Limit::Seeds(count) | Limit::UntilCovered(count) => {
+                        seed >= first.saturating_add(count)
+                    }
                     Limit::Time(time) => started.elapsed() >= time,
                 };
                 if over {
@@ -206,7 +215,9 @@ impl SeedRuns {
                     Ok(ran) => done.0.take(seed, &ran, prints_progress),
                     Err(error) => done.1 = Some(error),
                 }
-                if done.0.found.is_some() || done.1.is_some() {
+                let is_covered =
+                    matches!(limit, Limit::UntilCovered(_)) && done.0.tally.times(COVERED) > 0;
+                if is_covered || done.0.found.is_some() || done.1.is_some() {
                     stop.store(true, Ordering::Relaxed);
                 }
             }
