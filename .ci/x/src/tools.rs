@@ -8,30 +8,35 @@ use crate::command::{Child, Failure, Outcome, at_root};
 pub(crate) struct Tool {
     name: &'static str,
     version: &'static str,
+    /// Whether conda-forge has this version, which saves minutes of compiling on a machine with micromamba.
+    is_on_conda_forge: bool,
 }
 
 /// Checks licences, bans and sources of dependencies.
 pub(crate) const CARGO_DENY: Tool = Tool {
     name: "cargo-deny",
-    version: "0.20.2",
+    version: "0.19.0",
+    is_on_conda_forge: true,
 };
 
 /// Builds and runs fuzz targets.
 pub(crate) const CARGO_FUZZ: Tool = Tool {
     name: "cargo-fuzz",
     version: "0.13.2",
+    is_on_conda_forge: false,
 };
 
 /// Lists the mutants from which `cargo x mutants --draw` chooses.
 pub(crate) const CARGO_MUTANTS: Tool = Tool {
     name: "cargo-mutants",
     version: "27.1.0",
+    is_on_conda_forge: false,
 };
 
 impl Tool {
     /// Returns the path of the tool, and installs it first if the pinned version is missing.
     pub(crate) fn path(&self) -> Result<PathBuf, Failure> {
-        let path = at_root(TOOLS).join("bin").join(self.name);
+        let path = self.root().join("bin").join(self.name);
         let receipt = at_root(TOOLS).join(format!("{}.version", self.name));
         let present = std::fs::read_to_string(&receipt).unwrap_or_default();
         if path.is_file() && present == self.version {
@@ -44,13 +49,27 @@ impl Tool {
         Ok(path)
     }
 
+    fn root(&self) -> PathBuf {
+        at_root(TOOLS).join(self.name)
+    }
+
     fn install(&self) -> Outcome {
+        let root = self.root().display().to_string();
+        let download = Child::new(
+            "micromamba",
+            "create --quiet --yes --channel conda-forge --prefix",
+        )
+        .argument(root.clone())
+        .argument(format!("{}={}", self.name, self.version));
+        if self.is_on_conda_forge && download.run().is_ok() {
+            return Ok(());
+        }
         // Optimising them takes minutes, and they run for seconds.
         Child::cargo("install --locked --force --debug")
             .variable("CARGO_PROFILE_DEV_DEBUG", "false")
             .argument(self.name)
             .arguments(&["--version".to_owned(), self.version.to_owned()])
-            .arguments(&["--root".to_owned(), TOOLS.to_owned()])
+            .arguments(&["--root".to_owned(), root])
             .run()
     }
 }

@@ -43,6 +43,7 @@ pub(crate) fn verify(arguments: &[String]) -> Outcome {
 pub(crate) fn nightly(arguments: &[String]) -> Outcome {
     none(arguments)?;
     sim(&words("--seeds 10000"))?;
+    sim(&words("scenario all"))?;
     sim(&words("coverage"))?;
     crate::mutants::mutants(&words("--seeds 300"))?;
     let seed = std::process::id();
@@ -128,7 +129,8 @@ pub(crate) fn lint(arguments: &[String]) -> Outcome {
     in_sim("clippy", SIM)
         .arguments(&["--all-targets", "--", "-D", "warnings"].map(str::to_owned))
         .run()?;
-    Child::cargo("clippy --features server --target-dir target/fuzz --manifest-path")
+    // The server's dependencies have just been checked in this folder.
+    Child::cargo("clippy --features server --target-dir target --manifest-path")
         .argument(FUZZ)
         .arguments(&["--", "-D", "warnings"].map(str::to_owned))
         .run()
@@ -156,7 +158,7 @@ pub(crate) fn deny(arguments: &[String]) -> Outcome {
     for (manifest, options) in main.chain(OTHERS.map(|it| (it, unmissed))) {
         Child::new(bin.clone(), "--all-features --manifest-path")
             .argument(manifest)
-            .arguments(&words("--config deny.toml check"))
+            .arguments(&words("check --config deny.toml"))
             .arguments(&words(options))
             .arguments(&words(checks))
             .run()?;

@@ -23,11 +23,11 @@ use crate::api::command::{MemberAttributes, Request};
 /// |---|---|---|
 /// | 0 | none | keys, leases, members |
 /// | 1 | 0.1 | auth, alarms |
-/// | 2 | after 0.1 | quotas of prefixes, rate limits |
-/// | 3 | after 0.1 | ids of data directories and of the history, space is checked at apply |
-/// | 4 | after 0.1 | large values do not count against the memory quota; value files and their repair |
-/// | 5 | after 0.1 | the desired list of members |
-/// | 6 | after 0.1 | the cut-over of a migration; the marker `member/snap/db`; followers confirm their own reads |
+/// | 2 | 0.2 | quotas of prefixes, rate limits |
+/// | 3 | 0.2 | ids of data directories and of the history, space is checked at apply |
+/// | 4 | 0.2 | large values do not count against the memory quota; value files and their repair |
+/// | 5 | 0.2 | the desired list of members |
+/// | 6 | 0.2 | the cut-over of a migration; the marker `member/snap/db`; followers confirm their own reads |
 pub const VERSION: u32 = 6;
 
 /// The first cluster version in which data directories have a marker in the place of etcd's database. Older releases take

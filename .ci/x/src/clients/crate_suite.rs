@@ -130,6 +130,7 @@ fn build(place: &Place, sources: &Path, protoc: &Path, target: &str) -> Result<S
         .argument(sources.join("Cargo.toml").display().to_string())
         .argument("--target-dir")
         .argument(place.built.join("build").display().to_string())
+        .variable("CARGO_PROFILE_DEV_DEBUG", "false")
         .variable("PROTOC", protoc.display().to_string())
         .output()?;
     let mut programs = messages

@@ -28,6 +28,7 @@ fn build_with_client(place: &Place, names: &[&str]) -> Outcome {
     Child::new("go", "test -c -vet=off -mod=readonly -o")
         .argument(tests(place))
         .arguments(&Vec::from_iter(names.iter().map(file)))
+        .variable("CGO_ENABLED", "0")
         .inside(at_root(".ci/etcd"))
         .run()
 }

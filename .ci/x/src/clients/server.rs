@@ -16,7 +16,8 @@ pub(super) fn program() -> Result<PathBuf, Failure> {
     if let Some(program) = std::env::var_os("METASTORE_TEST_PROGRAM") {
         return Ok(program.into());
     }
-    Child::cargo("build --target-dir target --package metastore --bin metastore").run()?;
+    Child::cargo("build --profile test --target-dir target --package metastore --bin metastore")
+        .run()?;
     Ok(at_root("target/debug/metastore"))
 }
 

@@ -68,7 +68,7 @@ cmp ours.db theirs.db
 etcdctl auth disable
 "#;
 
-/// Stands in for `cargo run --release`, with explicit ports so that they can be replaced.
+/// Stands in for `cargo run`, with explicit ports so that they can be replaced.
 const SERVER: &str = "
 metastore --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
     --listen-peer-urls http://127.0.0.1:2380 2>server.log &
