@@ -151,7 +151,14 @@ impl WalStall {
             .map(|it| it.committed_after.unwrap_or(now - it.began));
         let waited = self.waited(now);
         let is_slower = waited >= least && others.all(|took| waited >= took * TIMES_SLOWER);
-        is_slower || self.is_hung(now)
+        is_slower || self.is_hung(now) && !self.others_hang_too(now)
+    }
+
+    /// Whether the other members have failed to commit an entry for half a request timeout.
+    fn others_hang_too(&self, now: Duration) -> bool {
+        self.writes
+            .get(self.committed_writes)
+            .is_some_and(|it| it.index.is_some() && now - it.began >= self.request_timeout / 2)
     }
 
     /// Records that this leader has handed over because of its disk.
@@ -221,6 +228,17 @@ mod tests {
         assert!(!stall.should_hand_over(ms(1400)));
         stall.handle_committed(ms(1400), 2);
         assert!(!stall.should_hand_over(ms(1401)));
+    }
+
+    #[test]
+    fn a_hung_leader_stays_as_long_as_the_other_disks_hang_too() {
+        let stall = &mut WalStall::new(&MemberConfig::usual(1));
+        write_entry(stall, 0, 1);
+        stall.handle_committed(ms(2), 1);
+        write_entry(stall, 50, 2);
+        assert!(stall.is_hung(ms(7000)) && !stall.should_hand_over(ms(7000)));
+        stall.handle_committed(ms(9000), 2);
+        assert!(stall.should_hand_over(ms(9000)));
     }
 
     #[test]

@@ -476,11 +476,16 @@ impl StateMachine {
     }
 
     /// Whether this proposal comes from this incarnation of this member, so that a client may wait for it.
+    ///
+    /// A starting member has no clients, and cannot load the values of a response. So it must not mistake the numbers of an
+    /// earlier incarnation for its own.
     fn is_own_proposal(&self, origin: Origin) -> bool {
         let since = origin
             .number
             .wrapping_sub(first_request_id(self.incarnation));
-        origin.member == self.id && since < PROPOSALS_PER_INCARNATION
+        origin.member == self.id
+            && since < PROPOSALS_PER_INCARNATION
+            && self.data.borrow().is_started
     }
 }
 
@@ -569,5 +574,26 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .has_snapshot
             .get()
             .then(|| self.data.borrow().snapshot()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::outbox::Outbox;
+
+    #[test]
+    fn a_starting_member_builds_no_response_for_an_incarnation_with_nearby_numbers() {
+        let config = MemberConfig::usual(1);
+        let data = Rc::new(RefCell::new(StateMachineData::new()));
+        let outbox = Rc::new(RefCell::new(Outbox::new(config.incarnation)));
+        let machine = StateMachine::new(&config, data, outbox);
+        let origin = |incarnation| Origin {
+            member: 1,
+            number: first_request_id(incarnation),
+        };
+        assert!(!machine.is_own_proposal(origin(config.incarnation + 1)));
+        machine.data.borrow_mut().is_started = true;
+        assert!(machine.is_own_proposal(origin(config.incarnation)));
     }
 }

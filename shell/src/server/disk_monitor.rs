@@ -88,6 +88,10 @@ pub(super) fn spawn(
             if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
+            // A pass that begins late must not count the delay as its own duration.
+            if !is_scrubbing {
+                pass_at = pass_at.max(Instant::now());
+            }
         }
     })?;
     Ok(running)
