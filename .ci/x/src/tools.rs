@@ -54,14 +54,9 @@ impl Tool {
     }
 
     fn install(&self) -> Outcome {
-        let root = self.root().display().to_string();
-        let download = Child::new(
-            "micromamba",
-            "create --quiet --yes --channel conda-forge --prefix",
-        )
-        .argument(root.clone())
-        .argument(format!("{}={}", self.name, self.version));
-        if self.is_on_conda_forge && download.run().is_ok() {
+        if self.is_on_conda_forge
+            && install_from_conda_forge(self.name, self.version, &self.root()).is_ok()
+        {
             return Ok(());
         }
         // Optimising them takes minutes, and they run for seconds.
@@ -69,9 +64,20 @@ impl Tool {
             .variable("CARGO_PROFILE_DEV_DEBUG", "false")
             .argument(self.name)
             .arguments(&["--version".to_owned(), self.version.to_owned()])
-            .arguments(&["--root".to_owned(), root])
+            .arguments(&["--root".to_owned(), self.root().display().to_string()])
             .run()
     }
+}
+
+/// Installs a package into the folder `prefix`. It needs micromamba.
+pub(crate) fn install_from_conda_forge(name: &str, version: &str, prefix: &Path) -> Outcome {
+    Child::new(
+        "micromamba",
+        "create --quiet --yes --channel conda-forge --prefix",
+    )
+    .argument(prefix.display().to_string())
+    .argument(format!("{name}={version}"))
+    .run()
 }
 
 /// The paths of etcd's binaries, in the version that the tests compare with.

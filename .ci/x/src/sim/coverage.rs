@@ -5,6 +5,7 @@ use std::fs;
 
 use super::SIM;
 use crate::command::{Child, Failure, Outcome, at_root};
+use crate::tools::install_from_conda_forge;
 use crate::verbs::misuse;
 
 /// With this many seeds or more, the command fails if fewer than [`PERMILLE_MIN`] of the regions are executed.
@@ -96,11 +97,7 @@ fn llvm_tools() -> Result<String, Failure> {
         version.ok_or_else(|| Failure::new("rustc does not report its version of LLVM"))?;
     let prefix = at_root(&format!("target/llvm-{version}"));
     if !prefix.join("bin/llvm-cov").exists() {
-        let arguments =
-            format!("create --quiet --yes --channel conda-forge llvm-tools={version} --prefix");
-        Child::new("micromamba", &arguments)
-            .argument(prefix.display().to_string())
-            .run()?;
+        install_from_conda_forge("llvm-tools", version, &prefix)?;
     }
     Ok(prefix.join("bin").display().to_string())
 }
