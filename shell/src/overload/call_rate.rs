@@ -25,8 +25,8 @@ impl CallRate {
         self.calls.fetch_add(1, Relaxed);
     }
 
-    /// The mean rate since the previous measurement, which is repeated if it is recent. The calls of a connection that is
-    /// too young to be measured are spread over the shortest period.
+    /// The mean rate since the previous measurement, which is repeated if it is recent. A connection that is younger than
+    /// `PERIOD_MIN` reports its calls so far, divided by that period.
     pub(crate) fn per_second(&self) -> u64 {
         let mut period = self.period.lock();
         let elapsed = period.0.elapsed();

@@ -20,7 +20,7 @@ fn memory_after(server: &ServerProcess, keys: std::ops::Range<u64>) -> u64 {
 
 #[test]
 fn a_key_takes_at_most_150_bytes_beyond_key_and_value() {
-    // A growing server turns to huge pages. That costs about 20 MiB once, at a moment that depends on the clock.
+    // Huge pages stay off. A growing server enables them at a varying moment, and their cost would count for the keys.
     let mut server = ServerProcess::metastore(&["--unsafe-no-fsync", "--election-timeout=3000"]);
     server.set_variable("MIMALLOC_ALLOW_THP", "0");
     server.start();
