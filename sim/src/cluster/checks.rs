@@ -125,6 +125,7 @@ impl Cluster {
         let words = format_args!("m{} withholds its snapshot from m{target}", process.id);
         self.trace.tell(process.id, Kind::Storage, words);
         self.sometimes.saw(Situation::SnapshotWithheld);
+        self.divergence.withheld_from.borrow_mut().insert(target);
         if self.divergence.reports.borrow().divergence.is_none() {
             let details = format!("{words}, and all members have the same state");
             self.fail(Failure::new("corruption", details));

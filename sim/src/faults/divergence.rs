@@ -4,6 +4,7 @@
 //! the altered version, whether it is the leader or a follower.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 
 use metastore_checkers::corruption::Reports;
 use metastore_core::api::alarm::{Alarm, AlarmChange};
@@ -20,6 +21,8 @@ use crate::cluster::network::Route;
 #[derive(Default)]
 pub(crate) struct Divergence {
     pub(crate) reports: RefCell<Reports>,
+    /// The members from which a leader has withheld its snapshot.
+    pub(crate) withheld_from: RefCell<BTreeSet<u64>>,
     flip: RefCell<Option<Flip>>,
     /// A snapshot to that member repairs it. Then it is not known who differs.
     is_unknown: Cell<bool>,

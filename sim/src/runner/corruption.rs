@@ -78,6 +78,9 @@ async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
     }
     if plan.has_majority() || !plan.cut_off.is_empty() {
         let is_named = reported(cluster, CHECKS, |it| it.is_confirmed(member)).await;
+        if is_named.is_err() && plan.is_tied(cluster) {
+            return break_tie(cluster, plan).await;
+        }
         is_named.map_err(|time| format!("it does not find out within {time:?}"))?;
         some.saw_if(has_led, Situation::CorruptLeaderFound);
     } else if !cluster.divergence.reports.borrow().has(member) {
@@ -104,10 +107,9 @@ async fn follow(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
     }
 }
 
-/// Of three voters, one lags and one contradicts the corrupt leader. The operator does what the log of a server says:
-/// stop the member that is wrong, and restart the other.
+/// Of three voters, one lags and one contradicts the corrupt leader.
 async fn does_not_spread(cluster: &Rc<Cluster>, plan: &Plan, lagging: u64) -> Result<(), String> {
-    let (world, healthy) = (&cluster.world, plan.healthy[0]);
+    let world = &cluster.world;
     let mut client = Client::new(Rc::clone(cluster), OPERATOR);
     cluster.power_off(lagging);
     for _ in
@@ -121,12 +123,22 @@ async fn does_not_spread(cluster: &Rc<Cluster>, plan: &Plan, lagging: u64) -> Re
     sleep(16 * Duration::from_millis(world.election_ms)).await;
     cluster.start(lagging);
     sleep(CHECKS * COMPARISON_INTERVAL).await;
+    break_tie(cluster, plan).await
+}
+
+/// Two of three voters differ, and the third needs a snapshot. The operator does what the log of the leader says: stop
+/// the member that is wrong, and restart the other.
+async fn break_tie(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
+    let (mut client, healthy) = (Client::new(Rc::clone(cluster), OPERATOR), plan.healthy[0]);
     cluster.destroy(plan.member);
     cluster.power_off(healthy);
     // The simulated network would deliver the last hashes of the stopped member to the new process.
     sleep(MESSAGES_MAX).await;
     cluster.start(healthy);
-    replace(&mut client, plan.member).await
+    match cluster.world.fixed {
+        true => others_serve(&mut client, plan.member).await,
+        false => replace(&mut client, plan.member).await,
+    }
 }
 
 async fn diverge(cluster: &Rc<Cluster>, plan: &Plan) -> Result<(), String> {
@@ -282,6 +294,12 @@ impl Plan {
             cut_off,
             voters: voters.len(),
         })
+    }
+
+    /// Whether one voter stands against another, while the third is denied the snapshot that it needs to decide.
+    fn is_tied(&self, cluster: &Cluster) -> bool {
+        let withheld = cluster.divergence.withheld_from.borrow();
+        self.voters == 3 && !self.cut_off.is_disjoint(&withheld)
     }
 
     fn has_majority(&self) -> bool {
