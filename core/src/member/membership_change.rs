@@ -196,7 +196,8 @@ impl MembershipChanges {
         self.close_forwarded(cx, error);
     }
 
-    /// When the next client times out or a retry pause ends. Zero if raft has finished the running change.
+    /// When the next client times out, a retry pause ends, or a follower's silence may decide a queued change. Zero if
+    /// raft has finished the running change.
     pub(super) fn deadline(&self, cx: &Context) -> Option<Duration> {
         if self.result.borrow().is_some() {
             return Some(Duration::ZERO);
@@ -205,10 +206,15 @@ impl MembershipChanges {
         let forwarded = self.forwarded.values().map(|it| &it.request);
         let waiting = self.queue.iter().chain(forwarded).map(|it| it.deadline);
         let pauses = [self.start_not_before, self.forward_not_before];
+        let silence = self
+            .queue
+            .front()
+            .and_then(|_| metrics::next_inactive_at(&cx.raft, cx.now, cx.config.election_timeout));
         running
             .map(|(_, deadline)| deadline)
             .into_iter()
             .chain(waiting)
+            .chain(silence)
             .chain(pauses.into_iter().filter(|until| *until > cx.now))
             .min()
     }

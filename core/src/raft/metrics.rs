@@ -163,6 +163,17 @@ fn replicated(metrics: &RaftMetrics<TypeConfig>, now: Duration, time: Duration) 
         .min()
 }
 
+/// The next moment at which a follower will have been silent for longer than `time`. `None` unless this member leads.
+pub(crate) fn next_inactive_at(raft: &Raft, now: Duration, time: Duration) -> Option<Duration> {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let heard = metrics.heartbeat.iter().flatten().filter_map(|(_, at)| *at);
+    heard
+        .map(|at| at.to_epoch() + time + Duration::from_nanos(1))
+        .filter(|at| *at > now)
+        .min()
+}
+
 fn active_members(
     metrics: &RaftMetrics<TypeConfig>,
     now: Duration,

@@ -164,8 +164,8 @@ fn an_added_member_counts_in_the_quorum_once_it_has_caught_up() {
     cluster.assert_all_agree();
 }
 
-#[test]
-fn a_removal_waits_until_the_replacement_has_caught_up() {
+/// The removal of member 1, with token 2, waits for member 2 to receive its snapshot.
+fn with_waiting_removal() -> Cluster {
     let mut cluster = one();
     cluster.write(1000, 1000);
     cluster.slow = true;
@@ -182,6 +182,27 @@ fn a_removal_waits_until_the_replacement_has_caught_up() {
     cluster.change(1, 2, MembershipChange::Remove { id: 1 });
     cluster.pass(Duration::from_secs(2));
     assert_eq!(cluster.membership_answers.get(&2), None);
+    cluster
+}
+
+#[test]
+fn a_waiting_removal_is_refused_on_time_when_the_replacement_falls_silent() {
+    let mut cluster = with_waiting_removal();
+    cluster.members.remove(&2);
+    let mut timeout = None;
+    while !cluster.membership_answers.contains_key(&2) {
+        timeout = cluster.members[&1].poll_timeout();
+        cluster.now += Duration::from_millis(1);
+        cluster.handle(1, Input::Tick);
+    }
+    let unhealthy = RequestError::Membership(MembershipError::Unhealthy);
+    assert_eq!(cluster.membership_answers[&2], Err(unhealthy));
+    assert!(timeout.is_some_and(|at| at <= cluster.now), "{timeout:?}");
+}
+
+#[test]
+fn a_removal_waits_until_the_replacement_has_caught_up() {
+    let mut cluster = with_waiting_removal();
     cluster.slow = false;
     cluster.wire.append(&mut cluster.waiting_chunks);
     cluster.pass(Duration::from_secs(3));
