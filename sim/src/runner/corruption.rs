@@ -224,9 +224,14 @@ async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
 
 /// Follows the documented procedure for operators: removes the member, deletes its data, and adds it again.
 pub(super) async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
-    let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
-    let pause = async |what: &str| {
+    let (cluster, mut enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
+    let mut pause = async |what: &str| {
+        let chunks = cluster.network.borrow().furthest_chunks.clone();
         sleep(PAUSE).await;
+        // As in `agreement`, a snapshot may take as long as it needs unless it stalls or starts over.
+        if cluster.network.borrow().furthest_chunks != chunks {
+            enough = now() + RECOVERY_MAX;
+        }
         match now() > enough {
             true => Err(format!("{what} within {RECOVERY_MAX:?}")),
             false => Ok(()),
