@@ -12,12 +12,12 @@ macro_rules! say {
 mod commands;
 mod etcd_data;
 mod help;
+mod restart;
 mod snapshot;
 
 use std::env;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::process::CommandExt;
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -173,18 +173,7 @@ fn rejoin(id: u64) -> Result<()> {
     );
     // The successor would take the setting for the operator's.
     allow_huge_pages();
-    let mut arguments = env::args_os();
-    let name = arguments.next().unwrap_or_default();
-    // An upgrade may have replaced the file.
-    let program = env::current_exe()
-        .ok()
-        .filter(|it| it.exists())
-        .unwrap_or_else(|| name.clone().into());
-    let error = process::Command::new(program)
-        .arg0(name)
-        .args(arguments)
-        .env(RETIRED, id.to_string())
-        .exec();
+    let Err(error) = restart::with_variable(RETIRED, &id.to_string());
     Err(error).context(
         "cannot restart this binary; move the data directory aside and start the member again",
     )

@@ -1,0 +1,101 @@
+//! Replaces this process with a new one that has the same command line, while other threads are still running.
+
+use std::convert::Infallible;
+use std::ffi::{CString, OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::PathBuf;
+use std::{env, io, panic, thread};
+
+use nix::unistd::{AccessFlags, access, execve};
+
+/// Restarts with the environment variable `name` set to `value`.
+///
+/// # Errors
+/// If the binary cannot be found or executed.
+pub(crate) fn with_variable(name: &str, value: &str) -> io::Result<Infallible> {
+    let program = find_program().ok_or(io::ErrorKind::NotFound)?;
+    let arguments = Vec::from_iter(env::args_os().map(c_string));
+    let variables: Vec<_> = env::vars_os()
+        .filter(|(other, _)| other != name)
+        .chain([(name.into(), value.into())])
+        .map(|(name, value)| c_string([name, value].join(OsStr::new("="))))
+        .collect();
+    // Linux refuses new threads during the call. A library that panics about that must not abort the process.
+    let hook = panic::take_hook();
+    panic::set_hook(Box::new(|_| {
+        loop {
+            thread::park();
+        }
+    }));
+    // In Rust 1.95, `CommandExt::exec` first restores the default action of SIGPIPE. A thread that then writes to a closed
+    // connection kills the process.
+    let Err(error) = execve(&c_string(program.into()), &arguments, &variables);
+    panic::set_hook(hook);
+    Err(error.into())
+}
+
+/// The file of this process. If an upgrade has replaced it, the name of the process is looked up as a shell would.
+fn find_program() -> Option<PathBuf> {
+    let name = env::args_os().next().unwrap_or_default();
+    let search_path = env::var_os("PATH").filter(|_| !name.as_bytes().contains(&b'/'));
+    let search_path = search_path.unwrap_or_default();
+    env::current_exe()
+        .into_iter()
+        .chain(env::split_paths(&search_path).map(|it| it.join(&name)))
+        .find(|it| it.is_file() && access(it, AccessFlags::X_OK).is_ok())
+}
+
+fn c_string(text: OsString) -> CString {
+    CString::new(text.into_vec()).expect("paths, arguments and variables contain no NUL")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::process::{self, Command};
+    use std::time::Duration;
+
+    use super::*;
+
+    const RESTARTS_LEFT: &str = "METASTORE_TEST_RESTARTS_LEFT";
+    /// The exit code after the last restart. The test harness never uses it.
+    const FINISHED: i32 = 42;
+
+    /// Runs the calling test in a child process, which restarts many times while another thread repeats `work`.
+    fn restart_beside(work: fn()) {
+        let Ok(left) = env::var(RESTARTS_LEFT) else {
+            let output = Command::new(env::current_exe().unwrap())
+                .args(["--exact", thread::current().name().unwrap()])
+                .env(RESTARTS_LEFT, "100")
+                .output();
+            let status = output.unwrap().status;
+            return assert_eq!(status.code(), Some(FINISHED), "{status}");
+        };
+        let Some(left) = left.parse::<u32>().unwrap().checked_sub(1) else {
+            process::exit(FINISHED)
+        };
+        // A panic ends a release build.
+        panic::set_hook(Box::new(|_| process::exit(1)));
+        thread::spawn(move || {
+            loop {
+                work();
+            }
+        });
+        thread::sleep(Duration::from_millis(2));
+        let Err(error) = with_variable(RESTARTS_LEFT, &left.to_string());
+        panic!("{error}");
+    }
+
+    #[test]
+    fn a_write_to_a_closed_pipe_does_not_prevent_a_restart() {
+        restart_beside(|| {
+            let (_, mut writer) = io::pipe().unwrap();
+            writer.write_all(b"x").unwrap_err();
+        });
+    }
+
+    #[test]
+    fn a_refused_thread_does_not_prevent_a_restart() {
+        restart_beside(|| thread::spawn(|| {}).join().unwrap());
+    }
+}
