@@ -227,7 +227,8 @@ impl AcknowledgedWrites {
     }
 
     async fn check_compaction(&self, connection: &mut Connection) {
-        if self.compacted == 0 {
+        // Nothing lies below revision 1, because a request for revision 0 means the current one.
+        if self.compacted <= 1 {
             return;
         }
         let request = RangeRequest {
@@ -235,11 +236,10 @@ impl AcknowledgedWrites {
             revision: self.compacted - 1,
             ..RangeRequest::default()
         };
-        let rejected = connection
-            .kv
-            .range(request)
-            .await
-            .expect_err("below an acknowledged compaction");
+        let rejected = connection.kv.range(request).await.expect_err(&format!(
+            "a read below the acknowledged compaction at {}",
+            self.compacted
+        ));
         assert_eq!(
             rejected.message(),
             "etcdserver: mvcc: required revision has been compacted"

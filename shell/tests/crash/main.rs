@@ -10,6 +10,7 @@ mod load;
 use std::{fs, thread, time::Duration};
 
 use acknowledged_writes::AcknowledgedWrites;
+use metastore_proto::etcdserverpb::CompactionRequest;
 use metastore_test_support::{
     connection::{Connection, single_threaded_runtime},
     random::{Random, number_from_environment, seed_of_this_run},
@@ -82,6 +83,31 @@ fn a_stopped_server_ends_by_the_signal_and_keeps_its_state() {
     with_connection(&server, async |connection| {
         writes.check_and_adopt(connection, &mut random).await;
     });
+}
+
+#[test]
+fn the_first_possible_compactions_survive_a_kill() {
+    let mut server = ServerProcess::metastore(&FLAGS);
+    let (mut writes, mut random) = (AcknowledgedWrites::default(), Random::seeded(1));
+    server.start();
+    with_connection(&server, async |connection| {
+        load::open_accounts(connection, &mut writes).await;
+    });
+    for revision in 1..=3 {
+        with_connection(&server, async |connection| {
+            let request = CompactionRequest {
+                revision,
+                physical: false,
+            };
+            connection.kv.compact(request).await.expect("a compaction");
+        });
+        (writes.compaction_tried, writes.compacted) = (revision, revision);
+        server.kill();
+        server.start();
+        with_connection(&server, async |connection| {
+            writes.check_and_adopt(connection, &mut random).await;
+        });
+    }
 }
 
 /// Runs `test` with a new connection to a ready server.
