@@ -98,7 +98,11 @@ class Pod(Container):
         for kind in ["startupProbe", "livenessProbe", "readinessProbe"]:
             probe = self.spec[kind]["httpGet"]
             [port] = [it["containerPort"] for it in self.spec["ports"] if it["name"] == probe["port"]]
-            build_opener(ProxyHandler({})).open(f"http://{self.address}:{port}{probe['path']}", timeout=5).close()
+            try:
+                build_opener(ProxyHandler({})).open(f"http://{self.address}:{port}{probe['path']}", timeout=5).close()
+            except OSError as error:
+                log = run("tail", "-n", "10", f"{self.name}.log")
+                raise AssertionError(f"the {kind} of {self.name} (exit code {self.process.poll()}): {error}\n{log}") from None
 
 
 class Release:

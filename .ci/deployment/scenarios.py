@@ -7,6 +7,7 @@ import shutil
 import sys
 import threading
 import time
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -17,10 +18,12 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "contrib/chart"
 PUTS_MAX = 5000
 BEGAN = time.monotonic()
+PASSED = []
 
 
 def passed(what):
-    print(f"{time.monotonic() - BEGAN:4.0f} s: {what}")
+    PASSED.append(f"{time.monotonic() - BEGAN:4.0f} s: {what}")
+    print(PASSED[-1])
 
 
 def run_compose(file):
@@ -169,4 +172,6 @@ try:
     run_chart()
 except Exception:
     print(run("tail", "-n", "15", *Path().glob("*.log")))
-    raise
+    traceback.print_exc()
+    # The summary of a CI run shows only the last lines.
+    sys.exit(f"failed after {PASSED[-2:]}")
