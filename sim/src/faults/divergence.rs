@@ -21,7 +21,7 @@ use crate::cluster::network::Route;
 #[derive(Default)]
 pub(crate) struct Divergence {
     pub(crate) reports: RefCell<Reports>,
-    /// The members from which a leader has withheld its snapshot.
+    /// The members from which a leader has withheld its snapshot, and that have not been sent one since.
     pub(crate) withheld_from: RefCell<BTreeSet<u64>>,
     flip: RefCell<Option<Flip>>,
     /// A snapshot to that member repairs it. Then it is not known who differs.

@@ -203,7 +203,7 @@ async fn refuses(client: &mut Client, member: u64) -> Result<(), String> {
 /// Checks that all other members serve, including those that had declared themselves corrupt, and that one of them
 /// leads.
 async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
-    let (cluster, enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
+    let (cluster, mut enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
     for id in members(&cluster).into_iter().filter(|id| *id != member) {
         loop {
             client.member = id;
@@ -211,12 +211,8 @@ async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
             if matches!(ending, Ending::Wrote(_)) && leader != Some(member) {
                 break;
             }
-            if now() > enough {
-                return Err(format!(
-                    "the leader is {leader:?}, and m{id} says: {ending}"
-                ));
-            }
-            sleep(PAUSE).await;
+            let problem = format!("the leader is {leader:?}, and m{id} says: {ending}");
+            pause_for_recovery(&cluster, &mut enough, &problem).await?;
         }
     }
     Ok(())
@@ -225,18 +221,7 @@ async fn others_serve(client: &mut Client, member: u64) -> Result<(), String> {
 /// Follows the documented procedure for operators: removes the member, deletes its data, and adds it again.
 pub(super) async fn replace(client: &mut Client, member: u64) -> Result<(), String> {
     let (cluster, mut enough) = (Rc::clone(&client.cluster), now() + RECOVERY_MAX);
-    let mut pause = async |what: &str| {
-        let chunks = cluster.network.borrow().furthest_chunks.clone();
-        sleep(PAUSE).await;
-        // As in `agreement`, a snapshot may take as long as it needs unless it stalls or starts over.
-        if cluster.network.borrow().furthest_chunks != chunks {
-            enough = now() + RECOVERY_MAX;
-        }
-        match now() > enough {
-            true => Err(format!("{what} within {RECOVERY_MAX:?}")),
-            false => Ok(()),
-        }
-    };
+    let mut pause = async |problem: &str| pause_for_recovery(&cluster, &mut enough, problem).await;
     let others = voters(&cluster).into_iter().find(|id| *id != member);
     let healthy = others.expect("a healthy voter has sent the command");
     while cluster.is_member(member) {
@@ -262,6 +247,23 @@ pub(super) async fn replace(client: &mut Client, member: u64) -> Result<(), Stri
     }
     agreement(&cluster).await.map_err(|it| it.details)?;
     Ok(())
+}
+
+/// Pauses between two attempts, and fails after `deadline`. As in `agreement`, a snapshot that advances moves the deadline.
+async fn pause_for_recovery(
+    cluster: &Cluster,
+    deadline: &mut Duration,
+    problem: &str,
+) -> Result<(), String> {
+    let chunks = cluster.network.borrow().furthest_chunks.clone();
+    sleep(PAUSE).await;
+    if cluster.network.borrow().furthest_chunks != chunks {
+        *deadline = now() + RECOVERY_MAX;
+    }
+    match now() > *deadline {
+        true => Err(format!("after {RECOVERY_MAX:?}, {problem}")),
+        false => Ok(()),
+    }
 }
 
 fn tell(cluster: &Cluster, words: std::fmt::Arguments<'_>) {

@@ -299,6 +299,8 @@ pub(crate) fn sends(cluster: &Rc<Cluster>, route: Route, message: &PeerMessage) 
             let mut snapshots = cluster.coverage.snapshots.borrow_mut();
             snapshots.insert(route, now());
             drop(snapshots);
+            let withheld = &cluster.divergence.withheld_from;
+            withheld.borrow_mut().remove(&route.1);
             cluster
                 .network
                 .borrow_mut()
