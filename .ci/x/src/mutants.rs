@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use crate::command::{Failure, Outcome};
 use crate::verbs::misuse;
 use score::Score;
+pub(crate) use tree::MANIFEST;
 
 /// The numbers of seeds within which a patch and a drawn mutant count as found.
 const SEEDS: u64 = 100;

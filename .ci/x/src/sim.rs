@@ -26,8 +26,8 @@ pub(crate) fn sim(arguments: &[String]) -> Outcome {
             .run();
     }
     match arguments {
-        // The tests of shrinking and of stories need runs that fail.
-        [test, filter @ ..] if test == "test" => in_sim("test", SIM)
+        // The tests of shrinking and of stories need runs that fail. All tests use that copy, to build the core only once.
+        [test, filter @ ..] if test == "test" => in_sim("test", mutants::MANIFEST)
             .variable(
                 "METASTORE_MUTANTS",
                 mutants::build(&[])?.display().to_string(),

@@ -12,7 +12,7 @@ use crate::command::{Child, Failure, Outcome, at_root};
 use crate::sim::in_sim;
 
 const TREE: &str = "target/mutants/tree";
-const MANIFEST: &str = "target/mutants/tree/sim/Cargo.toml";
+pub(crate) const MANIFEST: &str = "target/mutants/tree/sim/Cargo.toml";
 /// The binary has a name of its own, so that it can share the target directory and the dependencies of the simulator.
 const PROGRAM: &str = "\n[[bin]]\nname = \"mutants\"\npath = \"src/main.rs\"\n";
 /// What the simulator is built from.
@@ -96,6 +96,12 @@ fn write(mutants: &[Mutant]) -> Outcome {
 fn copy(path: &str, contents: &dyn Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<()> {
     let (from, to) = (at_root(path), at_root(TREE).join(path));
     if from.is_dir() {
+        // Cargo would still find a test or a module that has been deleted from the original.
+        for copied in fs::read_dir(&to).into_iter().flatten().flatten() {
+            if !from.join(copied.file_name()).exists() {
+                fs::remove_file(copied.path()).or_else(|_| fs::remove_dir_all(copied.path()))?;
+            }
+        }
         let mut entries = fs::read_dir(from)?
             .flatten()
             .filter(|it| it.file_name() != "target");

@@ -106,7 +106,7 @@ const BEGIN: &str = "if metastore_core::mutant::is(";
 const ROOT: &str = "core/src/lib.rs";
 
 /// Code that is added to the copy of the core. The variable `MUTANT` holds the names of the active mutants, one per
-/// line. If it is empty, a run prints which mutants it reaches.
+/// line. If it is empty, a run prints which mutants it reaches. If it is not set, the copy behaves like the original.
 const SWITCH: &str = r#"
 extern crate self as metastore_core;
 
@@ -117,8 +117,8 @@ pub mod mutant {
 
     const NAMES: &[&str] = &ALL;
     static ACTIVE: LazyLock<Option<Vec<bool>>> = LazyLock::new(|| {
-        let names = std::env::var("MUTANT").ok().filter(|it| !it.is_empty())?;
-        Some(NAMES.iter().map(|it| names.lines().any(|name| name == *it)).collect())
+        let Ok(names) = std::env::var("MUTANT") else { return Some(vec![false; NAMES.len()]) };
+        (!names.is_empty()).then(|| NAMES.iter().map(|it| names.lines().any(|name| name == *it)).collect())
     });
     static REACHED: [AtomicBool; NAMES.len()] = [const { AtomicBool::new(false) }; NAMES.len()];
 
