@@ -6,14 +6,15 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::{env, io, panic, thread};
 
+use anyhow::{Context, Result};
 use nix::unistd::{AccessFlags, access, execve};
 
 /// Restarts with the environment variable `name` set to `value`.
 ///
 /// # Errors
 /// If the binary cannot be found or executed.
-pub(crate) fn with_variable(name: &str, value: &str) -> io::Result<Infallible> {
-    let program = find_program().ok_or(io::ErrorKind::NotFound)?;
+pub(crate) fn with_variable(name: &str, value: &str) -> Result<Infallible> {
+    let program = find_program()?;
     let arguments = Vec::from_iter(env::args_os().map(c_string));
     let variables: Vec<_> = env::vars_os()
         .filter(|(other, _)| other != name)
@@ -29,19 +30,28 @@ pub(crate) fn with_variable(name: &str, value: &str) -> io::Result<Infallible> {
     }));
     // In Rust 1.95, `CommandExt::exec` first restores the default action of SIGPIPE. A thread that then writes to a closed
     // connection kills the process.
-    let Err(error) = execve(&c_string(program.into()), &arguments, &variables);
+    let Err(error) = execve(&c_string(program.clone().into()), &arguments, &variables);
     panic::set_hook(hook);
-    Err(error.into())
+    Err(io::Error::from(error)).with_context(|| program.display().to_string())
 }
 
-/// The file of this process. If an upgrade has replaced it, the name of the process is looked up as a shell would.
-fn find_program() -> Option<PathBuf> {
+/// The file of this process. If an upgrade has replaced it, the name of the process is looked up.
+fn find_program() -> Result<PathBuf> {
     let name = env::args_os().next().unwrap_or_default();
-    let search_path = env::var_os("PATH").filter(|_| !name.as_bytes().contains(&b'/'));
-    let search_path = search_path.unwrap_or_default();
     env::current_exe()
-        .into_iter()
-        .chain(env::split_paths(&search_path).map(|it| it.join(&name)))
+        .ok()
+        .filter(|it| it.exists())
+        .or_else(|| look_up(&name, env::var_os("PATH")))
+        .with_context(|| format!("PATH has no executable file {name:?}"))
+}
+
+/// Resolves the name of a command as a shell would.
+fn look_up(name: &OsStr, search_path: Option<OsString>) -> Option<PathBuf> {
+    if name.as_bytes().contains(&b'/') {
+        return Some(name.into());
+    }
+    env::split_paths(&search_path.unwrap_or("/bin:/usr/bin".into()))
+        .map(|it| it.join(name))
         .find(|it| it.is_file() && access(it, AccessFlags::X_OK).is_ok())
 }
 
@@ -84,6 +94,15 @@ mod tests {
         thread::sleep(Duration::from_millis(2));
         let Err(error) = with_variable(RESTARTS_LEFT, &left.to_string());
         panic!("{error}");
+    }
+
+    #[test]
+    fn only_a_bare_name_is_looked_up_in_the_search_path() {
+        let find = |name: &str, path: Option<&str>| look_up(name.as_ref(), path.map(Into::into));
+        assert_eq!(find("./sh", Some("/bin")), Some("./sh".into()));
+        assert_eq!(find("sh", Some("/missing:/bin")), Some("/bin/sh".into()));
+        assert_eq!(find("sh", Some("/missing")), None);
+        assert_eq!(find("sh", None), Some("/bin/sh".into()));
     }
 
     #[test]
