@@ -170,12 +170,13 @@ impl ConnectionPool {
             data: EventData::new_u64(0),
         };
         let mut events = [empty; 64];
-        let timeout = timeout.try_into().expect("the timeout is not extreme");
-        let count = match epoll::wait(&self.epoll, &mut events, Some(&timeout)) {
-            Ok(count) => count,
-            Err(rustix::io::Errno::INTR) => 0,
-            Err(error) => return Err(error.into()),
-        };
+        let began = Instant::now();
+        // Callers would take an interruption for a timeout.
+        let count = rustix::io::retry_on_intr(|| {
+            let left = timeout.saturating_sub(began.elapsed());
+            let left = left.try_into().expect("the timeout is not extreme");
+            epoll::wait(&self.epoll, &mut events, Some(&left))
+        })?;
         for event in &events[..count] {
             let (flags, data) = (event.flags, event.data);
             let index =

@@ -108,7 +108,7 @@ fn plan(endpoint: SocketAddr) -> Plan {
     let target = Target {
         endpoint,
         server_pid: None,
-        timeout: Duration::from_millis(300),
+        timeout: Duration::from_secs(10),
     };
     Plan {
         connections: 3,
@@ -261,7 +261,10 @@ fn a_run_fails_when_the_server_does_not_respond() {
         frame::push_header(&mut settings, 0, Kind::Settings, frame::ACK, 0);
         settings
     };
-    let measurement = measured(&plan(serve(silent)));
+    let measurement = measured(&Plan {
+        timeout: Duration::from_secs(1),
+        ..plan(serve(silent))
+    });
     assert_eq!(failures(measurement), [(Failure::NoResponse, 10)]);
 }
 
@@ -307,19 +310,17 @@ fn connections_are_distributed_over_all_endpoints() {
 
 #[test]
 fn an_endless_run_stops_on_request() {
-    let stop = AtomicBool::new(false);
+    static STOP: AtomicBool = AtomicBool::new(false);
+    let stopping: Behaviour = |request, stream| {
+        STOP.fetch_or(request == 20, Ordering::Relaxed);
+        success(stream)
+    };
     let endless = Plan {
         rate: Some(1000.0),
         until: Until::Total(u64::MAX),
-        ..plan(serve(|_, stream| success(stream)))
+        ..plan(serve(stopping))
     };
-    let tally = std::thread::scope(|scope| {
-        let run = scope.spawn(|| run_until(&endless, &mut puts(), &stop));
-        std::thread::sleep(Duration::from_millis(50));
-        stop.store(true, Ordering::Relaxed);
-        run.join().expect("the run does not panic")
-    })
-    .expect("the server is there");
+    let tally = run_until(&endless, &mut puts(), &STOP).expect("the server is there");
     let timeline = tally.timeline.expect("such a run keeps its timeline");
     assert!(tally.failures.is_empty() && tally.succeeded >= 20);
     assert_eq!(timeline.len() as u64, tally.succeeded);

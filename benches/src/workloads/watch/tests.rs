@@ -96,10 +96,10 @@ fn puts_at_a_rate_are_as_many_as_were_due() {
         in_flight: 1000,
         ..CONFIG
     };
-    let until = Until::Elapsed(Duration::from_millis(200));
+    let until = Until::Elapsed(Duration::from_secs(1));
     let measurement = deliver(&plan(honest(), config, until)).expect("the server is there");
     assert_eq!(failures(&measurement), "");
-    delivered_but_for_missed(&measurement, 200);
+    delivered_but_for_missed(&measurement, 1000);
 }
 
 #[test]
@@ -172,10 +172,10 @@ fn slow_watchers_catch_up_when_they_read_again() {
         in_flight: 1000,
         ..CONFIG
     };
-    let until = Until::Elapsed(Duration::from_millis(200));
+    let until = Until::Elapsed(Duration::from_secs(1));
     let measurement = slow(&plan(honest(), config, until)).expect("the server is there");
     assert_eq!(failures(&measurement), "");
-    delivered_but_for_missed(&measurement, 100);
+    delivered_but_for_missed(&measurement, 500);
     let delay = measurement
         .metrics
         .iter()

@@ -71,9 +71,11 @@ fn waiting_for_an_ack_ends_after_the_timeout() {
 fn a_lost_acknowledged_put_is_reported() {
     let store = Arc::default();
     let clients = FailoverClients::begin(&[member(&store, Some(10))], CLIENTS);
-    let start = Instant::now();
-    std::thread::sleep(Duration::from_millis(100));
-    clients.await_ack(start, LONG, |_| true);
+    for _ in 0..50 {
+        clients
+            .await_ack(Instant::now(), LONG, |_| true)
+            .expect("it answers");
+    }
     let faults = clients.check().expect("the member can be read").failures;
     assert!(
         faults.iter().any(|fault| fault.contains("are lost")),
