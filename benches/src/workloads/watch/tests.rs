@@ -180,7 +180,7 @@ fn slow_watchers_catch_up_when_they_read_again() {
         .metrics
         .iter()
         .find(|metric| metric.name == "slow ones' longest delay");
-    assert!(delay.is_some_and(|delay| delay.value >= 190.0), "{delay:?}");
+    assert!(delay.is_some_and(|delay| delay.value >= 950.0), "{delay:?}");
 }
 
 #[test]
