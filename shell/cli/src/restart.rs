@@ -12,7 +12,7 @@ use nix::unistd::{AccessFlags, access, execve};
 /// Restarts with the environment variable `name` set to `value`.
 ///
 /// # Errors
-/// If the binary cannot be found or executed.
+/// If the binary cannot be found or executed. The caller must then exit, because other threads may be parked for good.
 pub(crate) fn with_variable(name: &str, value: &str) -> Result<Infallible> {
     let program = find_program()?;
     let arguments = Vec::from_iter(env::args_os().map(c_string));
@@ -21,17 +21,18 @@ pub(crate) fn with_variable(name: &str, value: &str) -> Result<Infallible> {
         .chain([(name.into(), value.into())])
         .map(|(name, value)| c_string([name, value].join(OsStr::new("="))))
         .collect();
-    // Linux refuses new threads during the call. A library that panics about that must not abort the process.
-    let hook = panic::take_hook();
-    panic::set_hook(Box::new(|_| {
-        loop {
+    // Linux refuses new threads during `execve`. A library that panics about that must not abort the process.
+    // The old hook cannot be put back afterwards, because a parked thread holds the lock on the hook.
+    let (hook, caller) = (panic::take_hook(), thread::current().id());
+    panic::set_hook(Box::new(move |info| {
+        while thread::current().id() != caller {
             thread::park();
         }
+        hook(info);
     }));
     // In Rust 1.95, `CommandExt::exec` first restores the default action of SIGPIPE. A thread that then writes to a closed
     // connection kills the process.
     let Err(error) = execve(&c_string(program.clone().into()), &arguments, &variables);
-    panic::set_hook(hook);
     Err(io::Error::from(error)).with_context(|| program.display().to_string())
 }
 
