@@ -26,7 +26,8 @@ pub(crate) fn sim(arguments: &[String]) -> Outcome {
             .run();
     }
     match arguments {
-        // The tests of shrinking and of stories need runs that fail. All tests use that copy, to build the core only once.
+        // The tests of shrinking and of stories need runs that fail, and so the copy with the mutants.
+        // The other tests use it too, so that the core is built only once.
         [test, filter @ ..] if test == "test" => in_sim("test", mutants::MANIFEST)
             .variable(
                 "METASTORE_MUTANTS",
