@@ -52,6 +52,29 @@ pub(crate) async fn fill(server: &mut Connection, count: usize, bytes: usize) {
     assert!(matches!(response, Response::Delete(_)), "{response:?}");
 }
 
+/// Like [`watch`], but repeats a watch whose options etcd has ignored.
+///
+/// etcd 3.7.5 starts a watcher before it has recorded the options and sent the `created` response. If its timer for
+/// catching up fires in between, the first events are sent without fragments, and possibly without previous values
+/// (`recvLoop` and `sendLoop` in `server/etcdserver/api/v3rpc/watch.go`). MetaStore is never given a second attempt.
+pub(crate) async fn watch_on_etcd(
+    server: &mut Connection,
+    from: i64,
+    until: i64,
+    fragment: bool,
+) -> WatchResult {
+    for _ in 1..ETCD_ATTEMPTS {
+        let result = watch(server, from, until, fragment).await;
+        let lacks_previous =
+            |it: &Event| it.prev_kv.is_none() && it.kv.as_ref().is_some_and(|kv| kv.version != 1);
+        if (result.parts > 0 || !fragment) && !result.events.iter().any(lacks_previous) {
+            return result;
+        }
+        println!("etcd has ignored the options of a watch, so the watch is repeated");
+    }
+    watch(server, from, until, fragment).await
+}
+
 /// Watches everything from revision `from` to revision `until`.
 pub(crate) async fn watch(
     server: &mut Connection,
@@ -121,3 +144,4 @@ impl WatchResult {
 }
 
 pub(crate) const KEYS: usize = 6;
+const ETCD_ATTEMPTS: usize = 4;

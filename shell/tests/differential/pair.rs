@@ -18,7 +18,7 @@ use metastore_test_support::{
 use super::{
     comparison::Difference,
     lease_expiry::{Expiry, expire_leases},
-    long_histories::{WatchResult, fill, watch},
+    long_histories::{WatchResult, fill, watch, watch_on_etcd},
     notifications::{Notifications, read_notifications},
     watch_generator::WatchStep,
     watchers::Watchers,
@@ -63,6 +63,7 @@ pub(crate) struct Pair {
     /// The time since which the countdowns of one lease may differ: since the start, if the subject was restarted.
     started: Instant,
     restarted: bool,
+    subject_is_etcd: bool,
     runtime: tokio::runtime::Runtime,
     // Dropped last, after the connections above.
     subject_process: ServerProcess,
@@ -85,6 +86,7 @@ impl Pair {
             Subject::Metastore => program_under_test(),
             Subject::Reference(program) => program.to_owned(),
         };
+        let subject_is_etcd = matches!(subject, Subject::Reference(_));
         let mut subject_process = ServerProcess::of(&program, flags[0]);
         let mut reference_process = ServerProcess::of(etcd, flags[1]);
         subject_process.spawn();
@@ -104,6 +106,7 @@ impl Pair {
             watchers,
             started: Instant::now(),
             restarted: false,
+            subject_is_etcd,
             runtime,
             subject_process,
             reference_process,
@@ -210,11 +213,13 @@ impl Pair {
         let (subject, reference) = (&mut self.subject, &mut self.reference);
         self.runtime.block_on(async {
             tokio::join!(fill(subject, count, bytes), fill(reference, count, bytes));
-            let reported = tokio::join!(
-                watch(subject, 2, until, fragment),
-                watch(reference, 2, until, fragment)
-            );
-            reported.into()
+            let of_subject = async {
+                match self.subject_is_etcd {
+                    true => watch_on_etcd(subject, 2, until, fragment).await,
+                    false => watch(subject, 2, until, fragment).await,
+                }
+            };
+            tokio::join!(of_subject, watch_on_etcd(reference, 2, until, fragment)).into()
         })
     }
 
