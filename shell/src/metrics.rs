@@ -3,6 +3,7 @@
 
 mod call;
 mod member;
+mod process;
 mod rpc;
 pub(crate) mod timeline;
 mod wal;
@@ -18,6 +19,7 @@ use prometheus::{
 
 pub(crate) use self::call::{Rpc, Wait};
 pub(crate) use self::member::MemberMetrics;
+pub(crate) use self::process::read_process;
 pub(crate) use self::rpc::{RpcMetrics, code_name};
 pub(crate) use self::wal::{log_wal_summary, record_wal_batch};
 use crate::config::{Config, MetricsLevel};
@@ -80,14 +82,30 @@ metrics! {
         "1 for the release of this member.", &["version"]);
     CLUSTER_VERSION: IntGauge = register_int_gauge!("metastore_cluster_version",
         "The cluster version, which all members support.");
-    FDS_USED: IntGauge = register_int_gauge!("os_fd_used",
-        "Open files and sockets.");
-    FDS_LIMIT: IntGauge = register_int_gauge!("os_fd_limit",
-        "The limit on open files and sockets.");
     CERTIFICATE_EXPIRY: IntGaugeVec = register_int_gauge_vec!("metastore_certificate_expiry_timestamp_seconds",
         "When the certificate that a flag names expires.", &["flag"]);
     CERTIFICATES_EXPIRING: IntGauge = register_int_gauge!("metastore_certificates_expiring",
         "The number of certificates that have expired or should be renewed now.");
+
+    // The process.
+    CPU_SECONDS: Counter = register_counter!("process_cpu_seconds_total",
+        "Total user and system CPU time spent in seconds.");
+    RESIDENT_BYTES: IntGauge = register_int_gauge!("process_resident_memory_bytes",
+        "Resident memory size in bytes.");
+    VIRTUAL_BYTES: IntGauge = register_int_gauge!("process_virtual_memory_bytes",
+        "Virtual memory size in bytes.");
+    THREADS: IntGauge = register_int_gauge!("process_threads",
+        "Number of OS threads in the process.");
+    START_TIME: IntGauge = register_int_gauge!("process_start_time_seconds",
+        "Start time of the process since unix epoch in seconds.");
+    OPEN_FDS: IntGauge = register_int_gauge!("process_open_fds",
+        "Number of open file descriptors.");
+    MAX_FDS: IntGauge = register_int_gauge!("process_max_fds",
+        "Maximum number of open file descriptors.");
+    FDS_USED: IntGauge = register_int_gauge!("os_fd_used",
+        "Open files and sockets.");
+    FDS_LIMIT: IntGauge = register_int_gauge!("os_fd_limit",
+        "The limit on open files and sockets.");
 
     // The member.
     LEADER_CHANGES: IntCounter = register_int_counter!("etcd_server_leader_changes_seen_total",
@@ -284,6 +302,7 @@ pub(crate) fn start(config: &Config) {
     SLOW_APPLY_AFTER.get_or_init(|| config.warning_apply_duration);
     HEARTBEAT_INTERVAL.get_or_init(|| config.heartbeat_interval);
     register_all();
+    START_TIME.set(chrono::Utc::now().timestamp());
 }
 
 /// The label value for a member id.

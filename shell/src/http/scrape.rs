@@ -36,7 +36,8 @@ pub(super) async fn serve(dispatcher: &Arc<Dispatcher>, call: &Call) -> Response
         read_state(&dispatcher.context);
         read_members(&dispatcher);
         read_quotas(&dispatcher.context);
-        read_files(&dispatcher);
+        read_certificates(&dispatcher);
+        metrics::read_process();
         TextEncoder::new()
             .encode_to_string(&prometheus::gather())
             .map(with_go_bounds)
@@ -121,12 +122,7 @@ fn read_quotas(context: &Context) {
     }
 }
 
-fn read_files(dispatcher: &Dispatcher) {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    metrics::FDS_LIMIT.set(limit.map_or(i64::MAX, u64::cast_signed));
-    if let Ok(open) = std::fs::read_dir("/proc/self/fd").or_else(|_| std::fs::read_dir("/dev/fd")) {
-        metrics::FDS_USED.set(open.count() as i64);
-    }
+fn read_certificates(dispatcher: &Dispatcher) {
     let certificates = admin::certificates::list(&dispatcher.admin);
     metrics::CERTIFICATES_EXPIRING
         .set(certificates.iter().filter(|it| it.needs_renewal).count() as i64);

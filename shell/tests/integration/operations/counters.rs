@@ -1,6 +1,7 @@
 //! Each of etcd's metrics moves when it should.
 
-use std::time::Duration;
+use std::fs;
+use std::time::{Duration, UNIX_EPOCH};
 
 use metastore_test_support::cluster::Cluster;
 use metastore_test_support::eventually::eventually;
@@ -71,6 +72,53 @@ async fn operations_are_counted() {
     )
     .await;
     logged(&server, &["apply request took too long"]).await;
+}
+
+/// The collector of prometheus 0.14.0 counts whole seconds, in which a nearly idle member seems to use no CPU time.
+#[tokio::test]
+async fn the_metrics_of_the_process_agree_with_the_kernel() {
+    let unix_seconds = || UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    let began = unix_seconds().floor();
+    let (server, _client) = start(&[]);
+    let read = async |name: &str| metric(server.client_address(), name).await;
+    // The fields of proc_pid_stat(5) from the third on.
+    let stat = |field: usize| -> f64 {
+        let text = fs::read_to_string(format!("/proc/{}/stat", server.pid())).unwrap();
+        let mut fields = text.rsplit_once(") ").unwrap().1.split(' ');
+        fields.nth(field - 3).unwrap().parse().unwrap()
+    };
+    // The kernel rounds each of the two times down to a hundredth of a second.
+    let cpu_seconds = || (stat(14) + stat(15)) / 100.0;
+    let mut previous = 0.0;
+    for _ in 0..5 {
+        let least = cpu_seconds();
+        let seconds = read("process_cpu_seconds_total").await;
+        let most = cpu_seconds() + 0.03;
+        assert!(seconds > previous, "a scrape takes CPU time: {seconds}");
+        assert!(
+            (least..=most).contains(&seconds),
+            "{least} {seconds} {most}"
+        );
+        previous = seconds;
+    }
+    let started = read("process_start_time_seconds").await;
+    assert!((began..=unix_seconds()).contains(&started), "{started}");
+
+    let mappings = fs::read_to_string(format!("/proc/{}/smaps_rollup", server.pid())).unwrap();
+    let mut words = mappings.split_whitespace().skip_while(|it| *it != "Rss:");
+    let resident_kib: f64 = words.nth(1).unwrap().parse().unwrap();
+    let files = fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap();
+    for (name, expected) in [
+        ("process_open_fds", files.count() as f64),
+        ("process_max_fds", read("os_fd_limit").await),
+        ("process_threads", stat(20)),
+        ("process_virtual_memory_bytes", stat(23)),
+        ("process_resident_memory_bytes", resident_kib * 1024.0),
+    ] {
+        // The process keeps running between the two readings.
+        let ratio = read(name).await / expected;
+        assert!((0.5..2.0).contains(&ratio), "{name}: {ratio} × {expected}");
+    }
 }
 
 #[tokio::test]
