@@ -1,7 +1,7 @@
 //! The memory allocator, and the calls that make it use less memory.
 //!
 //! mimalloc asks for huge pages. They make a large store faster, but add 27 MiB to an empty one. So a server begins without
-//! them, and allows them once it has grown.
+//! them, and allows them once it has grown, for as long as it is busy.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -13,7 +13,7 @@ pub const HUGE_PAGES_FROM_BYTES: u64 = 48 << 20;
 /// Whether this crate has turned huge pages off. If the parent process has done that, they stay off.
 static IS_AVOIDING: AtomicBool = AtomicBool::new(false);
 
-/// Turns transparent huge pages off for this process and its children. Call it before the first allocation.
+/// Turns transparent huge pages off for this process and its children. Those that exist already are kept.
 pub fn avoid_huge_pages() {
     #[cfg(target_os = "linux")]
     if rustix::thread::transparent_huge_pages_are_disabled() == Ok(false) {
@@ -45,7 +45,11 @@ pub fn follow_growth() {
 }
 
 /// Returns free pages to the system. mimalloc does that by itself only while some thread allocates.
+///
+/// Huge pages stay off until the next [`follow_growth`]. Otherwise Linux would take the memory again within a minute,
+/// because khugepaged by default fills up every 2 MiB in which a single page is still in use.
 pub fn release_free_memory() {
+    avoid_huge_pages();
     // SAFETY: any thread may call this at any time, and it touches no block that is in use.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }

@@ -97,11 +97,10 @@ pub(super) fn spawn(
     Ok(running)
 }
 
+/// Allows huge pages during a burst, and returns free memory after it.
 fn manage_memory(new_entries: u64, quiet_since: &mut Instant) {
-    if new_entries > 0 {
-        metastore_allocator::follow_growth();
-    }
     if new_entries > QUIET_ENTRIES {
+        metastore_allocator::follow_growth();
         *quiet_since = Instant::now();
     } else if quiet_since.elapsed() >= QUIET_TIME {
         metastore_allocator::release_free_memory();
@@ -186,4 +185,32 @@ fn warn_of_index_limit(Published { usage, limits, .. }: &Published) -> bool {
         );
     }
     is_lower
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    fn has_huge_pages() -> bool {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        status.contains("THP_enabled:\t1")
+    }
+
+    /// With its default settings, Linux's khugepaged fills up every 2 MiB in which one page is still in use.
+    #[test]
+    fn huge_pages_are_off_from_the_return_of_free_memory_until_the_next_burst() {
+        // They are never turned on against the wish of the parent process.
+        let is_allowed = has_huge_pages();
+        let bytes = usize::try_from(metastore_allocator::HUGE_PAGES_FROM_BYTES).unwrap();
+        let _large_store = std::hint::black_box(vec![1_u8; bytes]);
+        let mut quiet_since = Instant::now() - QUIET_TIME;
+        for (entries, expected) in [
+            (0, false),
+            (QUIET_ENTRIES, false),
+            (QUIET_ENTRIES + 1, is_allowed),
+        ] {
+            manage_memory(entries, &mut quiet_since);
+            assert_eq!(has_huge_pages(), expected, "after {entries} entries");
+        }
+    }
 }
