@@ -309,6 +309,7 @@ impl Driver {
             return;
         }
         self.log_leader_change(&published);
+        log_version_change(&self.published.load(), &published);
         // Earlier views repeat old changes.
         if self.has_published_attributes {
             self.membership_log
@@ -431,6 +432,16 @@ impl Driver {
             DiskOp::Stage(call, stage) => drop(self.checkpoints.send(Job::Stage(call, stage))),
             DiskOp::Read(call, read) => self.reads.submit(call, read),
         }
+    }
+}
+
+/// Logs the cluster version when it rises, because that ends the chance to roll an upgrade back.
+fn log_version_change(before: &Published, now: &Published) {
+    let version = now.cluster.version;
+    if version > before.cluster.version {
+        tracing::info!(
+            "the cluster version is now {version}, so a release that does not support it cannot start on this data"
+        );
     }
 }
 

@@ -69,6 +69,10 @@ async fn the_data_directory_of_each_version_opens_with_the_state_that_it_had() {
                 .1
                 .contains(&format!("metastore_cluster_version {VERSION}\n"))
         );
+        if version < VERSION {
+            let message = format!("the cluster version is now {VERSION}");
+            super::logged(&server, &[&message]).await;
+        }
     }
 }
 
