@@ -118,7 +118,7 @@ fn of_alarm(alarm: &Alarm, overview: &OverviewResponse) -> Problem {
         "NOSPACE" => critical(
             format!("The store is full (NOSPACE on {name}). Writes that add data are rejected."),
             format!(
-                "The Space page shows what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies, unless memory or free disk space allows less. The alarm clears itself.",
+                "The console's Space page shows what has grown. Delete keys, then {}. Or restart all members with a higher `--quota-backend-bytes`: the smallest value applies, unless memory or free disk space allows less, which the log would say. The alarm clears itself.",
                 COMPACTION
             ),
         ),
@@ -256,7 +256,7 @@ fn of_space(overview: &OverviewResponse) -> Option<Problem> {
             COMPACTION
         ),
         _ => format!(
-            "The Space page shows what has grown. Delete keys, then {COMPACTION}. Or raise the lowest of `--quota-backend-bytes`, memory and free disk space."
+            "The console's Space page shows what has grown. Delete keys, then {COMPACTION}. Or raise the lowest of `--quota-backend-bytes`, memory and free disk space."
         ),
     };
     Some(warning(
