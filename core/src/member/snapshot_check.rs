@@ -8,6 +8,8 @@
 //! is withheld if any voter disagrees, or while a voter that could answer has not done so. If the voters that have the
 //! entries are down, or too few to commit under a new leader, nobody can verify the state, and the cluster needs the
 //! receiver for its quorum. In that case the snapshot is sent unchecked.
+//!
+//! A voter that is itself waiting for a snapshot cannot answer. It may have all entries, and lack a value to apply them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -68,11 +70,12 @@ impl SnapshotCheck {
             return false;
         }
         let (timeout, mut needs_comparison) = (cx.config.election_timeout, false);
+        let receivers = BTreeSet::from_iter(self.waiting.keys().copied());
         for (target, (since, request)) in std::mem::take(&mut self.waiting) {
             let verdict = match is_corrupt {
                 _ if !is_checked(cx) => Verdict::Send,
                 true => Verdict::Withhold(cx.id),
-                false => Voters::of(cx, &request, since, &self.heard)
+                false => Voters::of(cx, &request, since, &self.heard, &receivers)
                     .without_abstainer(target, comparisons)
                     .verdict(comparisons, request.index),
             };
@@ -124,7 +127,13 @@ struct Voters {
 }
 
 impl Voters {
-    fn of(cx: &Context, request: &SnapshotRequest, since: Duration, heard: &BTreeSet<u64>) -> Self {
+    fn of(
+        cx: &Context,
+        request: &SnapshotRequest,
+        since: Duration,
+        heard: &BTreeSet<u64>,
+        receivers: &BTreeSet<u64>,
+    ) -> Self {
         let membership = cx.newest_membership();
         let configs = membership.membership().get_joint_config();
         let mut others = configs.last().cloned().unwrap_or_default();
@@ -145,7 +154,7 @@ impl Voters {
         };
         let can_commit = committed.is_some_and(|id| id.committed_leader_id().term == term)
             || configs.iter().all(is_quorum);
-        let can_answer = |id: &u64| can_commit && has_entries(id);
+        let can_answer = |id: &u64| can_commit && has_entries(id) && !receivers.contains(id);
         let awaited = others.iter().copied();
         let awaited = awaited.filter(|id| *id != request.target && (is_early || can_answer(id)));
         Self {

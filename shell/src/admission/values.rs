@@ -63,6 +63,19 @@ pub(crate) fn load_pieces(
     stream::iter(pieces).then(next).boxed()
 }
 
+/// Loads the pieces of a message and drops them, so that damage fails the call before the message has begun. Most
+/// clients take an error in the middle of a message for a broken stream, and do not report its status.
+pub(crate) async fn verify_pieces(
+    context: &Context,
+    pieces: impl Iterator<Item = Piece>,
+) -> Result<(), Status> {
+    for piece in pieces {
+        load(context, piece).await?;
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
+
 /// The reply with a large message, which may lack values. Its memory is reserved.
 pub(crate) async fn reply<T>(
     request: &AdmittedRequest,
@@ -76,12 +89,8 @@ pub(crate) async fn reply<T>(
     request
         .call
         .reserve_response(message.memory_bytes() + bytes.min(2 * PIECE_BYTES))?;
-    // Most clients report an error in the middle of a message as a broken stream, and not with its status.
     if has_known_damage && bytes > PIECE_BYTES {
-        for piece in message.clone().into_pieces(PIECE_BYTES) {
-            load(&request.context, piece).await?;
-            tokio::task::yield_now().await;
-        }
+        verify_pieces(&request.context, message.clone().into_pieces(PIECE_BYTES)).await?;
     }
     let mut pieces = message.into_pieces(PIECE_BYTES);
     let first = load(&request.context, pieces.next().expect("there is a prefix"))

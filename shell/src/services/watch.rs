@@ -4,6 +4,7 @@ mod handover;
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, ready};
 
 use bytes::BufMut;
@@ -184,16 +185,18 @@ impl WatchCall {
         let Some((mut first, pieces)) = encoded.response.pieces(&encoded.header) else {
             return Poll::Ready(Ok(encoded));
         };
-        let (mut pieces, large) = (
-            values::load_pieces(&self.request.context, pieces),
-            self.large.clone(),
-        );
+        let (context, large) = (Arc::clone(&self.request.context), self.large.clone());
+        let mut pieces = values::load_pieces(&context, pieces);
         self.loading = Some(Box::pin(async move {
             let bytes = encoded.response.encoded_len(&encoded.header);
             first.extend(pieces.next().await.expect("there is an event")?);
             if first.len() == bytes {
                 encoded.loaded = Some(first);
                 return Ok(Some(encoded));
+            }
+            let has_known_damage = context.published().view.files().has_known_damage();
+            if has_known_damage && let Some((_, all)) = encoded.response.pieces(&encoded.header) {
+                values::verify_pieces(&context, all).await?;
             }
             let head = [Ok(reply::prefix(bytes)?.into()), Ok(first)];
             *large.slot() = Some((bytes, stream::iter(head).chain(pieces).boxed()));

@@ -4,13 +4,19 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
+use metastore_proto::etcdserverpb::WatchCreateRequest;
 use metastore_test_support::cluster::{Cluster, get, put};
 use metastore_test_support::eventually::eventually;
 use metastore_test_support::http_client;
 use metastore_test_support::json_client::{JsonClient, bytes, key};
 use metastore_test_support::server_process::{ServerProcess, program_under_test, run_to_exit};
+use metastore_test_support::watch_stream::{WatchStream, create};
+use prost::Message;
 use serde_json::{Value, json};
+use tokio::time::Instant;
+use tonic::Code;
 
 const NO_BUDGET: &str = "--value-memory-bytes=0";
 
@@ -331,6 +337,72 @@ async fn a_cluster_repairs_the_damage_that_a_read_an_entry_or_the_scrub_finds() 
 }
 
 #[tokio::test]
+async fn two_followers_that_both_need_a_compacted_value_get_snapshots() {
+    let mut cluster = Cluster::of(3, &[]);
+    cluster.start();
+    let healthy = &cluster.members[0];
+    fill(healthy, 0..1).await;
+    for member in &cluster.members {
+        let client = JsonClient::new(&member.client_url());
+        client.ok("Range", key("none")).await;
+        client.ok("Defragment", json!({})).await;
+    }
+    let client = JsonClient::new(&healthy.client_url());
+    client.ok("Txn", compare_with(0)).await;
+    put(healthy, &name(0), "new").await.unwrap();
+    let compaction = json!({"revision": 4, "physical": true});
+    client.ok("Compact", compaction).await;
+    // After a restart, they apply the compare again.
+    for member in &mut cluster.members[1..] {
+        member.stop();
+        damage(member, 0);
+    }
+    cluster.members[1..].iter_mut().for_each(|it| it.spawn());
+    for member in &mut cluster.members[1..] {
+        member.wait_until_healthy();
+        let found = eventually("a read", async || get(member, &name(0), false).await).await;
+        assert_eq!(found.as_deref(), Some("new"));
+        assert!(member.stderr().contains("applies nothing until"));
+    }
+}
+
+/// Go's client reports `DATA_LOSS`, but takes an error in the middle of a message for a broken connection. It would
+/// resume the watch at once, for ever, and without a word to its user.
+#[tokio::test]
+async fn a_large_watch_response_with_known_damage_fails_before_its_first_byte() {
+    let mut server = ServerProcess::metastore(&[NO_BUDGET]);
+    server.start();
+    fill(&server, 0..30).await;
+    settle(&server).await;
+    server.stop();
+    damage(&server, 20);
+    server.start();
+    wait_for_metric(&server, "metastore_values_damaged_total", 1).await;
+
+    let request = WatchCreateRequest {
+        key: b"k".to_vec(),
+        range_end: b"l".to_vec(),
+        start_revision: 1,
+        ..WatchCreateRequest::default()
+    };
+    let sent = async || metric(&server, "etcd_network_client_grpc_sent_bytes_total").await;
+    let (mut connection, before) = (server.connect().await, sent().await);
+    let mut stream = WatchStream::open(&mut connection, create(request))
+        .await
+        .unwrap();
+    let (deadline, mut received) = (Instant::now() + Duration::from_secs(20), 0);
+    let error = loop {
+        match stream.next(deadline).await {
+            Ok(response) => received += response.expect("a response in time").encoded_len(),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.code(), Code::DataLoss, "{error}");
+    let unfinished = (sent().await - before).saturating_sub(received as u64);
+    assert!(unfinished < 1000, "{unfinished} bytes of a broken message");
+}
+
+#[tokio::test]
 async fn a_follower_that_has_missed_more_than_the_log_in_memory_gets_no_snapshot() {
     let mut cluster = Cluster::of(3, &[]);
     cluster.start();
@@ -338,7 +410,7 @@ async fn a_follower_that_has_missed_more_than_the_log_in_memory_gets_no_snapshot
     let follower = (leader + 1) % 3;
     cluster.members[follower].stop();
     // The leader keeps entries in memory for a follower that has answered within two election timeouts.
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
     for number in 0..100 {
         put(
             &cluster.members[leader],
@@ -384,7 +456,7 @@ async fn the_scrub_replaces_files_that_would_stop_the_next_start() {
             .unwrap();
     }
     // The scrub pauses for ten seconds between two passes.
-    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
     eventually("they are replaced", async || {
         broken
             .iter()

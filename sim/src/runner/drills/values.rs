@@ -33,7 +33,11 @@ pub(in crate::runner) async fn succeed(cluster: &Rc<Cluster>) -> Result<(), Fail
             .map_err(failed)?;
     }
     if voters(cluster).len() > 2 {
-        lose_compacted_value(cluster).await.map_err(failed)?;
+        let lost = match rng.permille(500) {
+            true => lose_compacted_value(cluster).await,
+            false => lose_replayed_value(cluster).await,
+        };
+        lost.map_err(failed)?;
         agreement(cluster).await?;
     }
     for id in members(cluster) {
@@ -70,38 +74,69 @@ async fn lose_compacted_value(cluster: &Rc<Cluster>) -> Result<(), String> {
         .into_iter()
         .find(|it| *it != leader)
         .expect("there are three");
-    let propose = |request| {
-        cluster.request(
-            leader,
-            ClientRequest::Propose(Command::new(request, Caller::Server)),
-        )
-    };
-    let put = |len: usize| {
-        Request::Put(PutRequest {
-            key: KEY.into(),
-            value: vec![b'v'; len],
-            ignore_value: len == 0,
-            ..PutRequest::default()
-        })
-    };
-    // A full store refuses the puts, and then there is nothing to lose.
-    propose(put(300)).await;
-    cluster.request(id, ClientRequest::ReadIndex).await;
-    defragment(cluster, id).await?;
-    let view = view_of(cluster, id)?;
-    view.history(KEY)
-        .map(|it| cluster.disk(id).borrow_mut().rot(&view, it.newest()));
-    cluster.power_off(id);
-    propose(put(0)).await;
-    let revision = view_of(cluster, leader)?.revision();
-    propose(Request::Compact(CompactionRequest {
-        revision,
-        physical: false,
-    }))
-    .await;
-    sleep(Duration::from_secs(1)).await;
+    put(cluster, leader, 300).await;
+    let view = checkpointed_view(cluster, id).await?;
+    damage_and_stop(cluster, id, &view);
+    use_and_compact(cluster, leader).await?;
     cluster.start(id);
     Ok(())
+}
+
+/// All followers restart, and replay an entry that needs such a value. None of them can check the leader's snapshot.
+async fn lose_replayed_value(cluster: &Rc<Cluster>) -> Result<(), String> {
+    let (leader, mut views) = (leader(cluster)?, Vec::new());
+    put(cluster, leader, 300).await;
+    for id in voters(cluster).into_iter().filter(|it| *it != leader) {
+        views.push((id, checkpointed_view(cluster, id).await?));
+    }
+    use_and_compact(cluster, leader).await?;
+    for (id, view) in views {
+        damage_and_stop(cluster, id, &view);
+        drop(view);
+        cluster.start(id);
+    }
+    Ok(())
+}
+
+async fn propose(cluster: &Rc<Cluster>, id: u64, request: Request) {
+    let command = Command::new(request, Caller::Server);
+    cluster.request(id, ClientRequest::Propose(command)).await;
+}
+
+/// Puts a value of `len` bytes, or keeps the value if that is 0. A full store refuses, and then there is nothing to lose.
+async fn put(cluster: &Rc<Cluster>, id: u64, len: usize) {
+    let request = PutRequest {
+        key: KEY.into(),
+        value: vec![b'v'; len],
+        ignore_value: len == 0,
+        ..PutRequest::default()
+    };
+    propose(cluster, id, Request::Put(request)).await;
+}
+
+/// Commits an entry that needs the value, and then compacts the value.
+async fn use_and_compact(cluster: &Rc<Cluster>, id: u64) -> Result<(), String> {
+    put(cluster, id, 0).await;
+    let request = CompactionRequest {
+        revision: view_of(cluster, id)?.revision(),
+        physical: false,
+    };
+    propose(cluster, id, Request::Compact(request)).await;
+    sleep(Duration::from_secs(1)).await;
+    Ok(())
+}
+
+/// The view of a member after it has caught up and written all values to files.
+async fn checkpointed_view(cluster: &Rc<Cluster>, id: u64) -> Result<View, String> {
+    cluster.request(id, ClientRequest::ReadIndex).await;
+    defragment(cluster, id).await?;
+    view_of(cluster, id)
+}
+
+fn damage_and_stop(cluster: &Rc<Cluster>, id: u64, view: &View) {
+    view.history(KEY)
+        .map(|it| cluster.disk(id).borrow_mut().rot(view, it.newest()));
+    cluster.power_off(id);
 }
 
 /// After a defragmentation a member has no garbage, no other files, and no more values in memory than its budget allows.
