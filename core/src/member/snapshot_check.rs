@@ -10,6 +10,7 @@
 //! receiver for its quorum. In that case the snapshot is sent unchecked.
 //!
 //! A voter that is itself waiting for a snapshot cannot answer. It may have all entries, and lack a value to apply them.
+//! Such voters do not count when the others disagree, so that two of five can outvote a third while the rest lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -124,6 +125,8 @@ struct Voters {
     others: BTreeSet<u64>,
     /// The others whose answer is awaited.
     awaited: BTreeSet<u64>,
+    /// The members that are waiting for a snapshot.
+    receivers: BTreeSet<u64>,
 }
 
 impl Voters {
@@ -161,6 +164,7 @@ impl Voters {
             count,
             includes_leader,
             awaited: awaited.collect(),
+            receivers: receivers.clone(),
             others,
         }
     }
@@ -182,10 +186,16 @@ impl Voters {
         };
         let differs = |id: &&u64| comparisons.get(id).is_some_and(|it| !it.is_equal);
         let agreeing = self.others.iter().filter(agrees).count();
-        if 2 * (agreeing + usize::from(self.includes_leader)) > self.count {
+        let is_majority_of = |count| 2 * (agreeing + usize::from(self.includes_leader)) > count;
+        if is_majority_of(self.count) {
             Verdict::Send
         } else if let Some(id) = self.others.iter().find(differs) {
-            Verdict::Withhold(*id)
+            let lagging = self.others.intersection(&self.receivers);
+            let abstainers = lagging.filter(|id| !agrees(id) && !differs(id)).count();
+            match is_majority_of(self.count - abstainers) {
+                true => Verdict::Send,
+                false => Verdict::Withhold(*id),
+            }
         } else if self.awaited.iter().all(|id| agrees(&id)) {
             Verdict::Send
         } else {
@@ -200,11 +210,21 @@ mod tests {
 
     /// The verdict of leader 1 on a snapshot at index 10. Each comparison is a voter, an index and whether it agrees.
     fn verdict(count: u64, awaited: &[u64], comparisons: &[(u64, u64, bool)]) -> Verdict {
+        verdict_with(&[], count, awaited, comparisons)
+    }
+
+    fn verdict_with(
+        receivers: &[u64],
+        count: u64,
+        awaited: &[u64],
+        comparisons: &[(u64, u64, bool)],
+    ) -> Verdict {
         let voters = Voters {
             count: usize::try_from(count).expect("a few voters"),
             includes_leader: true,
             others: (2..=count).collect(),
             awaited: awaited.iter().copied().collect(),
+            receivers: receivers.iter().copied().collect(),
         };
         let comparisons = comparisons.iter();
         let comparisons =
@@ -225,5 +245,16 @@ mod tests {
         assert_eq!(verdict(3, &[3], &outvoted), Verdict::Send);
         assert_eq!(verdict(5, &[3, 4], &outvoted), Verdict::Withhold(2));
         assert_eq!(verdict(5, &[3, 4], &outvoted[1..]), Verdict::Wait);
+    }
+
+    #[test]
+    fn voters_that_wait_for_snapshots_abstain_unless_they_have_disagreed() {
+        let of_five = |receivers, comparisons| verdict_with(receivers, 5, &[], comparisons);
+        let outvoted = [(2, 10, false), (3, 10, true), (4, 9, false)];
+        assert_eq!(of_five(&[4, 5], &outvoted[..2]), Verdict::Send);
+        assert_eq!(of_five(&[5], &outvoted[..2]), Verdict::Withhold(2));
+        assert_eq!(of_five(&[4, 5], &outvoted), Verdict::Withhold(2));
+        // The leader alone outvotes nobody.
+        assert_eq!(of_five(&[3, 4, 5], &outvoted[..1]), Verdict::Withhold(2));
     }
 }
